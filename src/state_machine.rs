@@ -339,6 +339,7 @@ impl<'a> Batch<'a> {
     /// Takes the next command, and the buffer for its reply; `None` at the end of the batch. The reply goes to the caller if
     /// [`Entry::local`] is set, and is dropped otherwise, so it need not be written then.
     #[allow(clippy::should_implement_trait)] // It lends: an `Iterator` could not.
+    #[inline]
     pub fn next(&mut self) -> Option<(Entry<'_>, &mut Vec<u8>)> {
         self.advance().then(|| self.current())
     }
@@ -376,6 +377,7 @@ impl<'a> Batch<'a> {
 }
 
 impl Lend for Batch<'_> {
+    #[inline]
     fn advance(&mut self) -> bool {
         match &mut self.0 {
             Source::Log(log) => log.advance(),
@@ -383,6 +385,7 @@ impl Lend for Batch<'_> {
         }
     }
 
+    #[inline]
     fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
         match &mut self.0 {
             Source::Log(log) => log.current(),
@@ -399,10 +402,12 @@ impl Lend for Batch<'_> {
 }
 
 impl Records<'_> {
+    #[inline]
     fn is_local(&self, header: &Header) -> bool {
         header.origin == self.own_origin
     }
 
+    #[inline]
     fn answer(&mut self) {
         if let Some((header, _)) = self.present.take()
             && self.is_local(&header)
@@ -413,6 +418,7 @@ impl Records<'_> {
         self.reply.clear();
     }
 
+    #[inline]
     fn advance(&mut self) -> bool {
         self.answer();
         if self.snapshot {
@@ -431,6 +437,7 @@ impl Records<'_> {
         true
     }
 
+    #[inline]
     fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
         let (header, command) = self.present.expect("advance found a command");
         let entry = Entry {

@@ -151,6 +151,7 @@ impl Counters {
 
     /// Whether a ring with one writer has more slots or marks than the reader has found. Both are counted before the reader is
     /// woken for them.
+    #[inline]
     pub(crate) fn has_more(&self, received: u64, marks: u32) -> bool {
         self.sender.sent.load(Acquire) > received || self.marks.load(Acquire) != marks
     }
@@ -164,11 +165,13 @@ impl Counters {
 
     /// Called by the reader after it has released the slots: a thread that reads this number may
     /// rely on them being free.
+    #[inline]
     pub(crate) fn set_received(&self, received: u64) {
         self.reader.received.store(received, Release);
     }
 
     /// Not read for a ring with one writer that has slots: a mark in one of them leads to the next.
+    #[inline]
     pub(crate) fn has_larger(&self) -> bool {
         self.reader.has_larger.load(Acquire)
     }
@@ -204,12 +207,14 @@ impl Counters {
         sent.saturating_sub(self.received())
     }
 
+    #[inline]
     pub(crate) fn received(&self) -> u64 {
         self.reader.received.load(Acquire)
     }
 }
 
 impl SenderCounters {
+    #[inline]
     pub(crate) fn count_sent(&self) {
         increment(&self.sent);
     }
@@ -220,6 +225,7 @@ impl SenderCounters {
 }
 
 /// A plain load and store suffice: no other thread writes this counter at the same time.
+#[inline]
 fn increment(counter: &AtomicU64) {
     counter.store(counter.load(Relaxed) + 1, Release);
 }

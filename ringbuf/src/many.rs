@@ -242,6 +242,7 @@ impl<T> Shared<T> {
 }
 
 /// Assigns stripes to threads in rotation, so that up to [`STRIPES`] threads do not collide.
+#[inline]
 fn own_stripe() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     const NONE: usize = usize::MAX;

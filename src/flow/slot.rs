@@ -29,7 +29,7 @@ impl<T> Slot<T> {
     }
 
     pub(crate) fn take(&self) -> Option<T> {
-        if !self.is_full.swap(false, Ordering::AcqRel) {
+        if !self.is_full() || !self.is_full.swap(false, Ordering::AcqRel) {
             return None;
         }
         let mut value = self.value.lock().unwrap_or_else(PoisonError::into_inner);

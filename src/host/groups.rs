@@ -13,7 +13,7 @@ use crate::error::Fault;
 use crate::flow::shared::{Shared, Stop};
 use crate::guard;
 use crate::host::ending::Ending;
-use crate::request::own_thread::Current;
+use crate::request::own_thread::{Current, HostNumber};
 
 /// From so many groups on in one turn, each is done with before the next one begins: what belongs to a group has left the
 /// processor's cache when its thread comes back to it.
@@ -96,6 +96,8 @@ pub(crate) struct Part<A> {
     pub(crate) name: &'static str,
     /// It is a background stage: no request waits for it.
     pub(crate) is_background: bool,
+    /// A copy of the request table's, which a turn would otherwise not touch.
+    pub(crate) host: HostNumber,
     /// How long a drain may take.
     pub(crate) drain_limit_us: u64,
 }
@@ -417,6 +419,6 @@ impl<A: Agent> Part<A> {
     }
 
     fn current(&self) -> Current {
-        Current::of(self.shared.table.host(), A::RUNS_USER_CODE)
+        Current::of(self.host, A::RUNS_USER_CODE)
     }
 }

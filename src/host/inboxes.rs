@@ -230,6 +230,7 @@ impl Parts {
             ending: self.ending.clone(),
             name,
             is_background,
+            host: self.shared.table.host(),
             drain_limit_us: self.drain_limit_us,
         }
     }

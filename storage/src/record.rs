@@ -121,6 +121,7 @@ impl fmt::Display for RecordError {
 impl std::error::Error for RecordError {}
 
 /// Length of an encoded record with a payload of `payload_len` bytes, including padding.
+#[inline]
 pub const fn encoded_len(payload_len: usize) -> usize {
     HEADER_LEN + payload_len.next_multiple_of(8)
 }
@@ -167,6 +168,7 @@ pub fn encode_to(out: &mut [u8], header: &Header, payload: &[u8]) -> usize {
 ///
 /// # Errors
 /// [`RecordError`] if there is no intact record.
+#[inline]
 pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
     let record = peek(bytes)?;
     let stored = u32_at(bytes, 0);
@@ -188,6 +190,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
 ///
 /// # Errors
 /// Only those that the length field shows: [`RecordError::Empty`], `Short`, `TooLong`.
+#[inline]
 pub fn peek(bytes: &[u8]) -> Result<Record<'_>, RecordError> {
     if bytes.len() < HEADER_LEN {
         return Err(RecordError::Short {
@@ -241,6 +244,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, RecordError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
@@ -269,6 +273,7 @@ pub struct Walk<'a> {
 impl<'a> Iterator for Walk<'a> {
     type Item = Record<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Record<'a>> {
         let record = peek(self.rest).ok()?;
         self.rest = &self.rest[record.bytes.len()..];
@@ -280,10 +285,12 @@ pub(crate) fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
+#[inline]
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
+#[inline]
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

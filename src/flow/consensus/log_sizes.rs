@@ -48,6 +48,7 @@ impl LogSizes {
     }
 
     /// Records the encoded size of the entry after the last one.
+    #[inline]
     pub(crate) fn push(&mut self, index: u64, bytes: u64) {
         assert_eq!(index, self.last + 1, "sizes are recorded in order");
         let sum = self.sum(self.last) + bytes;

@@ -605,14 +605,21 @@ impl Engine {
 
     /// Decides whether the buffers of the rings are to shrink: when no large batch was sent for a while.
     fn begin_trim(&mut self, now_us: u64) {
+        if self.is_trimmed() {
+            return;
+        }
         let Outputs {
             entry, send_bulk, ..
         } = &self.outputs;
         self.trim_entry.tick(now_us, entry.slots());
         self.trim_bulk.tick(now_us, send_bulk.slots());
-        if !self.trim_entry.is_idle() || !self.trim_bulk.is_idle() {
+        if !self.is_trimmed() {
             self.core.stay_awake(now_us);
         }
+    }
+
+    fn is_trimmed(&self) -> bool {
+        self.trim_entry.is_idle() && self.trim_bulk.is_idle()
     }
 
     /// Shrinks them, by sending slots without contents as far as there is room to spare.

@@ -232,6 +232,7 @@ impl Threads {
                     fault: None,
                 },
                 shared: shared.clone(),
+                host: shared.table.host(),
                 ending: ending.clone(),
                 name,
                 is_background,

@@ -5,10 +5,10 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use crate::journal::{Journal, locked};
+use crate::journal::{Journal, LONGEST_PIECE, locked};
 use crate::medium::ticket::Ticket;
 use crate::medium::worker::Work;
 use crate::medium::{
@@ -17,6 +17,8 @@ use crate::medium::{
 
 /// The unit that a disk writes as a whole or not at all, in bytes.
 const SECTOR: u64 = 512;
+
+static ZEROS: [u8; LONGEST_PIECE] = [0; LONGEST_PIECE];
 
 /// The directory of one log, whose flushes it may share with others through their [`Journal`].
 pub struct Journaled<D: Dir> {
@@ -49,6 +51,7 @@ impl<D: Dir> Journaled<D> {
             Arc::new(Tracked {
                 journal: journal.clone(),
                 written: AtomicU64::new(0),
+                map: OnceLock::new(),
             })
         };
         let tracked = self.journal.as_ref().map(track);
@@ -169,6 +172,8 @@ struct Tracked<D: Dir> {
     journal: Arc<Journal<D>>,
     /// The sectors written since the last flush of the log: the first one in the high half, the one after them in the low half.
     written: AtomicU64,
+    /// The map of a segment. The journal copies from it without a system call.
+    map: OnceLock<Map>,
 }
 
 fn range(written: u64) -> Range<u64> {
@@ -184,6 +189,11 @@ impl<D: Dir> JournaledFile<D> {
 
     pub(super) fn inner(&self) -> &D::File {
         &self.inner
+    }
+
+    /// The map of the file, if it is a segment that was appended to.
+    pub(super) fn known_map(&self) -> Option<&Map> {
+        self.tracked.as_ref()?.map.get()
     }
 
     /// Notes that these bytes were written.
@@ -248,6 +258,22 @@ impl<D: Dir> File for JournaledFile<D> {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         let written = self.inner.write_parts_at(offset, parts);
         self.note(offset..offset + len as u64);
+        written
+    }
+
+    fn write_tail_at(&self, offset: u64, parts: [&[u8]; 4], map: &Map) -> io::Result<()> {
+        let Some(tracked) = &self.tracked else {
+            return self.inner.write_tail_at(offset, parts, map);
+        };
+        tracked.map.get_or_init(|| map.clone());
+        let begin = offset as usize;
+        let end = begin + parts.iter().map(|part| part.len()).sum::<usize>();
+        let zeros_end = tracked.journal.0.zeros_end(self.path(), begin..end);
+        let zeros = &ZEROS[..zeros_end.min(map.len()) - end];
+        let [first, second, third, fourth] = parts;
+        let parts = &mut [first, second, third, fourth, zeros].map(IoSlice::new);
+        let written = self.inner.write_parts_at(offset, parts);
+        self.note(offset..end as u64); // The zeros need not become durable.
         written
     }
 

@@ -67,23 +67,21 @@ pub(super) struct Entry<'a> {
     pub(super) bytes: &'a [u8],
 }
 
-/// Appends an entry with room for `len` bytes. Returns its offset in `out`, and that of the bytes.
+/// Appends the head of an entry, and returns its offset in `out`. The caller appends the `len` bytes.
 pub(super) fn put_entry(
     out: &mut Vec<u8>,
     kind: Kind,
     name: &[u8],
     value: u64,
     len: usize,
-) -> (usize, usize) {
+) -> usize {
     let at = out.len();
     out.extend((len as u32).to_le_bytes());
     out.extend((name.len() as u16).to_le_bytes());
     out.extend((kind as u16).to_le_bytes());
     out.extend(value.to_le_bytes());
     out.extend(name);
-    let bytes_at = out.len();
-    out.resize(bytes_at + len, 0);
-    (at, bytes_at)
+    at
 }
 
 /// Takes back the `Forget` at this offset.
@@ -172,9 +170,9 @@ mod tests {
     #[test]
     fn a_round_is_read_back_and_any_flipped_bit_is_detected() {
         let mut bytes = vec![0; ROUND_LEN];
-        let (_, at) = put_entry(&mut bytes, Kind::Write, b"group-1/meta", 512, 3);
-        bytes[at..at + 3].copy_from_slice(b"abc");
-        let (forget, _) = put_entry(&mut bytes, Kind::Forget, b"f", 9, 0);
+        put_entry(&mut bytes, Kind::Write, b"group-1/meta", 512, 3);
+        bytes.extend(b"abc");
+        let forget = put_entry(&mut bytes, Kind::Forget, b"f", 9, 0);
         put_entry(&mut bytes, Kind::Forget, b"g", 9, 0);
         cancel(&mut bytes, forget);
         seal(&mut bytes, 7, 3, 5);

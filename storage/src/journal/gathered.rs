@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::journal::format::{self, Kind, ROUND_LEN};
 use crate::medium::ticket::Ticket;
-use crate::medium::{File, FlushError};
+use crate::medium::{File, FlushError, Map};
 
 /// Flushes without a journal after its files could not be created, until that is tried again.
 const PAUSE: u32 = 100_000;
@@ -27,6 +27,26 @@ pub(super) enum Phase {
     Leaving,
     /// It could not be written. Logs with entries in it cannot flush any more.
     Failed(Arc<io::Error>),
+}
+
+/// The sectors of a file that were written since its last flush.
+pub(super) struct Written<'a, F> {
+    pub(super) file: &'a F,
+    pub(super) map: Option<&'a Map>,
+    pub(super) range: Range<u64>,
+}
+
+impl<F: File> Written<'_, F> {
+    fn append_to(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        let range = self.range.start as usize..self.range.end as usize;
+        if let Some(map) = self.map.filter(|map| range.end <= map.len()) {
+            out.extend_from_slice(map.slice(range));
+            return Ok(());
+        }
+        let at = out.len();
+        out.resize(at + range.len(), 0);
+        self.file.read_at(self.range.start, &mut out[at..])
+    }
 }
 
 /// A file of which the journal has entries.
@@ -117,16 +137,17 @@ impl<F: File> Gathered<F> {
     pub(super) fn add(
         &mut self,
         name: &[u8],
-        (file, written): (&F, Range<u64>),
+        written: Written<'_, F>,
         is_wanted: bool,
         most_bytes: usize,
     ) -> io::Result<()> {
         let is_known = self.next_if_known(name)?.is_some();
-        if written.is_empty() {
+        let file = written.file;
+        if written.range.is_empty() {
             return Ok(());
         }
         let may_copy = is_wanted || is_known && self.is_in_use();
-        if may_copy && self.round.copy(name, (file, written), most_bytes) {
+        if may_copy && self.round.copy(name, &written, most_bytes) {
             let number = self.next;
             self.next += 1;
             if let Some(live) = self.live.get_mut(name) {
@@ -156,7 +177,7 @@ impl<F: File> Gathered<F> {
     /// Adds the entry that makes a replay leave out those that this file has below this number.
     pub(super) fn forget(&mut self, name: &[u8], below: u64) {
         self.next += 1;
-        let (at, _) = self.round.put(Kind::Forget, name, below, 0);
+        let at = self.round.put(Kind::Forget, name, below, 0);
         let name = name.into();
         self.round.forgotten.push(Forgotten { name, below, at });
     }
@@ -283,7 +304,7 @@ impl<F> Round<F> {
         self.forgotten.clear();
     }
 
-    fn put(&mut self, kind: Kind, name: &[u8], value: u64, len: usize) -> (usize, usize) {
+    fn put(&mut self, kind: Kind, name: &[u8], value: u64, len: usize) -> usize {
         self.count += 1;
         format::put_entry(&mut self.bytes, kind, name, value, len)
     }
@@ -296,13 +317,14 @@ impl<F> Round<F> {
 
 impl<F: File> Round<F> {
     /// Copies a range of a file. `false`: there is no room, or it cannot be read.
-    fn copy(&mut self, name: &[u8], (file, range): (&F, Range<u64>), most_bytes: usize) -> bool {
+    fn copy(&mut self, name: &[u8], written: &Written<'_, F>, most_bytes: usize) -> bool {
+        let range = &written.range;
         let (before, len) = (self.bytes.len(), (range.end - range.start) as usize);
         if before + len > most_bytes {
             return false;
         }
-        let (_, at) = self.put(Kind::Write, name, range.start, len);
-        let is_read = file.read_at(range.start, &mut self.bytes[at..]).is_ok();
+        self.put(Kind::Write, name, range.start, len);
+        let is_read = written.append_to(&mut self.bytes).is_ok();
         if !is_read {
             self.bytes.truncate(before);
             self.count -= 1;

@@ -41,7 +41,7 @@ use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
 use format::{NAMES, ROUND_LEN};
-use gathered::{Gathered, Phase, Round};
+use gathered::{Gathered, Phase, Round, Written};
 pub(crate) use replay::is_in_use;
 pub use replay::replay;
 use writer::Writer;
@@ -52,6 +52,9 @@ use crate::medium::{Dir, File, FlushError, FlushOptions, Flusher};
 
 /// A journal that is not used for so long writes everything back.
 const IDLE: Duration = Duration::from_secs(1);
+
+/// The most zeros that are written ahead of a log's records, in bytes: see [`Core::zeros_end`].
+const LONGEST_PIECE: usize = 64 << 10;
 
 /// How a journal is used.
 #[derive(Clone, Copy, Debug)]
@@ -171,7 +174,11 @@ impl<D: Dir> Core<D> {
         let mut failed = None;
         for file in files {
             let name = self.name_of(file.path());
-            let part = (file.inner(), file.take_written());
+            let part = Written {
+                file: file.inner(),
+                map: file.known_map(),
+                range: file.take_written(),
+            };
             let most_bytes = if is_small { self.most_bytes() } else { 0 };
             if let Err(source) = gathered.add(name, part, is_wanted, most_bytes) {
                 let path = file.path().to_owned();
@@ -190,6 +197,20 @@ impl<D: Dir> Core<D> {
     /// The most bytes of one log in a round. One that has written more is flushed by itself, and does not delay the others.
     fn most_of_log(&self) -> u64 {
         (self.options.file_bytes / 128).max(16 << 10)
+    }
+
+    /// The offset up to which zeros follow a write at the end of a log.
+    ///
+    /// The kernel caches a file in the pieces in which it was first written. It allocates, maps and writes back a long piece several
+    /// times as fast as single pages. So a write that begins a piece fills it. A file that is flushed directly gets no zeros: its
+    /// next flush would wait for them.
+    fn zeros_end(&self, path: &Path, write: Range<usize>) -> usize {
+        let piece = (self.most_of_log() as usize / 4).min(LONGEST_PIECE);
+        let begins_piece = write.start.next_multiple_of(piece) < write.end;
+        match begins_piece && self.gathered().has(self.name_of(path)) {
+            true => write.end.next_multiple_of(piece),
+            false => write.end,
+        }
     }
 
     fn submit(&self) {

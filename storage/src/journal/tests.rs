@@ -195,3 +195,33 @@ fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
     // The last round may be torn, and there is nothing after it. The header and all other rounds are needed.
     assert_eq!((refused, torn), (14, 2));
 }
+
+#[test]
+fn zeros_fill_the_piece_that_a_write_begins_and_stay_out_of_the_journal() {
+    let dir = fresh(&Memory::new(1));
+    let file = dir.create("f", 10 << 10).expect("created");
+    let map = file.map().expect("mapped");
+    file.write_at(0, &[7; 10 << 10]).expect("old bytes");
+    let append = |at, len| {
+        let parts = [&vec![1; len][..], &[], &[], &[]];
+        file.write_tail_at(at, parts, &map).expect("written");
+    };
+    let is_all = |range, byte| map.slice(range).iter().all(|found| *found == byte);
+    let options = FlushOptions {
+        sync: true,
+        ..FlushOptions::default()
+    };
+    let mut flusher = dir.flusher(&options).expect("a flusher");
+    // The first flush creates the journal, and the second uses it.
+    for at in [0, 2000] {
+        append(at, 2000);
+        flusher.start(&mut vec![file.clone()]).expect("begun");
+        flusher.poll(true).expect("ended").expect("flushed");
+    }
+    assert!(is_all(4000..10 << 10, 7));
+    append(4000, 200);
+    assert!(is_all(0..4200, 1) && is_all(4200..8192, 0) && is_all(8192..10 << 10, 7));
+    assert_eq!(file.written(), 3584..4608);
+    append(4200, 4000);
+    assert!(is_all(0..8200, 1) && is_all(8200..10 << 10, 0));
+}

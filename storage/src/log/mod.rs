@@ -25,7 +25,6 @@ pub(crate) mod tail_marker;
 mod truncate;
 
 use std::collections::VecDeque;
-use std::io::IoSlice;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -276,16 +275,10 @@ impl<D: Dir> Log<D> {
             Some(header) => (&header[..], &ZEROS[header.len()..], 0),
             None => (&[][..], &[][..], self.tail),
         };
-        let parts = &mut [
-            IoSlice::new(header),
-            IoSlice::new(zeros),
-            IoSlice::new(records),
-            IoSlice::new(&marker),
-        ];
         let segment = self.segments.back_mut().expect("a log has a segment");
         segment.dirty = true;
         let file = segment.file.file();
-        file.write_parts_at(at, parts)
+        file.write_tail_at(at, [header, zeros, records, &marker], &segment.view.map)
             .doing_at("write", file.path(), at)?;
         self.marker_flushed = self.flushed_for_marker();
         Ok(())

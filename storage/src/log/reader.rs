@@ -199,9 +199,13 @@ impl Reader {
         let mut cached = self.cached.borrow_mut();
         cached.refresh(&self.published);
         let list = &cached.list;
-        let at = list
-            .partition_point(|view| view.base <= first)
-            .checked_sub(1)?;
+        // Nearly all reads are in the last segment. A search would load other views into the processor's cache.
+        let at = match list.last()?.base <= first {
+            true => list.len() - 1,
+            false => list
+                .partition_point(|view| view.base <= first)
+                .checked_sub(1)?,
+        };
         let view = &list[at];
         let end_of_view = list.get(at + 1).map_or(u64::MAX, |next| next.base - 1);
         let last = last.min(written).min(end_of_view);

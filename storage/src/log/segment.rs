@@ -298,6 +298,12 @@ impl View {
     /// The last such border that the index knows without reading any record. The front of the segment if there is none.
     pub(crate) fn floor(&self, index_limit: u64, offset_limit: u64) -> (u64, u64) {
         let rel_limit = index_limit.saturating_sub(self.base);
+        let mut ends = self.index.ends.iter().map(unpack);
+        if let Some((rel, offset)) = ends.find(|&(rel, _)| rel == rel_limit)
+            && (RECORDS_AT..=offset_limit).contains(&offset)
+        {
+            return (self.base + rel, offset);
+        }
         let filled = self.index.filled.load(Ordering::Acquire);
         let below = self.index.entries[..filled].partition_point(|entry| {
             let (rel, offset) = unpack(entry);

@@ -160,6 +160,12 @@ pub trait File: Clone + Send + Sync + 'static {
         self.write_parts_at(offset, &mut [IoSlice::new(bytes)])
     }
 
+    /// Like [`File::write_parts_at`], at the end of a log: the bytes after `parts` have no meaning, and may become zeros. `map` is
+    /// a map of this file.
+    fn write_tail_at(&self, offset: u64, parts: [&[u8]; 4], _map: &Map) -> io::Result<()> {
+        self.write_parts_at(offset, &mut parts.map(IoSlice::new))
+    }
+
     /// Fills `out` from `offset` on. Fails if the file ends before.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
