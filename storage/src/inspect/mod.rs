@@ -271,7 +271,7 @@ pub fn inspect_host(path: &Path) -> Result<HostInspection, StorageError> {
         };
         damage.extend(groups.iter().filter_map(foreign));
     }
-    let has_journal = journal::is_in_use(&dir).or_else(|error| match error {
+    let has_journal = journal::verify(&dir).or_else(|error| match error {
         StorageError::Corrupt { .. } => {
             damage.push(place(&error));
             Ok(true)

@@ -3,16 +3,19 @@
 //! ```text
 //!  journal-0: 0        4096                          journal-1 is the same without a header
 //!             ├ header ┼ round ┼ round ┼ … old bytes ┤
-//!  header:    0       8        12        14      16
-//!             ├ magic ┼ crc32c ┼ version ┼ state ┤
+//!  header:    0       8        12        14      16     24
+//!             ├ magic ┼ crc32c ┼ version ┼ state ┼ salt ┤
 //!  round:     0       8        12    16      24          32      36  40
-//!             ├ magic ┼ crc32c ┼ len ┼ first ┼ live_from ┼ count ┼ 0 ┼ entry ┼ entry ┼ …
+//!             ├ salt ─┼ crc32c ┼ len ┼ first ┼ live_from ┼ count ┼ 0 ┼ entry ┼ entry ┼ …
 //!  entry:     0     4          6      8                  16
 //!             ├ len ┼ name len ┼ kind ┼ offset or number ┼ name ┼ bytes ┤
 //! ```
 //!
 //! A round begins at a multiple of 4096, so that writing it never touches the one before. Entries are numbered in the order in which
 //! they are written; `first` is the number of the first one. Those below `live_from` are not needed any more.
+//!
+//! The salt is a random number that never leaves the journal. Entries hold the commands of clients, and without it a command could
+//! pass for a round.
 
 use crate::files::small_file;
 use crate::record::{u16_at, u32_at, u64_at};
@@ -23,12 +26,11 @@ pub(super) const NAMES: [&str; 2] = ["journal-0", "journal-1"];
 /// Offset of the first round, and the multiple at which each one begins.
 pub(super) const STEP: u64 = 4096;
 
-pub(super) const HEADER_LEN: usize = 16;
+pub(super) const HEADER_LEN: usize = 24;
 pub(super) const MAGIC: u64 = u64::from_le_bytes(*b"rr jrnl\n");
 pub(super) const VERSION: u16 = 1;
 
 pub(super) const ROUND_LEN: usize = 40;
-const ROUND_MAGIC: u64 = u64::from_le_bytes(*b"rr rnd \n");
 
 const ENTRY_LEN: usize = 16;
 const KIND_AT: usize = 6;
@@ -36,15 +38,30 @@ const KIND_AT: usize = 6;
 /// Whether a start has to write the journal back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    InUse = 1,
-    Empty = 2,
+    InUse { salt: u64 },
+    Empty,
 }
 
 pub(super) fn header(state: State) -> [u8; HEADER_LEN] {
     let mut out = [0; HEADER_LEN];
-    out[14] = state as u8;
+    let (state, salt) = match state {
+        State::InUse { salt } => (1, salt),
+        State::Empty => (2, 0),
+    };
+    out[14] = state;
+    out[16..].copy_from_slice(&salt.to_le_bytes());
     small_file::write_header(&mut out, MAGIC, VERSION);
     out
+}
+
+/// The state in an intact header.
+pub(super) fn state(header: &[u8; HEADER_LEN]) -> State {
+    match header[14] {
+        1 => State::InUse {
+            salt: u64_at(header, 16),
+        },
+        _ => State::Empty,
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,9 +116,9 @@ pub(super) struct Round<'a> {
 }
 
 /// Completes a round: `bytes` has room for the header, and then `count` entries.
-pub(super) fn seal(bytes: &mut [u8], first: u64, count: u32, live_from: u64) {
+pub(super) fn seal(bytes: &mut [u8], salt: u64, first: u64, count: u32, live_from: u64) {
     let len = bytes.len() as u32;
-    bytes[..8].copy_from_slice(&ROUND_MAGIC.to_le_bytes());
+    bytes[..8].copy_from_slice(&salt.to_le_bytes());
     bytes[12..16].copy_from_slice(&len.to_le_bytes());
     bytes[16..24].copy_from_slice(&first.to_le_bytes());
     bytes[24..32].copy_from_slice(&live_from.to_le_bytes());
@@ -112,8 +129,8 @@ pub(super) fn seal(bytes: &mut [u8], first: u64, count: u32, live_from: u64) {
 
 impl<'a> Round<'a> {
     /// The round at the front of `bytes`, if there is a whole one.
-    pub(super) fn decode(bytes: &'a [u8]) -> Option<Round<'a>> {
-        if bytes.len() < ROUND_LEN || u64_at(bytes, 0) != ROUND_MAGIC {
+    pub(super) fn decode(bytes: &'a [u8], salt: u64) -> Option<Round<'a>> {
+        if bytes.len() < ROUND_LEN || u64_at(bytes, 0) != salt {
             return None;
         }
         let bytes = bytes.get(..u32_at(bytes, 12) as usize)?;
@@ -175,9 +192,9 @@ mod tests {
         let forget = put_entry(&mut bytes, Kind::Forget, b"f", 9, 0);
         put_entry(&mut bytes, Kind::Forget, b"g", 9, 0);
         cancel(&mut bytes, forget);
-        seal(&mut bytes, 7, 3, 5);
+        seal(&mut bytes, 77, 7, 3, 5);
         bytes.extend([1; 100]);
-        let round = Round::decode(&bytes).expect("whole");
+        let round = Round::decode(&bytes, 77).expect("whole");
         assert_eq!((round.first, round.end(), round.live_from), (7, 10, 5));
         assert_eq!(round.step(), 4096);
         let entries: Vec<_> = round
@@ -193,11 +210,11 @@ mod tests {
             ]
         );
         let len = bytes.len() - 100;
-        assert_eq!(Round::decode(&bytes[..len - 1]), None, "torn");
+        assert_eq!(Round::decode(&bytes[..len - 1], 77), None, "torn");
         for bit in 0..len * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Round::decode(&bad), None, "bit {bit}");
+            assert_eq!(Round::decode(&bad, 77), None, "bit {bit}");
         }
     }
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::journal::format::{self, Kind, ROUND_LEN};
+use crate::journal::health::Health;
 use crate::medium::ticket::Ticket;
 use crate::medium::{File, FlushError, Map};
 
@@ -51,13 +52,12 @@ impl<F: File> Written<'_, F> {
 
 /// A file of which the journal has entries.
 struct Live<F> {
-    /// Stays open, so that the error of a failed write is reported here, whoever flushes the file before.
+    /// Stays open, so that the kernel keeps the error of a failed write.
     file: F,
     /// Numbers of the oldest and the newest entry.
     first: u64,
     last: u64,
-    /// The kernel could not write it. Only the journal has all of it.
-    is_lost: bool,
+    health: Arc<Health>,
 }
 
 pub(super) struct Gathered<F> {
@@ -121,15 +121,14 @@ impl<F: File> Gathered<F> {
         self.live.get(name).map(|live| live.file.clone())
     }
 
-    /// The number of the next entry, if the file has some already.
-    pub(super) fn next_if_known(&self, name: &[u8]) -> io::Result<Option<u64>> {
+    /// The health of a file that has entries. Fails if the file cannot become durable any more.
+    pub(super) fn health(&self, name: &[u8]) -> io::Result<Option<&Arc<Health>>> {
         let Some(live) = self.live.get(name) else {
             return Ok(None);
         };
         match &self.phase {
             Phase::Failed(error) => Err(io::Error::new(error.kind(), error.clone())),
-            _ if live.is_lost => Err(io::Error::other("the disk has failed to write it before")),
-            _ => Ok(Some(self.next)),
+            _ => live.health.check().map(|()| Some(&live.health)),
         }
     }
 
@@ -141,7 +140,7 @@ impl<F: File> Gathered<F> {
         is_wanted: bool,
         most_bytes: usize,
     ) -> io::Result<()> {
-        let is_known = self.next_if_known(name)?.is_some();
+        let is_known = self.health(name)?.is_some();
         let file = written.file;
         if written.range.is_empty() {
             return Ok(());
@@ -157,19 +156,20 @@ impl<F: File> Gathered<F> {
                     file: file.clone(),
                     first: number,
                     last: number,
-                    is_lost: false,
+                    health: Arc::default(),
                 };
                 self.live.insert(name.into(), live);
             }
             return Ok(());
         }
-        if is_known {
+        let forgotten = self.health(name)?.cloned().map(|health| {
             self.forget(name, self.next);
-        }
+            (self.round.forgotten.len() - 1, health)
+        });
         self.round.apart.push(Apart {
             file: file.clone(),
             ticket: self.round.tickets.len(),
-            forgotten: is_known.then(|| self.round.forgotten.len() - 1),
+            forgotten,
         });
         Ok(())
     }
@@ -214,26 +214,14 @@ impl<F: File> Gathered<F> {
     }
 
     /// The files with entries below this number.
-    pub(super) fn to_write_back(&self, below: u64) -> io::Result<Vec<(Box<[u8]>, F)>> {
-        if self.written_back >= below {
-            return Ok(Vec::new());
-        }
-        let old = self.live.iter().filter(|(_, live)| live.first < below);
-        old.map(|(name, live)| match live.is_lost {
-            true => Err(io::Error::other(format!(
-                "{} could not be written back",
-                live.file.path().display()
-            ))),
-            false => Ok((name.clone(), live.file.clone())),
-        })
-        .collect()
+    pub(super) fn to_write_back(&self, below: u64) -> Vec<(F, Arc<Health>)> {
+        let old = self.live.values().filter(|live| live.first < below);
+        old.map(|live| (live.file.clone(), live.health.clone()))
+            .collect()
     }
 
-    /// The kernel could not write this file.
-    pub(super) fn is_lost(&mut self, name: &[u8]) {
-        if let Some(live) = self.live.get_mut(name) {
-            live.is_lost = true;
-        }
+    /// Takes no more entries: a file could not be written back.
+    pub(super) fn leave(&mut self) {
         if self.is_in_use() {
             self.phase = Phase::Leaving;
         }
@@ -250,8 +238,8 @@ struct Apart<F> {
     file: F,
     /// The log that asked for it, as an index.
     ticket: usize,
-    /// The entry which says that the journal is not needed for it any more, as an index.
-    forgotten: Option<usize>,
+    /// The entry which says that the journal is not needed for it any more, as an index, and the health of the file.
+    forgotten: Option<(usize, Arc<Health>)>,
 }
 
 /// The entries that a file has below this number are void.
@@ -335,10 +323,14 @@ impl<F: File> Round<F> {
     /// Flushes the files that are not part of the round.
     pub(super) fn flush_apart(&mut self) {
         for apart in self.apart.drain(..) {
-            let Err(source) = apart.file.sync() else {
+            let flushed = match &apart.forgotten {
+                Some((_, health)) => health.sync(&apart.file),
+                None => apart.file.sync(),
+            };
+            let Err(source) = flushed else {
                 continue;
             };
-            if let Some(at) = apart.forgotten {
+            if let Some((at, _)) = apart.forgotten {
                 self.forgotten[at].below = 0;
                 format::cancel(&mut self.bytes, self.forgotten[at].at);
             }

@@ -18,12 +18,14 @@
 //! - A replay never brings back old bytes. Whatever else makes a file durable of which the journal has entries also makes it forget them,
 //!   before it reports success.
 //! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a durable round says so.
+//! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
 //!
 //! Few logs that flush at the same time do without: their files go to the disk directly, and in parallel.
 
 mod dir;
 mod format;
 mod gathered;
+mod health;
 mod replay;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -42,8 +44,8 @@ use std::{fmt, io};
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
 use format::{NAMES, ROUND_LEN};
 use gathered::{Gathered, Phase, Round, Written};
-pub(crate) use replay::is_in_use;
 pub use replay::replay;
+pub(crate) use replay::verify;
 use writer::Writer;
 
 use crate::medium::ticket::Ticket;
@@ -244,10 +246,15 @@ impl<D: Dir> Core<D> {
     /// Makes a file durable without the journal. When it returns, no replay brings back old bytes of the file.
     fn sync(self: &Arc<Self>, file: &D::File) -> io::Result<()> {
         let name = self.name_of(file.path());
+        let gathered = self.gathered();
         // Entries that are gathered from now on have what is being flushed, or newer bytes.
-        let next = self.gathered().next_if_known(name)?;
-        file.sync()?;
-        next.map_or(Ok(()), |next| self.forget(name, next))
+        let (health, next) = (gathered.health(name)?.cloned(), gathered.next);
+        drop(gathered);
+        let Some(health) = health else {
+            return file.sync();
+        };
+        health.sync(file)?;
+        self.forget(name, next)
     }
 
     /// Makes the journal forget the entries that a file has below this number.
@@ -384,8 +391,12 @@ impl<D: Dir> Core<D> {
         }
         let closed = || io::Error::other("the journal is closed");
         let writer = writer.as_mut().ok_or_else(closed)?;
+        let in_other = writer.end_of_other();
+        if !writer.has_room(round.bytes.len() + self.most_bytes()) && self.gathered().is_in_use() {
+            // If this fails, the other file cannot be reused. The logs need the rest of this one to leave the journal.
+            drop(self.write_back(in_other));
+        }
         if !writer.has_room(round.bytes.len()) {
-            let in_other = writer.end_of_other();
             self.write_back(in_other)?;
             if self.gathered().void_below < in_other {
                 self.mark(writer)?;
@@ -424,12 +435,20 @@ impl<D: Dir> Core<D> {
 
     /// Flushes the files with entries below this number.
     fn write_back(&self, below: u64) -> io::Result<()> {
+        let is_done = || self.gathered().written_back >= below;
+        if is_done() {
+            return Ok(()); // Without waiting for the write-back of later entries.
+        }
         let _one_at_a_time = locked(&self.writing_back);
-        let files = self.gathered().to_write_back(below)?;
-        for (name, file) in files {
-            if let Err(error) = file.sync() {
-                self.gathered().is_lost(&name);
-                return Err(error);
+        if is_done() {
+            return Ok(());
+        }
+        let files = self.gathered().to_write_back(below);
+        for (file, health) in files {
+            if let Err(error) = health.sync(&file) {
+                self.gathered().leave();
+                let text = format!("cannot write back {}: {error}", file.path().display());
+                return Err(io::Error::new(error.kind(), text));
             }
         }
         let mut gathered = self.gathered();

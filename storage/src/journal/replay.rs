@@ -5,7 +5,7 @@ use std::io;
 
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
-use crate::journal::format::{HEADER_LEN, Kind, MAGIC, NAMES, Round, STEP, State, VERSION};
+use crate::journal::format::{self, HEADER_LEN, Kind, MAGIC, NAMES, Round, STEP, State, VERSION};
 use crate::journal::writer;
 use crate::medium::{Dir, File};
 
@@ -20,42 +20,66 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
         return Ok(());
     }
     let path = root.path(NAMES[0]);
-    if is_in_use(root)? {
-        let files = [read(root, NAMES[0])?, read(root, NAMES[1])?];
-        let rounds = valid_rounds(&files).map_err(|(file, at)| {
-            let detail =
-                "the journal is damaged, and has had acknowledged records that may be nowhere else";
-            StorageError::corrupt(&root.path(NAMES[file]), at, detail)
-        })?;
-        restore(root, &rounds)?;
+    if let State::InUse { salt } = state(root)? {
+        restore(root, &Contents::read(root, salt)?.rounds(root)?)?;
         let first = root.open(NAMES[0]).doing("open", &path)?;
         writer::write_header(&first, State::Empty).doing("write", &path)?;
     }
     writer::remove(root).doing("remove", &path)
 }
 
-/// Whether the header says so. A file without one was never used: the header is written last.
-pub(crate) fn is_in_use<D: Dir>(root: &D) -> Result<bool, StorageError> {
+/// Checks the journal in `root` as [`replay`] does, and changes nothing. Returns whether there is one to replay.
+pub(crate) fn verify<D: Dir>(root: &D) -> Result<bool, StorageError> {
+    let verify = || match state(root)? {
+        State::InUse { salt } => Contents::read(root, salt)?.rounds(root).map(|_| true),
+        State::Empty => Ok(false),
+    };
+    // The host may be running. A round that it writes while the files are read looks like a gap, once.
+    verify().or_else(|_| verify())
+}
+
+/// The state in the header. A file without one was never used: the header is written last.
+pub(super) fn state<D: Dir>(root: &D) -> Result<State, StorageError> {
     let path = root.path(NAMES[0]);
     let file = match root.open(NAMES[0]) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(State::Empty),
         Err(error) => return Err(StorageError::io("open", &path, error)),
     };
     if file.length().doing("read the length of", &path)? < STEP {
-        return Ok(false);
+        return Ok(State::Empty);
     }
     let mut header = [0; HEADER_LEN];
     file.read_at(0, &mut header).doing("read", &path)?;
     if header == [0; HEADER_LEN] {
-        return Ok(false);
+        return Ok(State::Empty);
     }
     if !small_file::is_intact(&header, MAGIC) {
         let detail = "the header of the journal is damaged";
         return Err(StorageError::corrupt(&path, 0, detail));
     }
     small_file::check_version(&header, VERSION, &path)?;
-    Ok(header[14] == State::InUse as u8)
+    Ok(format::state(&header))
+}
+
+/// Both files of a journal that is in use.
+struct Contents {
+    files: [Vec<u8>; 2],
+    salt: u64,
+}
+
+impl Contents {
+    fn read<D: Dir>(root: &D, salt: u64) -> Result<Self, StorageError> {
+        let files = [read(root, NAMES[0])?, read(root, NAMES[1])?];
+        Ok(Self { files, salt })
+    }
+
+    fn rounds<D: Dir>(&self, root: &D) -> Result<Vec<Round<'_>>, StorageError> {
+        valid_rounds(&self.files, self.salt).map_err(|(file, at)| {
+            let detail = "a round of the journal is missing, with acknowledged records that may be nowhere else";
+            StorageError::corrupt(&root.path(NAMES[file]), at, detail)
+        })
+    }
 }
 
 fn read<D: Dir>(root: &D, name: &str) -> Result<Vec<u8>, StorageError> {
@@ -68,9 +92,9 @@ fn read<D: Dir>(root: &D, name: &str) -> Result<Vec<u8>, StorageError> {
 }
 
 /// The rounds in one file, from its beginning on, and where they end.
-fn chain(bytes: &[u8]) -> (Vec<Round<'_>>, usize) {
+fn chain(bytes: &[u8], salt: u64) -> (Vec<Round<'_>>, usize) {
     let (mut rounds, mut at) = (Vec::<Round<'_>>::new(), STEP as usize);
-    while let Some(round) = bytes.get(at..).and_then(Round::decode)
+    while let Some(round) = bytes.get(at..).and_then(|rest| Round::decode(rest, salt))
         && rounds.last().is_none_or(|last| last.end() == round.first)
     {
         at += round.step();
@@ -81,8 +105,8 @@ fn chain(bytes: &[u8]) -> (Vec<Round<'_>>, usize) {
 
 /// All rounds that count, in order. The last one may be torn: nothing was acknowledged for it. If any other is missing, returns the
 /// number of the file, and the offset.
-fn valid_rounds(files: &[Vec<u8>; 2]) -> Result<Vec<Round<'_>>, (usize, u64)> {
-    let [first, second] = [chain(&files[0]), chain(&files[1])];
+fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usize, u64)> {
+    let [first, second] = [chain(&files[0], salt), chain(&files[1], salt)];
     let end = |(rounds, _): &(Vec<Round<'_>>, usize)| rounds.last().map(Round::end);
     // The file in use has the higher numbers. If they are equal, it has only a mark, or nothing.
     let begin = |(rounds, _): &(Vec<Round<'_>>, usize)| rounds.first().map(|round| round.first);
@@ -92,13 +116,13 @@ fn valid_rounds(files: &[Vec<u8>; 2]) -> Result<Vec<Round<'_>>, (usize, u64)> {
         _ => [first, second],
     };
     let Some(last) = new.last().copied() else {
-        return match has_later_round(files, 0) {
+        return match has_later_round(files, salt, 0) {
             true => Err((newest, STEP)),
             false => Ok(Vec::new()),
         };
     };
     // A valid round that is newer than the last of the chain: the one between them was durable, too.
-    if has_later_round(files, last.end()) {
+    if has_later_round(files, salt, last.end()) {
         return Err((newest, new_ends_at as u64));
     }
     let begins = new[0].first;
@@ -114,11 +138,11 @@ fn valid_rounds(files: &[Vec<u8>; 2]) -> Result<Vec<Round<'_>>, (usize, u64)> {
 }
 
 /// Whether a valid round begins with a higher number than this one.
-fn has_later_round(files: &[Vec<u8>; 2], number: u64) -> bool {
+fn has_later_round(files: &[Vec<u8>; 2], salt: u64, number: u64) -> bool {
     files.iter().any(|bytes| {
         (STEP as usize..bytes.len())
             .step_by(STEP as usize)
-            .filter_map(|at| Round::decode(&bytes[at..]))
+            .filter_map(|at| Round::decode(&bytes[at..], salt))
             .any(|round| round.first > number)
     })
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::medium::memory::{Fault, Loss};
+use crate::record::encode_into;
 use crate::tests::*;
 use crate::{Log, Memory, StorageError};
 
@@ -35,6 +36,13 @@ impl Group {
         self.log.append(&batch(first, last, term, len), first, last)
     }
 
+    /// Appends records of `len` bytes, and waits until they are durable.
+    fn commit(&mut self, count: u64, len: usize) -> Result<(), StorageError> {
+        self.append(count, 1, len)?;
+        self.log.start_flush()?;
+        self.wait()
+    }
+
     fn wait(&mut self) -> Result<(), StorageError> {
         let last = self.log.last();
         self.log.wait_flush()?;
@@ -46,8 +54,12 @@ impl Group {
 }
 
 fn open_all(memory: &Memory) -> Result<Vec<Group>, StorageError> {
+    open_with(memory, SMALL)
+}
+
+fn open_with(memory: &Memory, options: JournalOptions) -> Result<Vec<Group>, StorageError> {
     replay(memory)?;
-    let journal = Journal::new(memory.clone(), SMALL);
+    let journal = Journal::new(memory.clone(), options);
     let open = |name| {
         let dir = Journaled::new(memory.folder(name), Some(journal.clone()));
         let log = Log::open(dir, small(), CLUSTER, GROUP, NODE)?.0;
@@ -173,9 +185,7 @@ fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
     let mut groups = open_all(&memory).expect("new directories");
     for _ in 0..5 {
         for group in &mut groups {
-            group.append(1, 1, 100).expect("written");
-            group.log.start_flush().expect("begun");
-            group.wait().expect("flushed");
+            group.commit(1, 100).expect("durable");
         }
     }
     let (mut refused, mut torn) = (0, 0);
@@ -183,7 +193,10 @@ fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
         let left = memory.power_cut(Loss::All);
         left.damage(NAMES[0], |bytes| bytes[at + 12] ^= 1)
             .expect("damaged");
-        match replay(&left) {
+        let verified = verify(&left);
+        let replayed = replay(&left);
+        assert_eq!(verified.is_ok(), replayed.is_ok(), "at {at}");
+        match replayed {
             Err(StorageError::Corrupt { path, .. }) => {
                 assert!(path.ends_with(NAMES[0]), "{path:?}");
                 refused += 1;
@@ -224,4 +237,65 @@ fn zeros_fill_the_piece_that_a_write_begins_and_stay_out_of_the_journal() {
     assert_eq!(file.written(), 3584..4608);
     append(4200, 4000);
     assert!(is_all(0..8200, 1) && is_all(8200..10 << 10, 0));
+}
+
+/// The kernel reports a failed write to one flush only. The next one succeeds without the data.
+#[test]
+fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
+    type Flush = fn(&mut Group) -> Result<(), StorageError>;
+    let ways: [(&str, Flush); 3] = [
+        ("by its log", |group| group.log.settle()),
+        ("beside a round", |group| group.commit(7, 3000)),
+        ("by the journal", |_| Ok(())),
+    ];
+    let options = JournalOptions {
+        file_bytes: 256 << 10,
+        ..SMALL
+    };
+    for (way, flush) in ways {
+        let memory = Memory::new(1);
+        let mut groups = open_with(&memory, options).expect("new directories");
+        let (bad, others) = groups.split_first_mut().expect("three");
+        for _ in 0..5 {
+            bad.commit(1, 300).expect("durable");
+        }
+        let segment = "group-1/log/0000000000000001.seg";
+        memory.fail_next_flush(segment).expect("it is there");
+        assert_eq!(flush(bad).is_ok(), way == "by the journal", "{way}");
+        // More rounds than both files hold.
+        for round in 0..200 {
+            let outcome = others[round % 2].commit(1, 8);
+            outcome.unwrap_or_else(|error| panic!("flushed {way}, round {round}: {error}"));
+        }
+        bad.commit(1, 8).expect_err("its file is incomplete");
+        let closed = bad.log.dir.journal().close();
+        judge(&groups, &memory.power_cut(Loss::All), way);
+        closed.expect_err("the journal is still needed");
+    }
+}
+
+#[test]
+fn a_command_does_not_pass_for_a_round() {
+    // The client has a journal of its own to look at.
+    let own = Memory::new(2);
+    Writer::create(&own, SMALL.file_bytes).expect("created");
+    let Ok(format::State::InUse { salt }) = replay::state(&own) else {
+        panic!("it is in use");
+    };
+    let mut forged = [0; ROUND_LEN + 1];
+    format::seal(&mut forged[..ROUND_LEN], salt, 1 << 40, 0, 0);
+    // With one of these, a copy begins where a round could.
+    for shift in 0..forged.len() {
+        let memory = Memory::new(1);
+        let mut log = open(&fresh(&memory));
+        log.append_some(1, 1, 8);
+        log.flush();
+        let mut record = Vec::new();
+        encode_into(&mut record, &header(2, 1), &forged.repeat(150)[shift..]);
+        log.append(&record, 2, 2).expect("written");
+        log.flush();
+        let left = memory.power_cut(Loss::All);
+        replay(&left).expect("nothing is damaged");
+        assert_eq!(open(&left).last(), 2);
+    }
 }

@@ -10,6 +10,7 @@ pub(super) struct Writer<D: Dir> {
     files: [D::File; 2],
     /// Length of each file.
     len: u64,
+    salt: u64,
     /// The file in use.
     at: usize,
     /// Where its next round begins.
@@ -25,6 +26,7 @@ pub(super) struct Writer<D: Dir> {
 impl<D: Dir> Writer<D> {
     /// Creates the files, durably.
     pub(super) fn create(root: &D, len: u64) -> io::Result<Self> {
+        let salt = root.random();
         let create = |name| {
             let file = root.create(name, len)?;
             file.sync()?;
@@ -33,7 +35,7 @@ impl<D: Dir> Writer<D> {
         let files = create(NAMES[1]).and_then(|second| {
             let first = create(NAMES[0])?;
             // A start looks at the journal only if the first file says that it is in use.
-            write_header(&first, State::InUse)?;
+            write_header(&first, State::InUse { salt })?;
             root.sync_dir("")?;
             Ok([first, second])
         });
@@ -44,6 +46,7 @@ impl<D: Dir> Writer<D> {
         Ok(Self {
             files,
             len,
+            salt,
             at: 0,
             position: STEP,
             next: 0,
@@ -67,7 +70,13 @@ impl<D: Dir> Writer<D> {
         );
         self.next += u64::from(round.count);
         round.file = self.at;
-        format::seal(&mut round.bytes, round.first, round.count, round.live_from);
+        format::seal(
+            &mut round.bytes,
+            self.salt,
+            round.first,
+            round.count,
+            round.live_from,
+        );
         self.put(&round.bytes)
     }
 
@@ -82,7 +91,7 @@ impl<D: Dir> Writer<D> {
     /// Records, durably, that entries below this number are void.
     pub(super) fn mark(&mut self, below: u64) -> io::Result<()> {
         let mut bytes = [0; ROUND_LEN];
-        format::seal(&mut bytes, self.next, 0, below);
+        format::seal(&mut bytes, self.salt, self.next, 0, below);
         self.put(&bytes)?.sync()
     }
 

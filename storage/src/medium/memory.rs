@@ -123,6 +123,8 @@ struct Inode {
     in_flight_len: usize,
     /// Pages that cannot be read until they are written.
     unreadable: BTreeSet<u64>,
+    /// The next flush fails.
+    fails_flush: bool,
 }
 
 impl Inode {
@@ -138,6 +140,15 @@ impl Inode {
             in_flight: BTreeMap::new(),
             in_flight_len: 0,
             unreadable: BTreeSet::new(),
+            fails_flush: false,
+        }
+    }
+
+    /// Fails once after [`Memory::fail_next_flush`].
+    fn check_flush(&mut self) -> io::Result<()> {
+        match std::mem::take(&mut self.fails_flush) {
+            true => Err(io::Error::from_raw_os_error(5)), // EIO
+            false => Ok(()),
         }
     }
 
@@ -381,6 +392,16 @@ impl Memory {
     /// [`Memory::steps`].
     pub fn fail_at(&self, step: u64, fault: Fault) {
         self.world().faults.insert(step, fault);
+    }
+
+    /// Makes the next flush of `name` fail with EIO. As on Linux, its data is lost, and later flushes succeed.
+    ///
+    /// # Errors
+    /// The file does not exist.
+    pub fn fail_next_flush(&self, name: &str) -> io::Result<()> {
+        let inode = self.world().inode(&self.full(name))?;
+        locked(&inode).fails_flush = true;
+        Ok(())
     }
 
     /// The number of operations so far, which is the number of the next one.
@@ -645,9 +666,9 @@ impl File for MemoryFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut world = locked(&self.world);
-        let outcome = world.step();
         world.counts.syncs += 1;
         let mut inode = locked(&self.inode);
+        let outcome = world.step().and_then(|()| inode.check_flush());
         if outcome.is_ok() {
             inode.begin_flush();
             inode.finish_flush();
@@ -700,7 +721,7 @@ impl Flusher for MemoryFlusher {
         world.counts.flushes += 1;
         for file in &self.files {
             let mut inode = locked(&file.inode);
-            match world.step() {
+            match world.step().and_then(|()| inode.check_flush()) {
                 Ok(()) => inode.begin_flush(),
                 Err(source) => {
                     if !world.power_off {
