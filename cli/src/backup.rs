@@ -180,11 +180,11 @@ fn of_directory(data: &Path, args: &BackupArgs, to: &mut Paced) -> Result<(), Cl
             _ => format!("name one of the groups with --group: {}", names.join(", ")),
         }));
     };
-    let _host = match path == data {
-        true => None, // The directory of a group by itself.
-        false => {
-            let lock = lock(data)?;
-            storage::journal::replay(&Disk::new(data))?;
+    let _host = match target::host_of(path)? {
+        None => None, // The directory of a group by itself.
+        Some(host) => {
+            let lock = lock(&host)?;
+            target::replay_journal(&host, path)?;
             lock
         }
     };

@@ -1,11 +1,10 @@
 //! `repair`: changes that lose data. Each takes the node's lock, reports the loss, and changes nothing without `--yes`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::json;
 use storage::decision::{Action, Found};
 use storage::inspect::{Inspection, Outcome, Skippable, SmallFile, inspect, skippable};
-use storage::journal::replay;
 use storage::medium::{Dir, LockError};
 use storage::{Decision, Disk, IdentityFile, Log, Options, Recovered, SkipCommand};
 
@@ -24,10 +23,8 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
             names.join(", ")
         )));
     };
-    // Also without `--yes`: the report would not be true without the records that are in a journal.
-    if host_of(dir)?.is_some_and(|host| host.join("journal-0").exists()) {
-        lock_host(dir)?;
-    }
+    // Also without `--yes`: the report would not be true of a running node, or without the records that are in a journal.
+    let _host = lock_host(dir)?;
     let inspection = inspect(dir)?;
     let plan = match args.kind {
         kind if kind.unsafe_accept_shorter_log => accept_shorter_log(&inspection)?,
@@ -39,8 +36,6 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
         } => skip_command(dir, &inspection, index)?,
         _ => forget_peers(&inspection)?,
     };
-    // Also without `--yes`: the report would not be true of a running node.
-    let _host = lock_host(dir)?;
     let lock = lock(dir)?;
     if args.yes {
         let done = match &plan {
@@ -286,22 +281,13 @@ fn skip_command(dir: &Path, inspection: &Inspection, index: u64) -> Result<Repai
     })
 }
 
-/// The directory of the process that the group belongs to, if the group is in one.
-fn host_of(group: &Path) -> Result<Option<PathBuf>, CliError> {
-    let group = group
-        .canonicalize()
-        .map_err(|error| CliError::Message(format!("cannot read {}: {error}", group.display())))?;
-    let host = group.parent().filter(|parent| parent.join("host").exists());
-    Ok(host.map(Path::to_owned))
-}
-
-/// Locks that directory, and writes back what its journal has.
+/// Locks the directory of the group's host, and writes back what its journal has.
 fn lock_host(group: &Path) -> Result<Option<<Disk as Dir>::Lock>, CliError> {
-    let Some(host) = host_of(group)? else {
+    let Some(host) = target::host_of(group)? else {
         return Ok(None);
     };
     let lock = lock(&host)?;
-    replay(&Disk::new(host))?;
+    target::replay_journal(&host, group)?;
     Ok(Some(lock))
 }
 

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use storage::groups_in;
 use storage::inspect::{HostInspection, inspect_host};
+use storage::journal::{replay, replay_set_aside};
+use storage::{Disk, groups_in};
 
 use crate::out::{self, Output};
 use crate::{CliError, Verdict};
@@ -28,6 +29,22 @@ pub(crate) fn groups(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
         "{} is not the data directory of a node: it contains neither folders `group-N` nor a log",
         dir.display()
     )))
+}
+
+/// The directory of the process that the group belongs to, if the group is in one.
+pub(crate) fn host_of(group: &Path) -> Result<Option<PathBuf>, CliError> {
+    let group = group
+        .canonicalize()
+        .map_err(|error| CliError::Message(format!("cannot read {}: {error}", group.display())))?;
+    let host = group.parent().filter(|parent| parent.join("host").exists());
+    Ok(host.map(Path::to_owned))
+}
+
+/// Completes a group with the entries in the journal of its host. The caller has locked the host.
+pub(crate) fn replay_journal(host: &Path, group: &Path) -> Result<(), CliError> {
+    let host = Disk::new(host);
+    replay(&host)?;
+    Ok(replay_set_aside(&host, &Disk::new(group))?)
 }
 
 /// Inspects `dir` itself, unless it is the directory of a group.

@@ -15,7 +15,7 @@ use crate::constant_rate::Unpark;
 use crate::count::Count;
 use crate::figures::{Figures, Goal};
 use crate::hosts::Hosts;
-use crate::process::{cpu_seconds, rss_kib, thread_count};
+use crate::process::{cpu_seconds, rss_kib, thread_counts};
 
 /// Groups that share the load.
 const MANY: u32 = 64;
@@ -153,7 +153,9 @@ fn idle(
         figures.note("CPU", "% of a core", share * 100.0);
     }
     scrape(args, &opened, hosts.first(), figures)?;
-    figures.note("threads", "", thread_count() as f64);
+    let (threads, workers) = thread_counts();
+    figures.note("threads", "", threads as f64);
+    figures.note("kernel workers of io_uring", "", workers as f64);
     figures.note("memory (RSS)", "MiB", rss_kib() as f64 / 1024.0);
     figures.set_goal("memory (RSS)", Goal::AtMost(2048.0));
     let members = f64::from(3 * groups);

@@ -5,14 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// CPU time of all threads, user and system.
+/// CPU time of all threads, user and system, including those that have ended.
 pub(crate) fn cpu_seconds() -> f64 {
-    // The file of the process covers only the main thread, so read that of each thread.
-    threads("schedstat")
-        .iter()
-        .filter_map(|text| text.split(' ').next()?.parse::<f64>().ok())
-        .sum::<f64>()
-        / 1e9
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 /// Number of times that a thread of this process went to sleep voluntarily, which is about the
@@ -49,8 +45,11 @@ pub(crate) fn rss_kib() -> u64 {
     field(&status, "VmRSS:").unwrap_or(0)
 }
 
-pub(crate) fn thread_count() -> usize {
-    threads("status").len()
+/// The threads that this process has started, and the workers that the kernel runs for io_uring at the moment.
+pub(crate) fn thread_counts() -> (usize, usize) {
+    let names = threads("comm");
+    let workers = names.iter().filter(|name| name.starts_with("iou-")).count();
+    (names.len() - workers, workers)
 }
 
 /// Samples the memory of this process every few milliseconds.

@@ -67,7 +67,7 @@ impl Env {
     ) -> io::Result<Env> {
         let flusher = Arc::new(FlushService::start(flush)?);
         let disks = DiskEnv::with_flusher(flusher.clone());
-        let journal = Journal::new(disks.disk(directory), journal);
+        let journal = Journal::start(disks.disk(directory), journal)?;
         Ok(Env {
             disks,
             flusher,

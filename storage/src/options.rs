@@ -109,11 +109,12 @@ impl Options {
         Ok(())
     }
 
-    pub(crate) fn flush_options(&self) -> FlushOptions {
+    pub(crate) fn flush_options(&self, incarnation: u64) -> FlushOptions {
         let on_complete = self.on_complete.clone();
         FlushOptions {
             backend: self.flush,
             sync: self.sync,
+            incarnation,
             on_complete,
         }
     }

@@ -1,6 +1,7 @@
 //! Runs the tool on real directories, sound and damaged, and checks that inspecting changes nothing.
 
 mod backup;
+mod journal;
 
 use std::collections::BTreeMap;
 use std::fs;

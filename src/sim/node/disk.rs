@@ -21,7 +21,8 @@ pub(crate) fn open(
 ) -> Result<(Log<SimDisk>, Recovered), StorageError> {
     replay(disk)?;
     let has_journal = config.host.id.0.is_multiple_of(2);
-    let journal = has_journal.then(|| Journal::new(disk.clone(), JOURNAL));
+    let journal =
+        has_journal.then(|| Journal::start(disk.clone(), JOURNAL).expect("it needs no thread"));
     let mut options = storage::Options::default();
     options.segment_bytes = config.group.segment_bytes;
     options.max_record_bytes = config.group.max_entry_bytes;

@@ -93,7 +93,13 @@ impl IdentityFile {
 
     /// Reads the file, which must exist. Also returns how many of its copies are intact.
     pub(crate) fn read<D: Dir>(dir: &D) -> Result<(Self, Copies), StorageError> {
-        small_file::read_copies(dir, IDENTITY_NAME, (MAGIC, VERSION), Self::decode)
+        Self::read_in(dir, "")
+    }
+
+    /// The same for the log in `folder`, which is empty or ends with `/`.
+    pub(crate) fn read_in<D: Dir>(dir: &D, folder: &str) -> Result<(Self, Copies), StorageError> {
+        let name = format!("{folder}{IDENTITY_NAME}");
+        small_file::read_copies(dir, &name, (MAGIC, VERSION), Self::decode)
     }
 
     /// Writes the file, durably. From then on the directory holds a log.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crate::journal::{Journal, LONGEST_PIECE, locked};
+use crate::journal::{Journal, LONGEST_PIECE, locked, replay_set_aside};
 use crate::medium::ticket::Ticket;
 use crate::medium::worker::Work;
 use crate::medium::{
@@ -140,6 +140,20 @@ impl<D: Dir> Dir for Journaled<D> {
         self.dir.check_place()
     }
 
+    fn replay_journal(&self) -> io::Result<()> {
+        match &self.journal {
+            Some(journal) => replay_set_aside(&journal.0.root, &self.dir).map_err(io::Error::other),
+            None => Ok(()),
+        }
+    }
+
+    fn leave_journal(&self) -> io::Result<()> {
+        match &self.journal {
+            Some(journal) => journal.0.release_all(&self.dir.path("")),
+            None => Ok(()),
+        }
+    }
+
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher> {
         Ok(JournaledFlusher {
             direct: self.dir.flusher(options)?,
@@ -147,6 +161,7 @@ impl<D: Dir> Dir for Journaled<D> {
             on_complete: options.on_complete.clone(),
             ticket: None,
             sync: options.sync,
+            incarnation: options.incarnation,
             running: None,
         })
     }
@@ -323,6 +338,7 @@ pub struct JournaledFlusher<D: Dir> {
     /// Made when it is first needed.
     ticket: Option<Arc<Ticket>>,
     sync: bool,
+    incarnation: u64,
     running: Option<Way>,
 }
 
@@ -342,7 +358,7 @@ impl<D: Dir> JournaledFlusher<D> {
         journal.flushing.fetch_add(1, Ordering::Relaxed);
         let new = || Ticket::new(self.on_complete.clone());
         let ticket = self.ticket.get_or_insert_with(new);
-        if !journal.gather(files, ticket) {
+        if !journal.gather(self.incarnation, files, ticket) {
             return Way::Direct;
         }
         if !D::BACKGROUND {

@@ -7,8 +7,8 @@
 //!             ├ magic ┼ crc32c ┼ version ┼ state ┼ salt ┤
 //!  round:     0       8        12    16      24          32      36  40
 //!             ├ salt ─┼ crc32c ┼ len ┼ first ┼ live_from ┼ count ┼ 0 ┼ entry ┼ entry ┼ …
-//!  entry:     0     4          6      8                  16
-//!             ├ len ┼ name len ┼ kind ┼ offset or number ┼ name ┼ bytes ┤
+//!  entry:     0     4          6      8                  16            24
+//!             ├ len ┼ name len ┼ kind ┼ offset or number ┼ incarnation ┼ name ┼ bytes ┤
 //! ```
 //!
 //! A round begins at a multiple of 4096, so that writing it never touches the one before. Entries are numbered in the order in which
@@ -32,7 +32,7 @@ pub(super) const VERSION: u16 = 1;
 
 pub(super) const ROUND_LEN: usize = 40;
 
-const ENTRY_LEN: usize = 16;
+const ENTRY_LEN: usize = 24;
 const KIND_AT: usize = 6;
 
 /// Whether a start has to write the journal back.
@@ -77,6 +77,8 @@ pub(super) enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry<'a> {
     pub(super) kind: Kind,
+    /// The incarnation of the log's directory for a `Write`, otherwise 0.
+    pub(super) incarnation: u64,
     /// The file, relative to the directory of the journal.
     pub(super) name: &'a [u8],
     /// The offset of a `Write`, the number of a `Forget`.
@@ -88,7 +90,7 @@ pub(super) struct Entry<'a> {
 pub(super) fn put_entry(
     out: &mut Vec<u8>,
     kind: Kind,
-    name: &[u8],
+    (incarnation, name): (u64, &[u8]),
     value: u64,
     len: usize,
 ) -> usize {
@@ -97,6 +99,7 @@ pub(super) fn put_entry(
     out.extend((name.len() as u16).to_le_bytes());
     out.extend((kind as u16).to_le_bytes());
     out.extend(value.to_le_bytes());
+    out.extend(incarnation.to_le_bytes());
     out.extend(name);
     at
 }
@@ -171,6 +174,7 @@ impl<'a> Round<'a> {
                 number,
                 Entry {
                     kind,
+                    incarnation: u64_at(head, 16),
                     name,
                     value,
                     bytes,
@@ -187,10 +191,10 @@ mod tests {
     #[test]
     fn a_round_is_read_back_and_any_flipped_bit_is_detected() {
         let mut bytes = vec![0; ROUND_LEN];
-        put_entry(&mut bytes, Kind::Write, b"group-1/meta", 512, 3);
+        put_entry(&mut bytes, Kind::Write, (1, b"group-1/meta"), 512, 3);
         bytes.extend(b"abc");
-        let forget = put_entry(&mut bytes, Kind::Forget, b"f", 9, 0);
-        put_entry(&mut bytes, Kind::Forget, b"g", 9, 0);
+        let forget = put_entry(&mut bytes, Kind::Forget, (0, b"f"), 9, 0);
+        put_entry(&mut bytes, Kind::Forget, (0, b"g"), 9, 0);
         cancel(&mut bytes, forget);
         seal(&mut bytes, 77, 7, 3, 5);
         bytes.extend([1; 100]);

@@ -32,6 +32,7 @@ pub(super) enum Phase {
 
 /// The sectors of a file that were written since its last flush.
 pub(super) struct Written<'a, F> {
+    pub(super) incarnation: u64,
     pub(super) file: &'a F,
     pub(super) map: Option<&'a Map>,
     pub(super) range: Range<u64>,
@@ -112,6 +113,17 @@ impl<F: File> Gathered<F> {
         true
     }
 
+    /// The attempt to create the files has ended. A journal that was stopped meanwhile stays unused.
+    pub(super) fn created(&mut self, has_files: bool) {
+        if matches!(self.phase, Phase::Creating) {
+            self.phase = if has_files {
+                Phase::InUse
+            } else {
+                Phase::Missing
+            };
+        }
+    }
+
     /// Whether the journal has entries of this file.
     pub(super) fn has(&self, name: &[u8]) -> bool {
         self.live.contains_key(name)
@@ -177,7 +189,7 @@ impl<F: File> Gathered<F> {
     /// Adds the entry that makes a replay leave out those that this file has below this number.
     pub(super) fn forget(&mut self, name: &[u8], below: u64) {
         self.next += 1;
-        let at = self.round.put(Kind::Forget, name, below, 0);
+        let at = self.round.put(Kind::Forget, (0, name), below, 0);
         let name = name.into();
         self.round.forgotten.push(Forgotten { name, below, at });
     }
@@ -215,9 +227,20 @@ impl<F: File> Gathered<F> {
 
     /// The files with entries below this number.
     pub(super) fn to_write_back(&self, below: u64) -> Vec<(F, Arc<Health>)> {
-        let old = self.live.values().filter(|live| live.first < below);
-        old.map(|live| (live.file.clone(), live.health.clone()))
-            .collect()
+        self.files(|live| live.first < below)
+    }
+
+    /// The files below this directory.
+    pub(super) fn files_in(&self, dir: &Path) -> Vec<(F, Arc<Health>)> {
+        self.files(|live| live.file.path().starts_with(dir))
+    }
+
+    /// In the order of their last entries, so that a simulated run repeats.
+    fn files(&self, is_wanted: impl FnMut(&&Live<F>) -> bool) -> Vec<(F, Arc<Health>)> {
+        let mut wanted: Vec<_> = self.live.values().filter(is_wanted).collect();
+        wanted.sort_unstable_by_key(|live| live.last);
+        let handles = |live: &Live<F>| (live.file.clone(), live.health.clone());
+        wanted.into_iter().map(handles).collect()
     }
 
     /// Takes no more entries: a file could not be written back.
@@ -292,9 +315,9 @@ impl<F> Round<F> {
         self.forgotten.clear();
     }
 
-    fn put(&mut self, kind: Kind, name: &[u8], value: u64, len: usize) -> usize {
+    fn put(&mut self, kind: Kind, file: (u64, &[u8]), value: u64, len: usize) -> usize {
         self.count += 1;
-        format::put_entry(&mut self.bytes, kind, name, value, len)
+        format::put_entry(&mut self.bytes, kind, file, value, len)
     }
 
     /// This ticket is complete when the round is. What failed already does not wait for it.
@@ -311,7 +334,7 @@ impl<F: File> Round<F> {
         if before + len > most_bytes {
             return false;
         }
-        self.put(Kind::Write, name, range.start, len);
+        self.put(Kind::Write, (written.incarnation, name), range.start, len);
         let is_read = written.append_to(&mut self.bytes).is_ok();
         if !is_read {
             self.bytes.truncate(before);

@@ -18,6 +18,7 @@
 //! - A replay never brings back old bytes. Whatever else makes a file durable of which the journal has entries also makes it forget them,
 //!   before it reports success.
 //! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a durable round says so.
+//! - An entry is replayed only into the directory that it came from, and that directory does not open without it.
 //! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
 //!
 //! Few logs that flush at the same time do without: their files go to the disk directly, and in parallel.
@@ -42,10 +43,10 @@ use std::time::Duration;
 use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
-use format::{NAMES, ROUND_LEN};
+use format::NAMES;
 use gathered::{Gathered, Phase, Round, Written};
-pub use replay::replay;
 pub(crate) use replay::verify;
+pub use replay::{replay, replay_set_aside};
 use writer::Writer;
 
 use crate::medium::ticket::Ticket;
@@ -110,10 +111,13 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<D: Dir> Journal<D> {
-    /// The journal in `root`. Its files are created when enough logs flush at the same time. Call [`replay`] before.
-    pub fn new(root: D, options: JournalOptions) -> Arc<Self> {
+    /// Starts the journal in `root`. Its files are created when enough logs flush at the same time. Call [`replay`] before.
+    ///
+    /// # Errors
+    /// Its thread cannot be started.
+    pub fn start(root: D, options: JournalOptions) -> io::Result<Arc<Self>> {
         let prefix = root.path("f").as_os_str().len() - 1;
-        Arc::new(Self(Arc::new(Core {
+        let core = Arc::new(Core {
             root,
             prefix,
             options,
@@ -124,7 +128,16 @@ impl<D: Dir> Journal<D> {
             writing_back: Mutex::default(),
             thread: Mutex::default(),
             files: Mutex::default(),
-        })))
+        });
+        if D::BACKGROUND {
+            // Here, because a thread inherits the priority of the one that starts it.
+            let (thread, own) = (
+                thread::Builder::new().name("ringraft-journal".into()),
+                core.clone(),
+            );
+            *locked(&core.thread) = Some(thread.spawn(move || own.run())?);
+        }
+        Ok(Arc::new(Self(core)))
     }
 
     /// Writes everything back and removes the files. All logs are closed.
@@ -158,7 +171,7 @@ impl<D: Dir> Core<D> {
     }
 
     /// Takes the flush of a log, which ends with its ticket. `false`: it is better made without the journal.
-    fn gather(self: &Arc<Self>, files: &[JournaledFile<D>], ticket: &Arc<Ticket>) -> bool {
+    fn gather(&self, incarnation: u64, files: &[JournaledFile<D>], ticket: &Arc<Ticket>) -> bool {
         let is_many = self.flushing.load(Ordering::Relaxed) >= self.options.from_logs;
         let bytes: u64 = files.iter().map(|file| len(&file.written())).sum();
         let is_small = bytes <= self.most_of_log();
@@ -168,7 +181,10 @@ impl<D: Dir> Core<D> {
         if !is_wanted && (gathered.is_settled() || !files.iter().any(has_entries)) {
             if is_many && gathered.should_create() {
                 drop(gathered);
-                self.in_background(Self::create);
+                match D::BACKGROUND {
+                    true => self.changed.notify_all(),
+                    false => self.create(),
+                }
             }
             return false;
         }
@@ -177,6 +193,7 @@ impl<D: Dir> Core<D> {
         for file in files {
             let name = self.name_of(file.path());
             let part = Written {
+                incarnation,
                 file: file.inner(),
                 map: file.known_map(),
                 range: file.take_written(),
@@ -275,6 +292,12 @@ impl<D: Dir> Core<D> {
         file.map_or(Ok(()), |file| self.sync(&file))
     }
 
+    /// Releases all files below this directory.
+    fn release_all(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
+        let files = self.gathered().files_in(dir);
+        files.iter().try_for_each(|(file, _)| self.sync(file))
+    }
+
     fn in_background(self: &Arc<Self>, work: impl Fn(&Arc<Self>) + Send + Sync + 'static) {
         let journal = Arc::downgrade(self);
         let work: Work = Arc::new(move || {
@@ -285,51 +308,17 @@ impl<D: Dir> Core<D> {
         self.root.in_background(&work);
     }
 
-    /// Creates the files, unless the journal was closed meanwhile. If that fails, the logs go on without one.
-    fn create(self: &Arc<Self>) {
-        let mut held = locked(&self.writer);
-        if !matches!(self.gathered().phase, Phase::Creating) {
-            return;
-        }
-        let start = |writer| {
-            *held = Some(writer);
-            if D::BACKGROUND {
-                let journal = self.clone();
-                let thread = thread::Builder::new().name("ringraft-journal".into());
-                *locked(&self.thread) = Some(thread.spawn(move || journal.run())?);
-            }
-            io::Result::Ok(())
-        };
-        let created = Writer::create(&self.root, self.options.file_bytes).and_then(start);
-        self.gathered().phase = match created {
-            Ok(()) => Phase::InUse,
-            Err(_) => Phase::Missing,
-        };
+    /// Creates the files. If that fails, the logs go on without a journal.
+    fn create(&self) {
+        let mut writer = locked(&self.writer);
+        *writer = Writer::create(&self.root, self.options.file_bytes).ok();
+        self.gathered().created(writer.is_some());
     }
 
     /// What the thread does: one round after the other.
     fn run(self: &Arc<Self>) {
         let mut round = Round::default();
-        loop {
-            let mut gathered = self.gathered();
-            gathered.is_busy = false;
-            while !gathered.is_due {
-                if gathered.stop {
-                    return;
-                }
-                let waited = self.changed.wait_timeout(gathered, IDLE);
-                let (after, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-                gathered = after;
-                if timeout.timed_out() && !gathered.is_due {
-                    drop(gathered);
-                    round = Round::default(); // Gives its memory back.
-                    self.settle();
-                    gathered = self.gathered();
-                }
-            }
-            gathered.is_busy = true;
-            gathered.take(&mut round);
-            drop(gathered);
+        while self.next_round(&mut round) {
             let write = || match self.write(&mut locked(&self.writer), &mut round)? {
                 Some(file) => file.sync(),
                 None => Ok(()),
@@ -341,7 +330,34 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    /// The same without a thread: finishes the running round if its flush is over, and begins the next one.
+    /// Waits for a round, and takes it. Meanwhile it creates the files, or settles an idle journal. `false`: the thread is to end.
+    fn next_round(self: &Arc<Self>, round: &mut Round<D::File>) -> bool {
+        loop {
+            let mut gathered = self.gathered();
+            gathered.is_busy = gathered.is_due;
+            if gathered.is_due {
+                gathered.take(round);
+                return true;
+            } else if gathered.stop {
+                return false;
+            } else if matches!(gathered.phase, Phase::Creating) {
+                drop(gathered);
+                self.create();
+            } else if gathered.is_settled() {
+                *round = Round::default(); // Frees its memory.
+                drop(self.changed.wait(gathered));
+            } else {
+                let waited = self.changed.wait_timeout(gathered, IDLE);
+                let (gathered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+                if timeout.timed_out() && !gathered.is_due {
+                    drop(gathered);
+                    self.settle();
+                }
+            }
+        }
+    }
+
+    /// Takes the place of the thread where there is none: finishes the running round if its flush is over, and begins the next one.
     fn turn(self: &Arc<Self>, wait: bool) {
         let mut held = locked(&self.writer);
         let Some(writer) = held.as_mut() else { return };
@@ -470,7 +486,7 @@ impl<D: Dir> Core<D> {
         }
         drop(gathered);
         let mut writer = locked(&self.writer);
-        if let Some(writer) = writer.as_mut().filter(|writer| writer.has_room(ROUND_LEN))
+        if let Some(writer) = writer.as_mut().filter(|writer| writer.has_room(0))
             && let Err(error) = self.mark(writer)
         {
             self.gathered().phase = Phase::Failed(Arc::new(error));

@@ -1,13 +1,21 @@
 //! What a start does with a journal: brings the files to the state of the last flush, and removes it.
+//!
+//! A log whose directory is missing, exchanged or cannot be written must not keep the others from starting. Its entries are set aside
+//! in a file named after its incarnation: a header and one round. The log does not open before they are replayed.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 
 use crate::error::{Doing, StorageError};
+use crate::files::identity::IdentityFile;
 use crate::files::small_file;
-use crate::journal::format::{self, HEADER_LEN, Kind, MAGIC, NAMES, Round, STEP, State, VERSION};
+use crate::journal::format::{
+    self, Entry, HEADER_LEN, Kind, MAGIC, NAMES, ROUND_LEN, Round, STEP, State, VERSION,
+};
 use crate::journal::writer;
 use crate::medium::{Dir, File};
+use crate::recovery::segment_reader::patch;
 
 /// Writes what a journal in `root` has to the files below, and removes it. Call it while the directory is locked, before anything
 /// else uses the files. If it ends early, it can be repeated.
@@ -21,11 +29,45 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     }
     let path = root.path(NAMES[0]);
     if let State::InUse { salt } = state(root)? {
-        restore(root, &Contents::read(root, salt)?.rounds(root)?)?;
+        let contents = Contents::read(root, salt)?;
+        for ((folder, incarnation), entries) in needed_entries(&contents.rounds(root)?) {
+            let folder = String::from_utf8_lossy(folder);
+            // An error that persists is reported when the log opens.
+            let is_restored = incarnation_in(root, &folder).is_ok_and(|found| found == incarnation)
+                && restore(root, &folder, &entries).is_ok();
+            if !is_restored {
+                set_aside(root, incarnation, &entries)?;
+            }
+        }
         let first = root.open(NAMES[0]).doing("open", &path)?;
         writer::write_header(&first, State::Empty).doing("write", &path)?;
     }
     writer::remove(root).doing("remove", &path)
+}
+
+/// Writes the entries to the directory `log` that [`replay`] has set aside for it in `root`, if there are any.
+/// [`Log::open`](crate::Log::open) does that for a [`Journaled`](crate::journal::Journaled) directory.
+///
+/// # Errors
+/// The directory has no identity, or the entries cannot be read or written. The log may lack acknowledged records, and must not be
+/// used.
+pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
+    let name = set_aside_name(incarnation_in(log, "")?);
+    let path = root.path(&name);
+    let Some(file) = open_existing(root, &name)? else {
+        return Ok(());
+    };
+    let bytes = read(root, &name)?;
+    let damaged = || StorageError::corrupt(&path, 0, "its length or checksum is wrong");
+    let (header, round) = bytes.split_first_chunk().ok_or_else(damaged)?;
+    if let State::InUse { salt } = decode_header(header, &path)? {
+        let round = Round::decode(round, salt).ok_or_else(damaged)?;
+        let entries: Vec<_> = round.entries().map(|(_, entry)| entry).collect();
+        restore(log, "", &entries)?;
+    }
+    // A name that returns after a power failure must not bring back old bytes.
+    writer::write_header(&file, State::Empty).doing("write", &path)?;
+    root.remove(&name).doing("remove", &path)
 }
 
 /// Checks the journal in `root` as [`replay`] does, and changes nothing. Returns whether there is one to replay.
@@ -38,28 +80,37 @@ pub(crate) fn verify<D: Dir>(root: &D) -> Result<bool, StorageError> {
     verify().or_else(|_| verify())
 }
 
-/// The state in the header. A file without one was never used: the header is written last.
+/// The state in the header. A file with neither header nor round was never used: its creation ends with the header.
 pub(super) fn state<D: Dir>(root: &D) -> Result<State, StorageError> {
     let path = root.path(NAMES[0]);
-    let file = match root.open(NAMES[0]) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(State::Empty),
-        Err(error) => return Err(StorageError::io("open", &path, error)),
+    let Some(file) = open_existing(root, NAMES[0])? else {
+        return Ok(State::Empty);
     };
-    if file.length().doing("read the length of", &path)? < STEP {
+    let mut front = [0; STEP as usize + ROUND_LEN];
+    if file.length().doing("read the length of", &path)? < front.len() as u64 {
         return Ok(State::Empty);
     }
-    let mut header = [0; HEADER_LEN];
-    file.read_at(0, &mut header).doing("read", &path)?;
-    if header == [0; HEADER_LEN] {
+    file.read_at(0, &mut front).doing("read", &path)?;
+    if front.iter().all(|byte| *byte == 0) {
         return Ok(State::Empty);
     }
-    if !small_file::is_intact(&header, MAGIC) {
+    decode_header(front.first_chunk().expect("it is longer"), &path)
+}
+
+fn decode_header(header: &[u8; HEADER_LEN], path: &Path) -> Result<State, StorageError> {
+    if !small_file::is_intact(header, MAGIC) {
         let detail = "the header of the journal is damaged";
-        return Err(StorageError::corrupt(&path, 0, detail));
+        return Err(StorageError::corrupt(path, 0, detail));
     }
-    small_file::check_version(&header, VERSION, &path)?;
-    Ok(format::state(&header))
+    small_file::check_version(header, VERSION, path)?;
+    Ok(format::state(header))
+}
+
+fn open_existing<D: Dir>(dir: &D, name: &str) -> Result<Option<D::File>, StorageError> {
+    match dir.open(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some).doing("open", &dir.path(name)),
+    }
 }
 
 /// Both files of a journal that is in use.
@@ -147,8 +198,9 @@ fn has_later_round(files: &[Vec<u8>; 2], salt: u64, number: u64) -> bool {
     })
 }
 
-/// Writes the entries to their files, in order, and flushes these.
-fn restore<D: Dir>(root: &D, rounds: &[Round<'_>]) -> Result<(), StorageError> {
+/// The entries that are not void, by folder and incarnation of their logs. Their names are relative to the folder. Those of a file
+/// follow each other, in order.
+fn needed_entries<'a>(rounds: &[Round<'a>]) -> BTreeMap<(&'a [u8], u64), Vec<Entry<'a>>> {
     let live_from = rounds.last().map_or(0, |last| last.live_from);
     let entries = || rounds.iter().flat_map(Round::entries);
     let mut forgotten: BTreeMap<&[u8], u64> = BTreeMap::new();
@@ -156,32 +208,78 @@ fn restore<D: Dir>(root: &D, rounds: &[Round<'_>]) -> Result<(), StorageError> {
         let below = forgotten.entry(entry.name).or_default();
         *below = entry.value.max(*below);
     }
-    let mut writes: BTreeMap<&[u8], Vec<(u64, &[u8])>> = BTreeMap::new();
+    let mut logs: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (number, entry) in entries() {
         let needed_from = forgotten.get(entry.name).copied().unwrap_or(0);
         if entry.kind == Kind::Write && number >= needed_from.max(live_from) {
-            let parts = writes.entry(entry.name).or_default();
-            parts.push((entry.value, entry.bytes));
+            let (folder, name) = split_at_log(entry.name);
+            let of_log = logs.entry((folder, entry.incarnation)).or_default();
+            of_log.push(Entry { name, ..entry });
         }
     }
-    for (name, parts) in writes {
-        let name = String::from_utf8_lossy(name);
-        let path = root.path(&name);
-        let file = match root.open(&name) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // It was removed.
-            Err(error) => return Err(StorageError::io("open", &path, error)),
+    for entries in logs.values_mut() {
+        entries.sort_by_key(|entry| entry.name);
+    }
+    logs
+}
+
+/// Splits the path of a segment or meta file into the folder of its log, and the rest.
+fn split_at_log(path: &[u8]) -> (&[u8], &[u8]) {
+    let slash = path.iter().rposition(|byte| *byte == b'/');
+    let parent = &path[..slash.map_or(0, |at| at + 1)];
+    let of_segment = parent
+        .strip_suffix(b"log/")
+        .filter(|_| path.ends_with(b".seg"));
+    path.split_at(of_segment.unwrap_or(parent).len())
+}
+
+fn incarnation_in<D: Dir>(dir: &D, folder: &str) -> Result<u64, StorageError> {
+    Ok(IdentityFile::read_in(dir, folder)?.0.identity.incarnation)
+}
+
+/// Writes the entries of the log in `folder` to their files, and flushes these.
+fn restore<D: Dir>(dir: &D, folder: &str, entries: &[Entry<'_>]) -> Result<(), StorageError> {
+    for entries in entries.chunk_by(|one, next| one.name == next.name) {
+        let name = format!("{folder}{}", String::from_utf8_lossy(entries[0].name));
+        let Some(file) = open_existing(dir, &name)? else {
+            continue; // The log has removed it.
         };
-        let len = file.length().doing("read the length of", &path)?;
-        for (at, bytes) in parts {
-            if at + bytes.len() as u64 > len {
+        let path = file.path();
+        let len = file.length().doing("read the length of", path)?;
+        for (at, bytes) in entries.iter().map(|entry| (entry.value, entry.bytes)) {
+            if at.saturating_add(bytes.len() as u64) > len {
                 let detail =
                     format!("it has {len} bytes, and was longer when the journal was written");
-                return Err(StorageError::corrupt(&path, len, detail));
+                return Err(StorageError::corrupt(path, len, detail));
             }
-            file.write_at(at, bytes).doing_at("write", &path, at)?;
+            // If the rest of the page is unreadable, recovery finds out which records are lost.
+            file.write_at(at, bytes)
+                .or_else(|_| patch(&file, at, bytes))?;
         }
-        file.sync().doing("flush", &path)?;
+        file.sync().doing("flush", path)?;
     }
     Ok(())
+}
+
+/// Keeps the entries of a log for [`replay_set_aside`], durably.
+fn set_aside<D: Dir>(
+    root: &D,
+    incarnation: u64,
+    entries: &[Entry<'_>],
+) -> Result<(), StorageError> {
+    let salt = root.random();
+    let mut bytes = format::header(State::InUse { salt }).to_vec();
+    bytes.resize(HEADER_LEN + ROUND_LEN, 0);
+    for entry in entries {
+        let (file, len) = ((incarnation, entry.name), entry.bytes.len());
+        format::put_entry(&mut bytes, Kind::Write, file, entry.value, len);
+        bytes.extend(entry.bytes);
+    }
+    format::seal(&mut bytes[HEADER_LEN..], salt, 0, entries.len() as u32, 0);
+    let name = set_aside_name(incarnation);
+    small_file::replace_file(root, &name, bytes.len() as u64, &bytes, &[0], true)
+}
+
+fn set_aside_name(incarnation: u64) -> String {
+    format!("journal-of-{incarnation:016x}")
 }

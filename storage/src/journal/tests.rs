@@ -1,10 +1,11 @@
 //! Several logs with one journal, on a disk whose power can fail at any moment. `src/tests/model.rs` plays random sessions with it.
 
+use super::format::ROUND_LEN;
 use super::*;
 use crate::medium::memory::{Fault, Loss};
 use crate::record::encode_into;
 use crate::tests::*;
-use crate::{Log, Memory, StorageError};
+use crate::{Log, Memory, Options, StorageError};
 
 /// Short files, which take turns often.
 const SMALL: JournalOptions = JournalOptions {
@@ -12,9 +13,12 @@ const SMALL: JournalOptions = JournalOptions {
     from_logs: 1,
 };
 
+const SEGMENT: &str = "group-1/log/0000000000000001.seg";
+
 /// The directory with a new journal, as after a start.
 pub(crate) fn fresh(memory: &Memory) -> Journaled<Memory> {
-    Journaled::new(memory.clone(), Some(Journal::new(memory.clone(), SMALL)))
+    let journal = Journal::start(memory.clone(), SMALL).expect("it needs no thread");
+    Journaled::new(memory.clone(), Some(journal))
 }
 
 pub(crate) fn on_memory(dir: &Journaled<Memory>) -> &Memory {
@@ -59,7 +63,7 @@ fn open_all(memory: &Memory) -> Result<Vec<Group>, StorageError> {
 
 fn open_with(memory: &Memory, options: JournalOptions) -> Result<Vec<Group>, StorageError> {
     replay(memory)?;
-    let journal = Journal::new(memory.clone(), options);
+    let journal = Journal::start(memory.clone(), options).expect("it needs no thread");
     let open = |name| {
         let dir = Journaled::new(memory.folder(name), Some(journal.clone()));
         let log = Log::open(dir, small(), CLUSTER, GROUP, NODE)?.0;
@@ -259,8 +263,7 @@ fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
         for _ in 0..5 {
             bad.commit(1, 300).expect("durable");
         }
-        let segment = "group-1/log/0000000000000001.seg";
-        memory.fail_next_flush(segment).expect("it is there");
+        memory.fail_next_flush(SEGMENT).expect("it is there");
         assert_eq!(flush(bad).is_ok(), way == "by the journal", "{way}");
         // More rounds than both files hold.
         for round in 0..200 {
@@ -298,4 +301,157 @@ fn a_command_does_not_pass_for_a_round() {
         replay(&left).expect("nothing is damaged");
         assert_eq!(open(&left).last(), 2);
     }
+}
+
+/// Three logs, each with acknowledged records that are durable only in the journal.
+fn journaled() -> (Memory, Vec<Group>) {
+    let memory = Memory::new(1);
+    let mut groups = open_all(&memory).expect("new directories");
+    for at in 0..9 {
+        groups[at % 3].commit(1, 900).expect("durable");
+    }
+    (memory, groups)
+}
+
+fn move_log(memory: &Memory, from: &str, to: &str) {
+    for folder in ["", "log/"] {
+        for name in memory.folder(from).list(folder).expect("listed") {
+            let [from, to] = [from, to].map(|log| format!("{log}/{folder}{name}"));
+            memory.rename(&from, &to).expect("moved");
+        }
+        memory.folder(to).sync_dir(folder).expect("flushed");
+    }
+}
+
+#[test]
+fn a_directory_that_was_away_at_a_start_gets_its_records_when_it_returns() {
+    let (memory, groups) = journaled();
+    let left = memory.power_cut(Loss::All);
+    move_log(&left, "group-1", "away");
+    for step in 0.. {
+        let left = left.power_cut(Loss::Nothing);
+        left.fail_at(step, Fault::PowerOff);
+        let outcome = replay(&left).and_then(|()| replay_set_aside(&left, &left.folder("away")));
+        let after = left.power_cut(Loss::Random(step));
+        move_log(&after, "away", "group-1");
+        judge(&groups, &after, &format!("step {step}"));
+        if outcome.is_ok() {
+            assert!(step > 10 && left.list("").expect("listed").is_empty());
+            break;
+        }
+    }
+    // The entries are replayed once, although their removal is not durable.
+    replay(&left).expect("replayed");
+    move_log(&left, "away", "group-1");
+    let dir = left.folder("group-1");
+    replay_set_aside(&left, &dir).expect("replayed");
+    let mut log = open(&dir);
+    log.append_some(1, 1, 8);
+    log.flush();
+    let found = open_all(&left.power_cut(Loss::All)).expect("they open");
+    assert_eq!(found[0].log.last(), 4);
+}
+
+#[test]
+fn another_directory_in_the_same_place_gets_no_entries() {
+    let left = journaled().0.power_cut(Loss::Nothing);
+    let mut other = open(&left.folder("other"));
+    other.append_some(5, 1, 700);
+    other.close().expect("closed");
+    move_log(&left, "other", "group-1");
+    let found = open_all(&left).expect("they open");
+    assert_eq!(found[0].log.contents(), run(1, 5, 1));
+}
+
+#[test]
+fn a_log_that_cannot_be_restored_stays_closed_and_the_others_open() {
+    let (memory, groups) = journaled();
+    let left = memory.power_cut(Loss::All);
+    left.fail_next_flush(SEGMENT).expect("it is there");
+    replay(&left).expect("replayed");
+    assert_eq!(
+        open(&left.folder("group-2")).contents(),
+        groups[1].acknowledged
+    );
+    left.fail_next_flush(SEGMENT).expect("it is there");
+    let error = open_all(&left).err().expect("it lacks records").to_string();
+    assert!(
+        error.contains("replay the journal") && error.contains(SEGMENT),
+        "{error}"
+    );
+    judge(&groups, &left.power_cut(Loss::All), "the disk works again");
+}
+
+#[test]
+fn a_log_with_an_unreadable_page_heals_after_a_replay() {
+    let left = journaled().0.power_cut(Loss::All);
+    left.make_unreadable(SEGMENT, 4096).expect("it is there");
+    replay(&left).expect("replayed");
+    assert!(left.list("").expect("listed").is_empty());
+    let options = Options {
+        heal: true,
+        ..small()
+    };
+    let opened = Log::open(left.folder("group-1"), options, CLUSTER, GROUP, NODE);
+    let loss = opened
+        .expect("it opens")
+        .1
+        .data_loss
+        .expect("record 1 is lost");
+    assert!(loss.upto >= 3, "{loss:?}");
+}
+
+#[test]
+fn a_journal_whose_header_became_zeros_is_refused() {
+    let left = journaled().0.power_cut(Loss::All);
+    left.damage(NAMES[0], |bytes| bytes[..4096].fill(0))
+        .expect("damaged");
+    assert!(matches!(replay(&left), Err(StorageError::Corrupt { .. })));
+}
+
+#[test]
+fn a_closed_log_is_complete_without_the_journal() {
+    let (memory, mut groups) = journaled();
+    let mut group = groups.remove(0);
+    group.log.start_settle().expect("begun");
+    group.log.close().expect("closed");
+    let alone = memory.power_cut(Loss::All).folder("group-1");
+    assert_eq!(open(&alone).contents(), group.acknowledged);
+}
+
+#[test]
+fn an_idle_journal_settles_however_full_it_is() {
+    for rounds in 1..32 {
+        let memory = Memory::new(1);
+        let mut groups = open_all(&memory).expect("new directories");
+        for _ in 0..rounds {
+            groups[0].commit(1, 8).expect("durable");
+        }
+        let core = &groups[0].log.dir.journal().0;
+        core.settle(); // Writes back.
+        core.settle(); // Records that.
+        assert!(core.gathered().is_settled(), "after {rounds} flushes");
+        groups[0].commit(1, 8).expect("durable");
+        judge(&groups, &memory.power_cut(Loss::All), "used again");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn rounds_are_written_at_the_priority_of_the_host() {
+    let nice = || rustix::process::getpriority_process(None).expect("its own");
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let options = JournalOptions {
+        from_logs: 0,
+        ..SMALL
+    };
+    let journal = Journal::start(crate::Disk::new(root.path()), options).expect("a thread");
+    let (send, seen) = std::sync::mpsc::channel();
+    let report = move || send.send(nice()).expect("the test waits");
+    let ticket = Ticket::new(Some(Arc::new(report)));
+    while !journal.0.gather(1, &[], &ticket) {
+        thread::yield_now();
+    }
+    journal.submit();
+    assert_eq!(seen.recv().expect("called"), nice());
 }

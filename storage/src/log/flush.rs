@@ -143,7 +143,8 @@ impl<D: Dir> Log<D> {
     }
 
     /// For idle moments: records in the marker at the end of the log that everything is durable, so that recovery can
-    /// tell later damage from a torn write. Also writes term and vote to the second slot of the meta file.
+    /// tell later damage from a torn write. Also writes term and vote to the second slot of the meta file. Afterwards the
+    /// directory is complete without the journal of its host.
     ///
     /// Waits for the disk, once for each. Does nothing if they are up to date, or if something still has to be flushed.
     ///
@@ -162,7 +163,11 @@ impl<D: Dir> Log<D> {
             let result = self.write_meta();
             self.poison_on_error(result)?;
         }
-        Ok(())
+        let result = self
+            .dir
+            .leave_journal()
+            .doing("flush the files in", &self.dir.path(""));
+        self.poison_on_error(result)
     }
 
     /// Like [`Log::settle`], without waiting for the disk: starts a flush, which [`Log::poll_flush`] reports. Returns `false` if

@@ -105,6 +105,16 @@ pub trait Dir: Clone + Send + Sync + 'static {
         Ok(())
     }
 
+    /// Writes the journal entries to the files that a start has set aside for this directory. Called before the log is read.
+    fn replay_journal(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Makes everything durable in the files themselves that was flushed through a journal.
+    fn leave_journal(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Creates the flusher for the files of this directory.
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher>;
 
@@ -261,6 +271,8 @@ pub struct FlushOptions {
     pub backend: FlushBackend,
     /// Whether to flush at all. With `false` a flush completes at once and makes nothing durable.
     pub sync: bool,
+    /// The incarnation of the log's directory. A journal records it with each entry.
+    pub incarnation: u64,
     /// Wakes the caller, unless there is a [`Flusher::completion_fd`].
     pub on_complete: Option<OnComplete>,
 }
@@ -270,6 +282,7 @@ impl std::fmt::Debug for FlushOptions {
         f.debug_struct("FlushOptions")
             .field("backend", &self.backend)
             .field("sync", &self.sync)
+            .field("incarnation", &self.incarnation)
             .field("on_complete", &self.on_complete.is_some())
             .finish()
     }

@@ -136,7 +136,7 @@ impl Probe {
                 let options = FlushOptions {
                     backend,
                     sync: true,
-                    on_complete: None,
+                    ..FlushOptions::default()
                 };
                 let flusher = disk.flusher(&options)?;
                 By::Flusher {

@@ -68,6 +68,8 @@ impl<D: Dir> Log<D> {
         let (identity_file, copies) = IdentityFile::read(&dir)?;
         let identity = identity_file.identity;
         identity.check(&dir.path(IDENTITY_NAME), cluster_id, group_id, node_id)?;
+        dir.replay_journal()
+            .doing("replay the journal into", &root)?;
         // A process that died after a rename leaves a name that is visible but not durable. A log that was created just
         // now is durable.
         let sync = options.sync && !is_new;
@@ -101,7 +103,7 @@ impl<D: Dir> Log<D> {
             ..
         } = opening;
         let flusher = dir
-            .flusher(&options.flush_options())
+            .flusher(&options.flush_options(identity.incarnation))
             .doing("start flushing in", &root)?;
         let segment_factory = segment_factory(&dir, &options, &identity, loaded.next_seq);
         let preallocator = Preallocator::new(segment_factory);

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::decision::Action;
+use crate::journal::{Journal, JournalOptions, Journaled};
 use crate::medium::File;
+use crate::medium::memory::Loss;
 use crate::{Disk, Exclusion, HostDirectory, HostIdentity};
 
 /// All versions, the newest last.
@@ -45,7 +47,7 @@ fn options(founding: Option<Membership>) -> Options {
 /// A directory as bytes, by path.
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-fn add_files(files: &mut Files, group: u32, memory: &Memory) {
+fn add_files(files: &mut Files, at: &str, memory: &Memory) {
     for folder in ["", "log", "snap"] {
         for name in memory.list(folder).expect("listed") {
             let name = Path::new(folder).join(name);
@@ -54,13 +56,13 @@ fn add_files(files: &mut Files, group: u32, memory: &Memory) {
             file.read_at(0, &mut bytes).expect("read");
             let is_spare = bytes.starts_with(b"rr segm\n") && bytes[14] == 1;
             if !is_spare {
-                files.insert(Path::new(&format!("group-{group}")).join(name), bytes);
+                files.insert(Path::new(at).join(name), bytes);
             }
         }
     }
 }
 
-/// The directory of a process with two groups, as this build writes it.
+/// The directory of a process with three groups, as this build writes it.
 fn written() -> Files {
     let mut files = Files::new();
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -81,7 +83,7 @@ fn written() -> Files {
     log.flush();
     take(&log.snapshots(), 5, 1, 700).expect("taken");
     log.close().expect("closed");
-    add_files(&mut files, 5, &memory);
+    add_files(&mut files, "group-5", &memory);
 
     // Group 6: joined with a directory that replaces a lost one, and refused by a peer.
     let memory = Memory::new(6);
@@ -98,7 +100,26 @@ fn written() -> Files {
     };
     log.known_peers().exclude(&exclusion).expect("written");
     log.close().expect("closed");
-    add_files(&mut files, 6, &memory);
+    add_files(&mut files, "group-6", &memory);
+
+    // Group 7, after a power failure: only the journal has the records 2 and 3, and the vote.
+    let memory = Memory::new(7);
+    let short = JournalOptions {
+        file_bytes: 16 << 10,
+        from_logs: 1,
+    };
+    let journal = Journal::start(memory.clone(), short).expect("it needs no thread");
+    let dir = Journaled::new(memory.folder("group-7"), Some(journal));
+    let (mut log, _) =
+        Log::open(dir, options(Some(founders())), CLUSTER, 7, NODE).expect("a new directory");
+    log.append_some(1, 1, 100);
+    log.flush();
+    log.append_some(2, 1, 100);
+    log.vote_for(2, 3);
+    log.flush();
+    let left = memory.power_cut(Loss::All);
+    add_files(&mut files, "group-7", &left.folder("group-7"));
+    add_files(&mut files, "", &left);
     files
 }
 
@@ -153,7 +174,7 @@ fn this_build_opens_every_version() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         write_files(dir.path(), &read_files(&golden(version)));
         let host = HostDirectory::open(Disk::new(dir.path()), &host(), true).expect("it opens");
-        assert_eq!(host.groups().expect("listed"), [5, 6], "{version}");
+        assert_eq!(host.groups().expect("listed"), [5, 6, 7], "{version}");
 
         let open = |group| {
             let disk = Disk::new(host.group_path(group));
@@ -176,5 +197,9 @@ fn this_build_opens_every_version() {
         assert!(found.data_loss.is_some_and(|loss| loss.replaces));
         let known = found.excluded.map(|exclusion| exclusion.known);
         assert_eq!(known, Some(0x22), "{version}");
+
+        let (log, found) = open(7);
+        assert_eq!(log.contents(), run(1, 3, 1), "{version}");
+        assert_eq!((found.vote.term, found.vote.voted_for), (2, Some(3)));
     }
 }
