@@ -330,6 +330,7 @@ impl Inner {
     /// Opens no further group, and shuts the open ones down. Returns them by id.
     fn close(&self) -> BTreeMap<u32, Handles> {
         self.groups().is_closing = true;
+        self.threads.env().begin_close();
         let open = self.open_groups();
         for group in open.values() {
             group.shared.request_stop(Stop::Drain);

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use serde_json::json;
 use storage::decision::{Action, Found};
-use storage::inspect::{Inspection, Outcome, Skippable, SmallFile, inspect, skippable};
+use storage::inspect::{
+    Inspection, Outcome, Skippable, SmallFile, inspect, inspect_host, skippable,
+};
 use storage::medium::{Dir, LockError};
 use storage::{Decision, Disk, IdentityFile, Log, Options, Recovered, SkipCommand};
 
@@ -23,8 +25,12 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
             names.join(", ")
         )));
     };
-    // Also without `--yes`: the report would not be true of a running node, or without the records that are in a journal.
-    let _host = lock_host(dir)?;
+    // Also without `--yes`: the report would not be true without the records that are in a journal.
+    if let Some(host) = target::host_of(dir)?
+        && inspect_host(&host)?.has_journal
+    {
+        lock_host(dir)?;
+    }
     let inspection = inspect(dir)?;
     let plan = match args.kind {
         kind if kind.unsafe_accept_shorter_log => accept_shorter_log(&inspection)?,
@@ -36,6 +42,8 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
         } => skip_command(dir, &inspection, index)?,
         _ => forget_peers(&inspection)?,
     };
+    // Also without `--yes`: the report would not be true of a running node.
+    let _host = lock_host(dir)?;
     let lock = lock(dir)?;
     if args.yes {
         let done = match &plan {

@@ -33,11 +33,17 @@ pub(crate) fn groups(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
 
 /// The directory of the process that the group belongs to, if the group is in one.
 pub(crate) fn host_of(group: &Path) -> Result<Option<PathBuf>, CliError> {
-    let group = group
-        .canonicalize()
-        .map_err(|error| CliError::Message(format!("cannot read {}: {error}", group.display())))?;
-    let host = group.parent().filter(|parent| parent.join("host").exists());
-    Ok(host.map(Path::to_owned))
+    let unreadable = |error| CliError::Message(format!("cannot read {}: {error}", group.display()));
+    // A link may lead from a host to another disk, or from elsewhere into a host.
+    let as_given = std::path::absolute(group).map_err(unreadable)?;
+    let resolved = group.canonicalize().map_err(unreadable)?;
+    let is_host = |dir: &&Path| {
+        ["host", "journal-0"]
+            .iter()
+            .any(|name| dir.join(name).is_file())
+    };
+    let mut parents = [as_given.parent(), resolved.parent()].into_iter().flatten();
+    Ok(parents.find(is_host).map(Path::to_owned))
 }
 
 /// Completes a group with the entries in the journal of its host. The caller has locked the host.
@@ -66,7 +72,7 @@ pub(crate) fn host_verdict(host: Option<&HostInspection>) -> Verdict {
 pub(crate) fn host_damage(host: &HostInspection, out: &mut Output) -> Result<(), CliError> {
     if host.has_journal {
         out.line(
-            "  note: there is a journal, and the files of the groups may lack what is in it; the next start writes it back",
+            "  note: there is a journal, and the files of the groups may lack what is in it; each gets that before it opens",
         )?;
     }
     for line in &host.damage {

@@ -141,7 +141,7 @@ impl HostThreads {
         self.rejected.clone()
     }
 
-    pub(super) fn env(&self) -> &Env {
+    pub(crate) fn env(&self) -> &Env {
         &self.env
     }
 

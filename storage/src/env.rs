@@ -113,6 +113,11 @@ impl Env {
         self.flusher.backend()
     }
 
+    /// Announces [`Env::close`]. The logs close faster then, and need the journal until that has succeeded.
+    pub fn begin_close(&self) {
+        self.journal.begin_close();
+    }
+
     /// Writes back what is durable only in the journal, and removes it. For the end, when all logs are closed and the directory is
     /// still locked.
     ///

@@ -21,13 +21,17 @@ fn record_count(group: &Path) -> usize {
 
 #[test]
 fn a_backup_of_one_group_has_the_records_in_the_journal() {
-    let data = after_power_failure();
-    let file = data.path().join("backup").display().to_string();
-    let output = text(&run(
-        &data.path().join("group-7"),
-        &["backup", "--data", &file],
-    ));
-    assert!(output.contains("group 7 up to entry 3"), "{output}");
+    for is_link in [false, true] {
+        let (data, other) = (after_power_failure(), tempfile::tempdir().expect("created"));
+        let group = data.path().join("group-7");
+        if is_link {
+            fs::rename(&group, other.path().join("7")).expect("moved");
+            std::os::unix::fs::symlink(other.path().join("7"), &group).expect("linked");
+        }
+        let file = other.path().join("backup").display().to_string();
+        let output = text(&run(&group, &["backup", "--data", &file]));
+        assert!(output.contains("group 7 up to entry 3"), "{output}");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //! | `excluded` | `exclusion` | which peer refused this directory |
 //!
 //! `small_file` has what they share: header, checksum, version, atomic replacement. `machine_format` is also in snapshots.
+//! `patch` repairs bytes of any file in place.
 
 pub(crate) mod exclusion;
 pub(crate) mod heal;
@@ -18,4 +19,5 @@ pub(crate) mod identity;
 pub(crate) mod known_peers;
 pub(crate) mod machine_format;
 pub(crate) mod meta;
+pub(crate) mod patch;
 pub(crate) mod small_file;

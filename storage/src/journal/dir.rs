@@ -141,16 +141,20 @@ impl<D: Dir> Dir for Journaled<D> {
     }
 
     fn replay_journal(&self) -> io::Result<()> {
-        match &self.journal {
-            Some(journal) => replay_set_aside(&journal.0.root, &self.dir).map_err(io::Error::other),
-            None => Ok(()),
-        }
+        let Some(journal) = &self.journal else {
+            return Ok(());
+        };
+        // After a failed flush, only the journal may have the header of a segment. Recovery would remove that segment as a spare.
+        journal.0.release_all(&self.dir.path(""))?;
+        replay_set_aside(&journal.0.root, &self.dir).map_err(io::Error::other)
     }
 
     fn leave_journal(&self) -> io::Result<()> {
         match &self.journal {
-            Some(journal) => journal.0.release_all(&self.dir.path("")),
-            None => Ok(()),
+            Some(journal) if !journal.0.is_closing.load(Ordering::Relaxed) => {
+                journal.0.release_all(&self.dir.path(""))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -36,7 +36,7 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -88,6 +88,8 @@ struct Core<D: Dir> {
     options: JournalOptions,
     /// Logs whose flush runs, in the journal or without it.
     flushing: AtomicUsize,
+    /// See [`Journal::begin_close`].
+    is_closing: AtomicBool,
     /// Never held during a write or flush.
     gathered: Mutex<Gathered<D::File>>,
     /// The thread waits for a round, others for the end of one.
@@ -122,6 +124,7 @@ impl<D: Dir> Journal<D> {
             prefix,
             options,
             flushing: AtomicUsize::new(0),
+            is_closing: AtomicBool::new(false),
             gathered: Mutex::default(),
             changed: Condvar::new(),
             writer: Mutex::new(None),
@@ -131,13 +134,16 @@ impl<D: Dir> Journal<D> {
         });
         if D::BACKGROUND {
             // Here, because a thread inherits the priority of the one that starts it.
-            let (thread, own) = (
-                thread::Builder::new().name("ringraft-journal".into()),
-                core.clone(),
-            );
+            let thread = thread::Builder::new().name("ringraft-journal".into());
+            let own = core.clone();
             *locked(&core.thread) = Some(thread.spawn(move || own.run())?);
         }
         Ok(Arc::new(Self(core)))
+    }
+
+    /// Lets the logs that close from now on leave their entries to [`Journal::close`], which needs no round for each file.
+    pub(crate) fn begin_close(&self) {
+        self.0.is_closing.store(true, Ordering::Relaxed);
     }
 
     /// Writes everything back and removes the files. All logs are closed.

@@ -9,13 +9,16 @@ use std::path::Path;
 
 use crate::error::{Doing, StorageError};
 use crate::files::identity::IdentityFile;
+use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::journal::format::{
     self, Entry, HEADER_LEN, Kind, MAGIC, NAMES, ROUND_LEN, Round, STEP, State, VERSION,
 };
 use crate::journal::writer;
 use crate::medium::{Dir, File};
-use crate::recovery::segment_reader::patch;
+
+/// Begins the name of a file with entries that were set aside.
+const SET_ASIDE: &str = "journal-of-";
 
 /// Writes what a journal in `root` has to the files below, and removes it. Call it while the directory is locked, before anything
 /// else uses the files. If it ends early, it can be repeated.
@@ -57,27 +60,26 @@ pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
     let Some(file) = open_existing(root, &name)? else {
         return Ok(());
     };
-    let bytes = read(root, &name)?;
-    let damaged = || StorageError::corrupt(&path, 0, "its length or checksum is wrong");
-    let (header, round) = bytes.split_first_chunk().ok_or_else(damaged)?;
-    if let State::InUse { salt } = decode_header(header, &path)? {
-        let round = Round::decode(round, salt).ok_or_else(damaged)?;
-        let entries: Vec<_> = round.entries().map(|(_, entry)| entry).collect();
-        restore(log, "", &entries)?;
-    }
+    restore(log, "", &decode_set_aside(&read(root, &name)?, &path)?)?;
     // A name that returns after a power failure must not bring back old bytes.
     writer::write_header(&file, State::Empty).doing("write", &path)?;
     root.remove(&name).doing("remove", &path)
 }
 
-/// Checks the journal in `root` as [`replay`] does, and changes nothing. Returns whether there is one to replay.
+/// Checks the journal in `root` and the entries that were set aside, and changes nothing. Returns whether there are any to replay.
 pub(crate) fn verify<D: Dir>(root: &D) -> Result<bool, StorageError> {
     let verify = || match state(root)? {
         State::InUse { salt } => Contents::read(root, salt)?.rounds(root).map(|_| true),
         State::Empty => Ok(false),
     };
     // The host may be running. A round that it writes while the files are read looks like a gap, once.
-    verify().or_else(|_| verify())
+    let mut has_entries = verify().or_else(|_| verify())?;
+    for name in root.list("").doing("list", &root.path(""))? {
+        if name.starts_with(SET_ASIDE) && !name.ends_with(".tmp") {
+            has_entries |= !decode_set_aside(&read(root, &name)?, &root.path(&name))?.is_empty();
+        }
+    }
+    Ok(has_entries)
 }
 
 /// The state in the header. A file with neither header nor round was never used: its creation ends with the header.
@@ -253,8 +255,7 @@ fn restore<D: Dir>(dir: &D, folder: &str, entries: &[Entry<'_>]) -> Result<(), S
                 return Err(StorageError::corrupt(path, len, detail));
             }
             // If the rest of the page is unreadable, recovery finds out which records are lost.
-            file.write_at(at, bytes)
-                .or_else(|_| patch(&file, at, bytes))?;
+            patch(&file, at, bytes)?;
         }
         file.sync().doing("flush", path)?;
     }
@@ -280,6 +281,17 @@ fn set_aside<D: Dir>(
     small_file::replace_file(root, &name, bytes.len() as u64, &bytes, &[0], true)
 }
 
+/// The entries in a file of [`set_aside`]. None are left once they were replayed.
+fn decode_set_aside<'a>(bytes: &'a [u8], path: &Path) -> Result<Vec<Entry<'a>>, StorageError> {
+    let damaged = || StorageError::corrupt(path, 0, "its length or checksum is wrong");
+    let (header, round) = bytes.split_first_chunk().ok_or_else(damaged)?;
+    let State::InUse { salt } = decode_header(header, path)? else {
+        return Ok(Vec::new());
+    };
+    let round = Round::decode(round, salt).ok_or_else(damaged)?;
+    Ok(round.entries().map(|(_, entry)| entry).collect())
+}
+
 fn set_aside_name(incarnation: u64) -> String {
-    format!("journal-of-{incarnation:016x}")
+    format!("{SET_ASIDE}{incarnation:016x}")
 }

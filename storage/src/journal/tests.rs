@@ -374,6 +374,7 @@ fn a_log_that_cannot_be_restored_stays_closed_and_the_others_open() {
         groups[1].acknowledged
     );
     left.fail_next_flush(SEGMENT).expect("it is there");
+    assert!(verify(&left).expect("sound"), "entries are left");
     let error = open_all(&left).err().expect("it lacks records").to_string();
     assert!(
         error.contains("replay the journal") && error.contains(SEGMENT),
@@ -454,4 +455,25 @@ fn rounds_are_written_at_the_priority_of_the_host() {
     }
     journal.submit();
     assert_eq!(seen.recv().expect("called"), nice());
+}
+
+#[test]
+fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
+    let (memory, mut groups) = journaled();
+    let mut group = groups.remove(0);
+    while group.log.segments.len() < 2 {
+        group.commit(1, 3000).expect("durable");
+    }
+    let second = "group-1/log/0000000000000002.seg";
+    let on_disk = memory.power_cut(Loss::All).open(second).expect("a spare");
+    memory.fail_next_flush(second).expect("it is there");
+    group.log.settle().expect_err("the flush fails");
+    let evict = |cached: &mut [u8]| on_disk.read_at(0, cached).expect("read");
+    memory.damage(second, evict).expect("it is there");
+    let dir = group.log.dir.clone();
+    drop(group.log);
+    let error = try_open(&dir).expect_err("it lacks a record").to_string();
+    assert!(error.contains("restart the host"), "{error}");
+    let found = open_all(&memory.power_cut(Loss::All)).expect("they open");
+    assert_eq!(found[0].log.contents(), group.acknowledged);
 }

@@ -144,7 +144,7 @@ impl<D: Dir> Log<D> {
 
     /// For idle moments: records in the marker at the end of the log that everything is durable, so that recovery can
     /// tell later damage from a torn write. Also writes term and vote to the second slot of the meta file. Afterwards the
-    /// directory is complete without the journal of its host.
+    /// directory is complete without the journal of its host, unless that is closing, too.
     ///
     /// Waits for the disk, once for each. Does nothing if they are up to date, or if something still has to be flushed.
     ///

@@ -105,7 +105,7 @@ pub trait Dir: Clone + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Writes the journal entries to the files that a start has set aside for this directory. Called before the log is read.
+    /// Completes the files with the entries that a journal still has of them, or fails. Called before the log is read.
     fn replay_journal(&self) -> io::Result<()> {
         Ok(())
     }

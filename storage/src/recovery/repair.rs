@@ -14,6 +14,7 @@ use crate::decision::Decision;
 use crate::error::{Doing, StorageError};
 use crate::files::heal::HealFile;
 use crate::files::identity::Identity;
+use crate::files::patch::patch;
 use crate::log::loaded::Loaded;
 use crate::log::preallocate::Segment;
 use crate::log::segment::View;
@@ -22,7 +23,7 @@ use crate::medium::PAGE;
 use crate::medium::{Dir, File};
 use crate::options::Options;
 use crate::recovery::plan::{self, RecoveryPlan, Rules, TruncationIntent};
-use crate::recovery::segment_reader::{SegmentReader, patch};
+use crate::recovery::segment_reader::SegmentReader;
 use crate::recovery::segments::Candidate;
 
 /// The result of [`recover`].

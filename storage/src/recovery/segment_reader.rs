@@ -5,7 +5,7 @@
 //! [`UnreadablePage`] count as zeros, which are neither record nor marker.
 //!
 //! The kernel can write part of a page only if it can read the rest. So an unreadable page is overwritten as a whole
-//! ([`patch`]), and the disk remaps it.
+//! (`files/patch.rs`), and the disk remaps it.
 
 use std::ops::Range;
 
@@ -198,31 +198,6 @@ impl<F: File> SegmentReader<F> {
         }
         Ok(furthest)
     }
-}
-
-/// Writes `bytes` at `offset` in a place that may be unreadable. If it is, this writes whole pages in one write, with
-/// zeros for the bytes that were lost.
-pub(crate) fn patch<F: File>(file: &F, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
-    let path = file.path();
-    let len = file.length().doing("read the length of", path)?;
-    let end = offset + bytes.len() as u64;
-    let pages = offset / PAGE * PAGE..end.next_multiple_of(PAGE).min(len);
-    let mut source = SegmentReader::new(file.clone(), len);
-    let size = (pages.end - pages.start) as usize;
-    let mut whole = source.bytes(pages.start, size)?[..size].to_vec();
-    // Pages in the middle are overwritten as a whole anyway. Only the pages at the edges need their other bytes.
-    let edges = [
-        pages.start..offset.next_multiple_of(PAGE),
-        end / PAGE * PAGE..pages.end,
-    ];
-    let is_unreadable =
-        |edge: &Range<u64>| !edge.is_empty() && source.unreadable_page(edge.clone()).is_some();
-    if !edges.iter().any(is_unreadable) {
-        return file.write_at(offset, bytes).doing_at("write", path, offset);
-    }
-    whole[(offset - pages.start) as usize..][..bytes.len()].copy_from_slice(bytes);
-    file.write_at(pages.start, &whole)
-        .doing_at("write", path, pages.start)
 }
 
 /// Overwrites unreadable pages in `range` with zeros, so that they can be read again. Returns whether there were any.

@@ -21,11 +21,11 @@
 
 use crate::error::{Doing, StorageError};
 use crate::files::known_peers::KnownPeers;
+use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::log::segment::segment_name;
 use crate::medium::{Dir, File};
 use crate::record::{self, HEADER_LEN, Header, KIND_SKIPPED, Record, u64_at};
-use crate::recovery::segment_reader::patch;
 
 const SKIP_NAME: &str = "skip";
 const LEN: usize = 48 + HEADER_LEN;

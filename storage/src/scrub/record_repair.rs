@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
+use crate::files::patch::patch;
 use crate::log::Log;
 use crate::log::reader::Reader;
 use crate::log::segment::{SegmentHeader, State, View, segment_name};
@@ -28,7 +29,7 @@ use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
 use crate::medium::PAGE;
 use crate::medium::{Dir, File};
 use crate::record;
-use crate::recovery::segment_reader::{SegmentReader, patch};
+use crate::recovery::segment_reader::SegmentReader;
 
 /// The longest run of damaged records that is repaired, in bytes. For a longer one, use a snapshot or restart the node.
 const MAX_RUN_BYTES: usize = 4 << 20;
