@@ -6,6 +6,7 @@
 mod core;
 mod frames;
 mod input;
+mod journal;
 mod membership;
 mod metadata;
 mod recovery;
@@ -35,6 +36,11 @@ pub const TARGETS: &[Target] = &[
         name: "frames",
         check: frames::check,
         seeds: frames::seeds,
+    },
+    Target {
+        name: "journal",
+        check: journal::check,
+        seeds: journal::seeds,
     },
     Target {
         name: "membership",

@@ -501,12 +501,12 @@ impl<D: Dir> Core<D> {
 
     fn close(&self) -> io::Result<()> {
         self.stop();
-        let Some(writer) = locked(&self.writer).take() else {
+        if locked(&self.writer).take().is_none() {
             return Ok(());
-        };
+        }
         let next = self.gathered().next;
         self.write_back(next)?;
-        writer.remove(&self.root)?;
+        writer::remove(&self.root)?;
         let mut gathered = self.gathered();
         gathered.void(next);
         gathered.phase = Phase::Leaving;

@@ -15,6 +15,7 @@ use crate::journal::format::{
     self, Entry, HEADER_LEN, Kind, MAGIC, NAMES, ROUND_LEN, Round, STEP, State, VERSION,
 };
 use crate::journal::writer;
+use crate::log::tail_marker::is_zero;
 use crate::medium::{Dir, File};
 
 /// Begins the name of a file with entries that were set aside.
@@ -30,7 +31,6 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     if !names.iter().any(|name| NAMES.contains(&name.as_str())) {
         return Ok(());
     }
-    let path = root.path(NAMES[0]);
     if let State::InUse { salt } = state(root)? {
         let contents = Contents::read(root, salt)?;
         for ((folder, incarnation), entries) in needed_entries(&contents.rounds(root)?) {
@@ -42,10 +42,8 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
                 set_aside(root, incarnation, &entries)?;
             }
         }
-        let first = root.open(NAMES[0]).doing("open", &path)?;
-        writer::write_header(&first, State::Empty).doing("write", &path)?;
     }
-    writer::remove(root).doing("remove", &path)
+    writer::remove(root).doing("remove", &root.path(NAMES[0]))
 }
 
 /// Writes the entries to the directory `log` that [`replay`] has set aside for it in `root`, if there are any.
@@ -60,7 +58,7 @@ pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
     let Some(file) = open_existing(root, &name)? else {
         return Ok(());
     };
-    restore(log, "", &decode_set_aside(&read(root, &name)?, &path)?)?;
+    restore(log, "", &decode_set_aside(&read(&file)?, &path)?)?;
     // A name that returns after a power failure must not bring back old bytes.
     writer::write_header(&file, State::Empty).doing("write", &path)?;
     root.remove(&name).doing("remove", &path)
@@ -75,28 +73,42 @@ pub(crate) fn verify<D: Dir>(root: &D) -> Result<bool, StorageError> {
     // The host may be running. A round that it writes while the files are read looks like a gap, once.
     let mut has_entries = verify().or_else(|_| verify())?;
     for name in root.list("").doing("list", &root.path(""))? {
-        if name.starts_with(SET_ASIDE) && !name.ends_with(".tmp") {
-            has_entries |= !decode_set_aside(&read(root, &name)?, &root.path(&name))?.is_empty();
+        if name.starts_with(SET_ASIDE)
+            && !name.ends_with(".tmp")
+            && let Some(file) = open_existing(root, &name)?
+        {
+            has_entries |= !decode_set_aside(&read(&file)?, file.path())?.is_empty();
         }
     }
     Ok(has_entries)
 }
 
-/// The state in the header. A file with neither header nor round was never used: its creation ends with the header.
+/// The state in the header. A journal without one must never have been used: its creation ends with the header.
 pub(super) fn state<D: Dir>(root: &D) -> Result<State, StorageError> {
     let path = root.path(NAMES[0]);
-    let Some(file) = open_existing(root, NAMES[0])? else {
-        return Ok(State::Empty);
+    if let Some(header) = writer::read_header(root).doing("read", &path)? {
+        return decode_header(&header, &path);
+    }
+    let [first, second] = read_both(root)?;
+    if let Some(second) = &second {
+        check_length(&path, first.as_deref(), second.len())?;
+    }
+    if ![first, second].iter().flatten().all(|bytes| is_zero(bytes)) {
+        let detail = "the journal has rounds, but no header";
+        return Err(StorageError::corrupt(&path, 0, detail));
+    }
+    Ok(State::Empty)
+}
+
+/// Refuses a file that is missing, or shorter than the other one.
+fn check_length(path: &Path, bytes: Option<&[u8]>, other_len: usize) -> Result<(), StorageError> {
+    let (at, found) = match bytes.map(<[u8]>::len) {
+        None => (0, "missing"),
+        Some(len) if len < other_len || len <= STEP as usize => (len, "truncated"),
+        Some(_) => return Ok(()),
     };
-    let mut front = [0; STEP as usize + ROUND_LEN];
-    if file.length().doing("read the length of", &path)? < front.len() as u64 {
-        return Ok(State::Empty);
-    }
-    file.read_at(0, &mut front).doing("read", &path)?;
-    if front.iter().all(|byte| *byte == 0) {
-        return Ok(State::Empty);
-    }
-    decode_header(front.first_chunk().expect("it is longer"), &path)
+    let detail = format!("the file is {found}, with acknowledged records that may be nowhere else");
+    Err(StorageError::corrupt(path, at as u64, detail))
 }
 
 fn decode_header(header: &[u8; HEADER_LEN], path: &Path) -> Result<State, StorageError> {
@@ -123,7 +135,12 @@ struct Contents {
 
 impl Contents {
     fn read<D: Dir>(root: &D, salt: u64) -> Result<Self, StorageError> {
-        let files = [read(root, NAMES[0])?, read(root, NAMES[1])?];
+        let files = read_both(root)?;
+        let len = files.iter().flatten().map(Vec::len).max().unwrap_or(0);
+        for (name, bytes) in NAMES.iter().zip(&files) {
+            check_length(&root.path(name), bytes.as_deref(), len)?;
+        }
+        let files = files.map(|bytes| bytes.expect("its length was checked"));
         Ok(Self { files, salt })
     }
 
@@ -135,12 +152,16 @@ impl Contents {
     }
 }
 
-fn read<D: Dir>(root: &D, name: &str) -> Result<Vec<u8>, StorageError> {
-    let path = root.path(name);
-    let file = root.open(name).doing("open", &path)?;
-    let len = file.length().doing("read the length of", &path)?;
+/// The bytes of both files, as far as these exist.
+fn read_both<D: Dir>(root: &D) -> Result<[Option<Vec<u8>>; 2], StorageError> {
+    let bytes = |name| open_existing(root, name)?.as_ref().map(read).transpose();
+    Ok([bytes(NAMES[0])?, bytes(NAMES[1])?])
+}
+
+fn read<F: File>(file: &F) -> Result<Vec<u8>, StorageError> {
+    let len = file.length().doing("read the length of", file.path())?;
     let mut bytes = vec![0; len as usize];
-    file.read_at(0, &mut bytes).doing("read", &path)?;
+    file.read_at(0, &mut bytes).doing("read", file.path())?;
     Ok(bytes)
 }
 
@@ -190,13 +211,13 @@ fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usiz
     Ok(rounds)
 }
 
-/// Whether a valid round begins with a higher number than this one.
+/// Whether a valid round ends with a higher number than this one.
 fn has_later_round(files: &[Vec<u8>; 2], salt: u64, number: u64) -> bool {
     files.iter().any(|bytes| {
         (STEP as usize..bytes.len())
             .step_by(STEP as usize)
             .filter_map(|at| Round::decode(&bytes[at..], salt))
-            .any(|round| round.first > number)
+            .any(|round| round.end() > number)
     })
 }
 

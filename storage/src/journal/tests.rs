@@ -402,12 +402,106 @@ fn a_log_with_an_unreadable_page_heals_after_a_replay() {
     assert!(loss.upto >= 3, "{loss:?}");
 }
 
+/// Checks that a start refuses the journal because of this file, and removes nothing.
+#[track_caller]
+fn assert_refused(left: &Memory, name: &str) {
+    let before = left.list("").expect("listed");
+    for outcome in [verify(left).map(drop), replay(left)] {
+        let is_named =
+            matches!(&outcome, Err(StorageError::Corrupt { path, .. }) if path.ends_with(name));
+        assert!(is_named, "{name}: {outcome:?}");
+    }
+    assert_eq!(left.list("").expect("listed"), before);
+}
+
 #[test]
-fn a_journal_whose_header_became_zeros_is_refused() {
-    let left = journaled().0.power_cut(Loss::All);
-    left.damage(NAMES[0], |bytes| bytes[..4096].fill(0))
-        .expect("damaged");
-    assert!(matches!(replay(&left), Err(StorageError::Corrupt { .. })));
+fn a_journal_whose_front_became_zeros_is_refused() {
+    for pages in 1..4 {
+        let left = journaled().0.power_cut(Loss::All);
+        left.damage(NAMES[0], |bytes| bytes[..pages * 4096].fill(0))
+            .expect("damaged");
+        assert_refused(&left, NAMES[0]);
+    }
+}
+
+#[test]
+fn a_journal_that_lacks_a_file_is_refused() {
+    for name in NAMES {
+        let left = journaled().0.power_cut(Loss::All);
+        left.remove(name).expect("removed");
+        assert_refused(&left, name);
+    }
+}
+
+#[test]
+fn a_journal_with_a_truncated_file_is_refused() {
+    for name in NAMES {
+        for len in [3 * 4096, 4096, 10, 0] {
+            let left = journaled().0.power_cut(Loss::All);
+            let mut front = vec![0; len];
+            let whole = left.open(name).expect("it is there");
+            whole.read_at(0, &mut front).expect("read");
+            left.remove(name).expect("removed");
+            let short = left.create_empty(name).expect("created");
+            short.write_at(0, &front).expect("written");
+            assert_refused(&left, name);
+        }
+    }
+}
+
+#[test]
+fn a_damaged_round_without_entries_does_not_hide_the_next_one() {
+    let (memory, mut groups) = journaled();
+    let core = &groups[0].log.dir.journal().0;
+    core.settle(); // Writes back.
+    core.settle(); // Records that, in a round without entries.
+    groups[0].commit(1, 8).expect("durable");
+    let left = memory.power_cut(Loss::All);
+    let damage_last_but_one = |bytes: &mut [u8]| {
+        let mut rounds = bytes.chunks_mut(4096).filter(|page| page[..8] != [0; 8]);
+        rounds.nth_back(1).expect("there are more")[8] ^= 1;
+    };
+    left.damage(NAMES[0], damage_last_but_one).expect("damaged");
+    assert_refused(&left, NAMES[0]);
+}
+
+#[test]
+fn no_two_failures_while_a_journal_is_created_or_removed_prevent_a_start() {
+    const STEPS: u64 = 40;
+    let pairs = (0..STEPS).flat_map(|first| (first..STEPS).map(move |second| (first, second)));
+    for (first, second) in pairs {
+        for fault in [Fault::Io, Fault::PowerOff] {
+            let memory = Memory::new(1);
+            memory.fail_at(first, Fault::Io);
+            memory.fail_at(second, fault);
+            let create = || Writer::create(&memory, 16 << 10);
+            let created = create().or_else(|_| create());
+            let _ = created.and_then(|_| writer::remove(&memory));
+            assert!(memory.steps() <= STEPS, "{} steps", memory.steps());
+            for loss in [Loss::All, Loss::Nothing, Loss::Random(first + second)] {
+                let left = memory.power_cut(loss);
+                replay(&left).unwrap_or_else(|error| panic!("steps {first}, {second}: {error}"));
+                assert!(left.list("").expect("listed").is_empty());
+            }
+        }
+    }
+}
+
+#[test]
+fn logs_that_close_with_their_host_leave_their_entries_to_the_journal() {
+    let (memory, mut groups) = journaled();
+    let dir = groups[0].log.dir.clone();
+    dir.journal().begin_close();
+    for group in &mut groups {
+        group.log.start_settle().expect("begun");
+        group.wait().expect("durable");
+        let before = memory.steps();
+        group.log.settle().expect("settled");
+        assert_eq!(memory.steps(), before, "no flush for each log");
+    }
+    judge(&groups, &memory.power_cut(Loss::All), "while it closes");
+    dir.journal().close().expect("closed");
+    judge(&groups, &memory.power_cut(Loss::All), "closed");
 }
 
 #[test]

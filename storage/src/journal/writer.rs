@@ -1,4 +1,8 @@
 //! Writes rounds to the two files of the journal, which take turns.
+//!
+//! Invariants, by which a start tells a lost file from a creation or removal that ended early:
+//! - The second file exists only while the first one has its full length.
+//! - The header says "in use" only while both have their full length. Until it is written, they hold only zeros.
 
 use std::io;
 
@@ -30,19 +34,17 @@ impl<D: Dir> Writer<D> {
         let create = |name| {
             let file = root.create(name, len)?;
             file.sync()?;
+            root.sync_dir("")?;
             io::Result::Ok(file)
         };
-        let files = create(NAMES[1]).and_then(|second| {
-            let first = create(NAMES[0])?;
-            // A start looks at the journal only if the first file says that it is in use.
+        remove(root)?; // An earlier attempt may have left files.
+        let files = create(NAMES[0]).and_then(|first| {
+            let second = create(NAMES[1])?;
             write_header(&first, State::InUse { salt })?;
-            root.sync_dir("")?;
             Ok([first, second])
         });
-        let files = files.inspect_err(|_| {
-            // Their space may be needed. If that fails too, the next start removes them.
-            NAMES.iter().for_each(|name| drop(root.remove(name)));
-        })?;
+        // Their space may be needed. If that fails too, the next attempt or start removes them.
+        let files = files.inspect_err(|_| drop(remove(root)))?;
         Ok(Self {
             files,
             len,
@@ -104,12 +106,6 @@ impl<D: Dir> Writer<D> {
     pub(super) fn turn_over(&mut self) {
         (self.at, self.position) = (1 - self.at, STEP);
     }
-
-    /// Removes the files, after everything was written back.
-    pub(super) fn remove(self, root: &D) -> io::Result<()> {
-        write_header(&self.files[0], State::Empty)?;
-        remove(root)
-    }
 }
 
 /// Writes the header of the first file, durably.
@@ -119,13 +115,30 @@ pub(super) fn write_header<F: File>(file: &F, state: State) -> io::Result<()> {
     file.sync()
 }
 
-/// Removes the files, whose header says that they are not in use.
+/// The header in the first file. `None` if the file is missing, too short, or begins with zeros.
+pub(super) fn read_header<D: Dir>(root: &D) -> io::Result<Option<[u8; HEADER_LEN]>> {
+    let file = match root.open(NAMES[0]) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut header = [0; HEADER_LEN];
+    if file.length()? >= HEADER_LEN as u64 {
+        file.read_at(0, &mut header)?;
+    }
+    Ok((header != [0; HEADER_LEN]).then_some(header))
+}
+
+/// Removes the files that exist, durably. None of their entries may be needed.
 pub(super) fn remove<D: Dir>(root: &D) -> io::Result<()> {
-    for name in NAMES {
+    if read_header(root)?.is_some() {
+        // Also if it says so already: that may not be durable.
+        write_header(&root.open(NAMES[0])?, State::Empty)?;
+    }
+    for name in NAMES.iter().rev() {
         match root.remove(name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+            _ => root.sync_dir("")?,
         }
     }
-    root.sync_dir("")
+    Ok(())
 }
