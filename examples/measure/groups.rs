@@ -19,8 +19,10 @@ use crate::process::{cpu_seconds, rss_kib, thread_counts};
 
 /// Groups that share the load.
 const MANY: u32 = 64;
-/// Commands in flight in all of them together, and in the single group.
-const IN_FLIGHT: usize = 4096;
+/// Commands in flight in each of them, by default.
+const SHARE: u16 = 64;
+/// Commands in flight in the single group.
+const IN_FLIGHT: usize = MANY as usize * SHARE as usize;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -29,6 +31,9 @@ pub(crate) struct Args {
     /// Measure the costs of this many idle groups instead of the throughput.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5000))]
     groups: Option<u32>,
+    /// Commands in flight in each of the many groups. The goal is for the default: as many in all of them as in the single group.
+    #[arg(long, default_value_t = SHARE, value_parser = clap::value_parser!(u16).range(1..=256))]
+    in_flight: u16,
     /// Length of one measurement.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
@@ -63,6 +68,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
 fn throughput(args: &Args, hosts: &Hosts, figures: &mut Figures) -> Result<(), String> {
     figures.condition("payload", PAYLOAD.len());
     figures.condition("in_flight", IN_FLIGHT);
+    figures.condition("in_flight_in_each_of_many", args.in_flight);
     figures.condition("flush", !args.no_flush);
     let configured = |new: fn(u32, Vec<Member>) -> GroupConfig| {
         move |group, members| {
@@ -77,14 +83,17 @@ fn throughput(args: &Args, hosts: &Hosts, figures: &mut Figures) -> Result<(), S
     let one = hosts.open::<Count>(0..1, configured(GroupConfig::new))?;
     let many = hosts.open::<Count>(1..MANY + 1, configured(GroupConfig::one_of_many))?;
     let mut load_of_one = Load::start(&one, IN_FLIGHT)?;
-    let mut load_of_many = Load::start(&many, IN_FLIGHT / MANY as usize)?;
+    let mut load_of_many = Load::start(&many, args.in_flight.into())?;
     let time = Duration::from_secs(args.seconds);
     let many_groups = format!("{MANY} groups");
     for _ in 0..args.common.rounds {
         let of_one = measure(&mut load_of_one, &one, time, "1 group", figures);
         let of_many = measure(&mut load_of_many, &many, time, &many_groups, figures);
         let ratio = format!("{MANY} groups / 1 group");
-        figures.ratio(ratio, of_many / of_one, Goal::AtLeast(0.8));
+        match args.in_flight == SHARE && !args.no_flush {
+            true => figures.ratio(ratio, of_many / of_one, Goal::AtLeast(0.8)),
+            false => figures.note(ratio, "x", of_many / of_one),
+        }
     }
     Ok(())
 }
@@ -132,6 +141,7 @@ fn idle(
 ) -> Result<(), String> {
     figures.condition("groups", groups);
     let begin = Instant::now();
+    let (threads_without_groups, _) = thread_counts();
     let opened = hosts.open::<Count>(0..groups, GroupConfig::one_of_many)?;
     let open_after = begin.elapsed();
     for group in &opened {
@@ -152,9 +162,10 @@ fn idle(
         let share = (cpu_seconds() - cpu) / begin.elapsed().as_secs_f64();
         figures.note("CPU", "% of a core", share * 100.0);
     }
+    let (threads, workers) = thread_counts(); // Before the metrics endpoint starts its own.
     scrape(args, &opened, hosts.first(), figures)?;
-    let (threads, workers) = thread_counts();
     figures.note("threads", "", threads as f64);
+    figures.set_goal("threads", Goal::AtMost(threads_without_groups as f64));
     figures.note("kernel workers of io_uring", "", workers as f64);
     figures.note("memory (RSS)", "MiB", rss_kib() as f64 / 1024.0);
     figures.set_goal("memory (RSS)", Goal::AtMost(2048.0));

@@ -1,11 +1,12 @@
 //! Counts allocations over all threads of a three-node cluster: after startup an entry causes none, and buffers that
-//! grew for long commands shrink again.
+//! grew for long commands shrink again. Also counts the memory and the threads of many groups.
 
 #[path = "../../benches/three_nodes/mod.rs"]
 mod three_nodes;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -200,6 +201,20 @@ impl StateMachine for Nothing {
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
 }
 
+fn start_hosts(dir: &Path) -> (Vec<Host>, Vec<Member>) {
+    let (mut hosts, mut members) = (Vec::new(), Vec::new());
+    for id in (1..=3).map(NodeId) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let addr = listener.local_addr().expect("it is bound").to_string();
+        let mut config = HostConfig::new(id, dir.join(id.to_string()), addr.clone());
+        config.cluster = "idle".into();
+        config.flush = Flush::Never;
+        hosts.push(Host::start_on(listener, config).expect("the host starts"));
+        members.push(Member::voter(id, addr));
+    }
+    (hosts, members)
+}
+
 /// Opens groups on all hosts, and waits until they rest.
 fn open_groups(hosts: &[Host], ids: std::ops::Range<u32>, members: &[Member]) -> Vec<Node> {
     let open = |id| {
@@ -226,16 +241,7 @@ fn wait_for_rest(nodes: &[Node]) {
 fn an_idle_group_is_small() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (mut hosts, mut members) = (Vec::new(), Vec::new());
-    for id in (1..=3).map(NodeId) {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = listener.local_addr().expect("it is bound").to_string();
-        let mut config = HostConfig::new(id, dir.path().join(id.to_string()), addr.clone());
-        config.cluster = "idle".into();
-        config.flush = Flush::Never;
-        hosts.push(Host::start_on(listener, config).expect("the host starts"));
-        members.push(Member::voter(id, addr));
-    }
+    let (hosts, members) = start_hosts(dir.path());
     let first = open_groups(&hosts, 0..10, &members);
     let before = LIVE.load(Ordering::Relaxed);
     let per_member = |nodes: &[Node]| (LIVE.load(Ordering::Relaxed) - before) / nodes.len() as u64;
@@ -256,4 +262,35 @@ fn an_idle_group_is_small() {
         unused <= MOST_IDLE[0] && used <= MOST_IDLE[1],
         "{unused} and {used} bytes"
     );
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn many_groups_have_no_more_threads_than_one() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let threads = || {
+        let tasks = std::fs::read_dir("/proc/self/task").expect("Linux lists them");
+        let mut names: Vec<_> = tasks
+            .filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok())
+            .filter(|name| name.starts_with("rr") || name.starts_with("ringraft-"))
+            .collect();
+        names.sort();
+        names
+    };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (hosts, members) = start_hosts(dir.path());
+    let _first = open_groups(&hosts, 0..1, &members);
+    let of_one = threads();
+    let nodes = open_groups(&hosts, 1..9, &members);
+    for group in nodes.chunks(3) {
+        // Long enough for the log to prepare its second segment.
+        let proposed = group[0].propose(&[0x5a; 48 << 10]).and_then(Pending::wait);
+        proposed.expect("the group has a leader");
+    }
+    wait_for_rest(&nodes);
+    assert!(!of_one.is_empty());
+    assert_eq!(threads(), of_one);
+    for host in hosts {
+        host.shutdown().expect("it ends in order");
+    }
 }

@@ -30,6 +30,7 @@ impl DiskEnv {
     /// The environment of many logs. That of a single one is the default.
     pub(crate) fn with_flusher(flusher: Arc<FlushService>) -> DiskEnv {
         DiskEnv(Arc::new(Shared {
+            worker: Worker::start(),
             flusher: Some(flusher),
             ..Shared::default()
         }))

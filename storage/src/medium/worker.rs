@@ -15,7 +15,7 @@ pub type Work = Arc<dyn Fn() + Send + Sync>;
 /// Length of the queue. What does not fit is done when the log announces its next job, or needs the result.
 const MAX_WAITING: usize = 1024;
 
-/// Starts its thread with the first job. The thread ends when this is dropped.
+/// The default starts its thread with the first job. The thread ends when this is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Worker(OnceLock<Option<WorkerThread>>);
 
@@ -26,6 +26,11 @@ struct WorkerThread {
 }
 
 impl Worker {
+    /// Starts the thread now. With the first job it would inherit the core to which the appending thread is pinned.
+    pub(crate) fn start() -> Worker {
+        Worker(OnceLock::from(WorkerThread::start()))
+    }
+
     /// Has `work` called soon, unless too much is waiting already. Never blocks.
     pub(crate) fn announce(&self, work: &Work) {
         // If no thread can be started, each log does its jobs when it needs the results.
