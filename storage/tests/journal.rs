@@ -100,8 +100,9 @@ fn a_power_cut_takes_nothing_that_logs_have_flushed_together() {
     for backend in [FlushBackend::Auto, FlushBackend::Thread] {
         let env = Env::start_with(&mounted.0, backend, JOURNAL).expect("a flusher");
         let mut logs: Vec<_> = (0..LOGS).map(|id| open(&env, &mounted.0, id)).collect();
-        // The first flush creates the journal in the background.
-        while !mounted.0.join("journal-0").exists() {
+        // The first flush creates the journal in the background. Its header is written last.
+        let has_header = |bytes: Vec<u8>| bytes.starts_with(b"rr jrnl");
+        while !std::fs::read(mounted.0.join("journal-0")).is_ok_and(has_header) {
             logs.iter_mut().for_each(|log| append(log, 1));
             flush(&env, &mut logs);
         }

@@ -151,7 +151,7 @@ impl Machines {
             ["systemctl", "kill", "--signal", "KILL", "counter"] => {
                 self.get(step.machine).end(Signal::KILL);
             }
-            ["rsync", "-a", from, to] => {
+            ["rsync", "-a", "--delete", from, to] => {
                 fs::create_dir_all(to).expect("a directory");
                 let copied = Command::new("cp")
                     .args(["-a", &format!("{from}."), to])

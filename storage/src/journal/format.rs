@@ -151,6 +151,11 @@ impl<'a> Round<'a> {
         self.first + u64::from(self.count)
     }
 
+    /// Grows with each round that adds entries or makes any void.
+    pub(super) fn progress(&self) -> (u64, u64) {
+        (self.end(), self.live_from)
+    }
+
     /// Its length in the file.
     pub(super) fn step(&self) -> usize {
         (ROUND_LEN + self.entries.len()).next_multiple_of(STEP as usize)

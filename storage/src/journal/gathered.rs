@@ -202,6 +202,11 @@ impl<F: File> Gathered<F> {
         self.is_due = false;
     }
 
+    /// Whether the round makes any entries void.
+    pub(super) fn is_voided_by(&self, round: &Round<F>) -> bool {
+        self.void_below < round.live_from || !round.forgotten.is_empty()
+    }
+
     /// The round is durable.
     pub(super) fn is_durable(&mut self, round: &mut Round<F>) {
         for Forgotten { name, below, .. } in round.forgotten.drain(..) {

@@ -17,6 +17,7 @@
 //!   and not the torn end of the journal.
 //! - A replay never brings back old bytes. Whatever else makes a file durable of which the journal has entries also makes it forget them,
 //!   before it reports success.
+//! - A round that makes entries void counts when another durable one follows it, because damage to the last round goes unnoticed.
 //! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a durable round says so.
 //! - An entry is replayed only into the directory that it came from, and that directory does not open without it.
 //! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
@@ -43,7 +44,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
-use format::NAMES;
+use format::{NAMES, STEP};
 use gathered::{Gathered, Phase, Round, Written};
 pub(crate) use replay::verify;
 pub use replay::{replay, replay_set_aside};
@@ -418,20 +419,26 @@ impl<D: Dir> Core<D> {
             // If this fails, the other file cannot be reused. The logs need the rest of this one to leave the journal.
             drop(self.write_back(in_other));
         }
-        if !writer.has_room(round.bytes.len()) {
+        round.live_from = self.gathered().written_back;
+        let confirmation = usize::from(self.gathered().is_voided_by(round)) * STEP as usize;
+        if !writer.has_room(round.bytes.len() + confirmation) {
             self.write_back(in_other)?;
             if self.gathered().void_below < in_other {
                 self.mark(writer)?;
             }
             writer.turn_over();
+            round.live_from = self.gathered().written_back;
             if D::BACKGROUND {
                 let in_full = writer.end_of_other();
                 // An error is kept for the log, and for the round that needs the file.
                 self.in_background(move |journal| drop(journal.write_back(in_full)));
             }
         }
-        round.live_from = self.gathered().written_back;
-        writer.write(round).map(Some)
+        let file = writer.write(round)?;
+        if self.gathered().is_voided_by(round) {
+            return writer.confirm(round.live_from).map(Some);
+        }
+        Ok(Some(file))
     }
 
     /// Records, durably, which entries are void by now.

@@ -27,8 +27,7 @@ const SET_ASIDE: &str = "journal-of-";
 /// # Errors
 /// [`StorageError::Corrupt`] if the journal is damaged: it may have been the only place of acknowledged records. And `Version`, `Io`.
 pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
-    let names = root.list("").doing("list", &root.path(""))?;
-    if !names.iter().any(|name| NAMES.contains(&name.as_str())) {
+    if open_existing(root, NAMES[0])?.is_none() && open_existing(root, NAMES[1])?.is_none() {
         return Ok(());
     }
     if let State::InUse { salt } = state(root)? {
@@ -190,13 +189,13 @@ fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usiz
         _ => [first, second],
     };
     let Some(last) = new.last().copied() else {
-        return match has_later_round(files, salt, 0) {
+        return match has_later_round(files, salt, (0, 0)) {
             true => Err((newest, STEP)),
             false => Ok(Vec::new()),
         };
     };
     // A valid round that is newer than the last of the chain: the one between them was durable, too.
-    if has_later_round(files, salt, last.end()) {
+    if has_later_round(files, salt, last.progress()) {
         return Err((newest, new_ends_at as u64));
     }
     let begins = new[0].first;
@@ -211,13 +210,13 @@ fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usiz
     Ok(rounds)
 }
 
-/// Whether a valid round ends with a higher number than this one.
-fn has_later_round(files: &[Vec<u8>; 2], salt: u64, number: u64) -> bool {
+/// Whether a valid round is beyond this [`Round::progress`].
+fn has_later_round(files: &[Vec<u8>; 2], salt: u64, progress: (u64, u64)) -> bool {
     files.iter().any(|bytes| {
         (STEP as usize..bytes.len())
             .step_by(STEP as usize)
             .filter_map(|at| Round::decode(&bytes[at..], salt))
-            .any(|round| round.end() > number)
+            .any(|round| round.progress() > progress)
     })
 }
 

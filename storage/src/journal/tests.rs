@@ -187,7 +187,7 @@ fn a_closed_journal_leaves_no_files() {
 fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
     let memory = Memory::new(1);
     let mut groups = open_all(&memory).expect("new directories");
-    for _ in 0..5 {
+    for _ in 0..4 {
         for group in &mut groups {
             group.commit(1, 100).expect("durable");
         }
@@ -210,7 +210,7 @@ fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
         }
     }
     // The last round may be torn, and there is nothing after it. The header and all other rounds are needed.
-    assert_eq!((refused, torn), (14, 2));
+    assert_eq!((refused, torn), (11, 5));
 }
 
 #[test]
@@ -570,4 +570,54 @@ fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
     assert!(error.contains("restart the host"), "{error}");
     let found = open_all(&memory.power_cut(Loss::All)).expect("they open");
     assert_eq!(found[0].log.contents(), group.acknowledged);
+}
+
+/// Damage to the last round passes for a torn write. So no log may rely on that round to keep old bytes away.
+#[test]
+fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
+    type Leave = fn(&Arc<Core<Memory>>, &mut [Group]);
+    let ways: [(&str, Leave); 3] = [
+        ("when idle", |core, _| (0..2).for_each(|_| core.settle())),
+        ("by its own flush", |_, groups| {
+            groups[0].log.dir.leave_journal().expect("flushed");
+        }),
+        ("by a round of another log", |core, groups| {
+            core.settle();
+            groups[1].commit(1, 8).expect("durable");
+        }),
+    ];
+    let vote = |group: &mut Group, term| {
+        group.log.vote_for(term, 1);
+        group.log.flush();
+    };
+    for (way, leave) in ways {
+        let memory = Memory::new(1);
+        let mut groups = open_all(&memory).expect("new directories");
+        (1..=4).for_each(|term| vote(&mut groups[0], term));
+        let core = groups[0].log.dir.journal().0.clone();
+        leave(&core, &mut groups);
+        core.gathered().leave();
+        vote(&mut groups[0], 5);
+        for at in (0..64 << 10).step_by(4096) {
+            let left = memory.power_cut(Loss::All);
+            left.damage(NAMES[0], |bytes| bytes[at + 8] ^= 1)
+                .expect("damaged");
+            match open_all(&left) {
+                Ok(found) => assert_eq!(found[0].log.vote().term, 5, "left {way}, at {at}"),
+                Err(_) => assert_refused(&left, NAMES[0]),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_journal_behind_symbolic_links_is_found() {
+    let [root, elsewhere] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
+    let moved = crate::Disk::new(elsewhere.path());
+    Writer::create(&moved, SMALL.file_bytes).expect("created");
+    for name in NAMES {
+        std::os::unix::fs::symlink(moved.path(name), root.path().join(name)).expect("linked");
+    }
+    replay(&crate::Disk::new(root.path())).expect("replayed");
+    assert!(!verify(&moved).expect("sound"), "it is written back");
 }

@@ -10,6 +10,9 @@ use crate::journal::format::{self, HEADER_LEN, NAMES, ROUND_LEN, STEP, State};
 use crate::journal::gathered::Round;
 use crate::medium::{Dir, File};
 
+/// Length of the two rounds of [`Writer::mark`].
+const MARK_LEN: u64 = 2 * STEP;
+
 pub(super) struct Writer<D: Dir> {
     files: [D::File; 2],
     /// Length of each file.
@@ -59,7 +62,7 @@ impl<D: Dir> Writer<D> {
 
     /// Whether so many bytes fit into the file in use, and a mark after them.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.position + (bytes as u64).next_multiple_of(STEP) + STEP <= self.len
+        self.position + (bytes as u64).next_multiple_of(STEP) + MARK_LEN <= self.len
     }
 
     /// Writes a round, and returns its file.
@@ -90,11 +93,24 @@ impl<D: Dir> Writer<D> {
         Ok(file)
     }
 
+    /// Writes a round without entries, and returns its file.
+    fn write_empty(&mut self, live_from: u64) -> io::Result<D::File> {
+        let mut bytes = [0; ROUND_LEN];
+        format::seal(&mut bytes, self.salt, self.next, 0, live_from);
+        self.put(&bytes)
+    }
+
+    /// Flushes the last round and writes an empty one after it, whose file it returns. Once that is flushed, damage to the
+    /// former does not pass for a torn write.
+    pub(super) fn confirm(&mut self, live_from: u64) -> io::Result<D::File> {
+        self.files[self.at].sync()?;
+        self.write_empty(live_from)
+    }
+
     /// Records, durably, that entries below this number are void.
     pub(super) fn mark(&mut self, below: u64) -> io::Result<()> {
-        let mut bytes = [0; ROUND_LEN];
-        format::seal(&mut bytes, self.salt, self.next, 0, below);
-        self.put(&bytes)?.sync()
+        self.write_empty(below)?;
+        self.confirm(below)?.sync()
     }
 
     /// The number after the last entry in the file that is not in use.
