@@ -52,13 +52,25 @@ impl<F: File> Written<'_, F> {
 }
 
 /// A file of which the journal has entries.
-struct Live<F> {
+#[derive(Clone)]
+pub(super) struct Live<F> {
     /// Stays open, so that the kernel keeps the error of a failed write.
-    file: F,
+    pub(super) file: F,
     /// Numbers of the oldest and the newest entry.
     first: u64,
     last: u64,
     health: Arc<Health>,
+}
+
+impl<F: File> Live<F> {
+    /// Makes the file durable without its entries below this number.
+    pub(super) fn write_back(&self, below: u64) -> io::Result<()> {
+        let flushed = self.health.write_back(&self.file, below.min(self.last + 1));
+        flushed.map_err(|error| {
+            let text = format!("cannot write back {}: {error}", self.file.path().display());
+            io::Error::new(error.kind(), text)
+        })
+    }
 }
 
 pub(super) struct Gathered<F> {
@@ -231,21 +243,20 @@ impl<F: File> Gathered<F> {
     }
 
     /// The files with entries below this number.
-    pub(super) fn to_write_back(&self, below: u64) -> Vec<(F, Arc<Health>)> {
+    pub(super) fn to_write_back(&self, below: u64) -> Vec<Live<F>> {
         self.files(|live| live.first < below)
     }
 
     /// The files below this directory.
-    pub(super) fn files_in(&self, dir: &Path) -> Vec<(F, Arc<Health>)> {
+    pub(super) fn files_in(&self, dir: &Path) -> Vec<Live<F>> {
         self.files(|live| live.file.path().starts_with(dir))
     }
 
     /// In the order of their last entries, so that a simulated run repeats.
-    fn files(&self, is_wanted: impl FnMut(&&Live<F>) -> bool) -> Vec<(F, Arc<Health>)> {
-        let mut wanted: Vec<_> = self.live.values().filter(is_wanted).collect();
+    fn files(&self, is_wanted: impl FnMut(&&Live<F>) -> bool) -> Vec<Live<F>> {
+        let mut wanted: Vec<_> = self.live.values().filter(is_wanted).cloned().collect();
         wanted.sort_unstable_by_key(|live| live.last);
-        let handles = |live: &Live<F>| (live.file.clone(), live.health.clone());
-        wanted.into_iter().map(handles).collect()
+        wanted
     }
 
     /// Takes no more entries: a file could not be written back.
@@ -352,7 +363,7 @@ impl<F: File> Round<F> {
     pub(super) fn flush_apart(&mut self) {
         for apart in self.apart.drain(..) {
             let flushed = match &apart.forgotten {
-                Some((_, health)) => health.sync(&apart.file),
+                Some((at, health)) => health.sync(&apart.file, self.forgotten[*at].below),
                 None => apart.file.sync(),
             };
             let Err(source) = flushed else {

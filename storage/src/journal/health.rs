@@ -3,17 +3,20 @@
 //! The log and the journal both flush such a file. The kernel reports a failed write to one flush only, and drops the data. If the
 //! other flush counted as a success, the journal would void the only copy of acknowledged records. So the flushes of a file take turns,
 //! and all fail after the first failure.
+//!
+//! A file may leave the journal while it waits for its write-back. Its flushes no longer take turns then, so the write-back must
+//! leave it alone.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::medium::File;
 
 #[derive(Default)]
 pub(super) struct Health {
-    /// Held from the start of a flush until its outcome is recorded.
-    flushing: Mutex<()>,
+    /// The file is durable without its entries below this number. Locked from the start of a flush until its outcome is recorded.
+    flushed_below: Mutex<u64>,
     has_failed: AtomicBool,
 }
 
@@ -28,11 +31,30 @@ impl Health {
         }
     }
 
-    /// Flushes the file through one of its handles.
-    pub(super) fn sync(&self, file: &impl File) -> io::Result<()> {
-        let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Flushes the file through one of its handles. All entries below this number were gathered before.
+    pub(super) fn sync(&self, file: &impl File, below: u64) -> io::Result<()> {
+        self.flush(&mut self.lock(), file, below)
+    }
+
+    /// The same, unless an earlier flush has covered these entries.
+    pub(super) fn write_back(&self, file: &impl File, below: u64) -> io::Result<()> {
+        let mut flushed_below = self.lock();
+        if below <= *flushed_below {
+            return self.check();
+        }
+        self.flush(&mut flushed_below, file, below)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, u64> {
+        let locked = self.flushed_below.lock();
+        locked.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn flush(&self, flushed_below: &mut u64, file: &impl File, below: u64) -> io::Result<()> {
         self.check()?;
         let fail = |_: &io::Error| self.has_failed.store(true, Ordering::Release);
-        file.sync().inspect_err(fail)
+        file.sync().inspect_err(fail)?;
+        *flushed_below = below.max(*flushed_below);
+        Ok(())
     }
 }

@@ -63,7 +63,8 @@ const LONGEST_PIECE: usize = 64 << 10;
 /// How a journal is used.
 #[derive(Clone, Copy, Debug)]
 pub struct JournalOptions {
-    /// Length of each of its two files, in bytes: a multiple of 4096. Longer ones are written back less often.
+    /// Length of each of its two files, in bytes: a multiple of 4096, and at least 32 KiB if they are to take turns. Longer
+    /// ones are written back less often.
     pub file_bytes: u64,
     /// How many logs have to flush at the same time. Fewer do without the journal.
     pub from_logs: usize,
@@ -277,7 +278,7 @@ impl<D: Dir> Core<D> {
         let Some(health) = health else {
             return file.sync();
         };
-        health.sync(file)?;
+        health.sync(file, next)?;
         self.forget(name, next)
     }
 
@@ -302,7 +303,7 @@ impl<D: Dir> Core<D> {
     /// Releases all files below this directory.
     fn release_all(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
         let files = self.gathered().files_in(dir);
-        files.iter().try_for_each(|(file, _)| self.sync(file))
+        files.iter().try_for_each(|live| self.sync(&live.file))
     }
 
     fn in_background(self: &Arc<Self>, work: impl Fn(&Arc<Self>) + Send + Sync + 'static) {
@@ -473,13 +474,8 @@ impl<D: Dir> Core<D> {
             return Ok(());
         }
         let files = self.gathered().to_write_back(below);
-        for (file, health) in files {
-            if let Err(error) = health.sync(&file) {
-                self.gathered().leave();
-                let text = format!("cannot write back {}: {error}", file.path().display());
-                return Err(io::Error::new(error.kind(), text));
-            }
-        }
+        let flushed = files.iter().try_for_each(|live| live.write_back(below));
+        flushed.inspect_err(|_| self.gathered().leave())?;
         let mut gathered = self.gathered();
         gathered.written_back = gathered.written_back.max(below);
         Ok(())

@@ -278,6 +278,31 @@ fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
 }
 
 #[test]
+fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal() {
+    type Leave = fn(&mut [Group]) -> Result<(), StorageError>;
+    let ways: [(&str, bool, Leave); 3] = [
+        ("by its log", false, |groups| groups[0].log.settle()),
+        ("beside a round", false, |groups| groups[0].commit(7, 3000)),
+        ("by the journal", true, |groups| groups[1].commit(1, 8)),
+    ];
+    for (way, is_written_back, leave) in ways {
+        let (memory, mut groups) = journaled();
+        let core = groups[0].log.dir.journal().0.clone();
+        if is_written_back {
+            core.settle();
+        }
+        let below = core.gathered().next + 100;
+        let listed = core.gathered().to_write_back(below);
+        leave(&mut groups).expect("flushed");
+        assert!(!core.gathered().has(SEGMENT.as_bytes()), "{way}");
+        memory.fail_next_flush(SEGMENT).expect("it is there");
+        listed.iter().for_each(|live| drop(live.write_back(below)));
+        let flushed = memory.open(SEGMENT).expect("it is there").sync();
+        assert!(flushed.is_err(), "flushed {way}, its log gets no error");
+    }
+}
+
+#[test]
 fn a_command_does_not_pass_for_a_round() {
     // The client has a journal of its own to look at.
     let own = Memory::new(2);

@@ -86,6 +86,8 @@ impl<D: Dir> Writer<D> {
     }
 
     fn put(&mut self, bytes: &[u8]) -> io::Result<D::File> {
+        let end = self.position + bytes.len() as u64;
+        assert!(end <= self.len, "a round ends at {end} of {}", self.len);
         let file = self.files[self.at].clone();
         file.write_at(self.position, bytes)?;
         self.position += (bytes.len() as u64).next_multiple_of(STEP);
