@@ -111,7 +111,7 @@ pub struct Sender<T> {
     /// Slots sent so far.
     sent: u64,
     /// A slot is free for each send before this number, as of the last look at the reader's counter.
-    /// Invariant: at most the capacity ahead of the reader.
+    /// Invariant: at least `sent`, and at most the capacity ahead of the reader.
     limit: u64,
     slot: Box<dyn FnMut() -> T + Send>,
     reader: Waker,
@@ -236,10 +236,9 @@ impl<T: Send + Sync + 'static> Sender<T> {
         self.array.as_ref().map_or(0, |array| array.slots)
     }
 
-    /// The number of free slots as of the last look at the reader's counter. More slots may have been
-    /// sent since than were free then.
+    /// The number of free slots as of the last look at the reader's counter.
     fn known_room(&self) -> usize {
-        self.limit.saturating_sub(self.sent) as usize
+        (self.limit - self.sent) as usize
     }
 
     /// The counters of the ring.
