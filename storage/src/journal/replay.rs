@@ -15,8 +15,8 @@ use crate::journal::format::{
     self, Entry, HEADER_LEN, Kind, MAGIC, NAMES, ROUND_LEN, Round, STEP, State, VERSION,
 };
 use crate::journal::writer;
-use crate::log::tail_marker::is_zero;
 use crate::medium::{Dir, File};
+use crate::record::is_zero;
 
 /// Begins the name of a file with entries that were set aside.
 const SET_ASIDE: &str = "journal-of-";

@@ -12,7 +12,7 @@
 //! A marker is local to this node. No record has its length field, so neither is mistaken for the other. Segment number
 //! and incarnation tell it from old markers in a reused file, and from payloads that look like one.
 
-use crate::record::{u32_at, u64_at};
+use crate::record::{is_zero, u32_at, u64_at};
 
 /// Length of a marker, in bytes.
 pub(crate) const MARKER_LEN: usize = 48;
@@ -133,14 +133,6 @@ impl Furthest {
         self.end = self.end.max(other.end);
         self.tail = self.tail.max(other.tail);
     }
-}
-
-/// Whether all bytes are zero.
-pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    static ZEROS: [u8; 4096] = [0; 4096];
-    bytes
-        .chunks(ZEROS.len())
-        .all(|block| block == &ZEROS[..block.len()])
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@
 use std::ops::Range;
 
 use crate::error::{Doing, StorageError};
-use crate::log::tail_marker::{Furthest, MARKER_LEN, TailMarker, is_zero};
+use crate::log::tail_marker::{Furthest, MARKER_LEN, TailMarker};
 use crate::medium::{File, PAGE, is_medium_error};
-use crate::record::{self, HEADER_LEN, Record, RecordError};
+use crate::record::{self, HEADER_LEN, Record, RecordError, is_zero};
 
 /// Bytes read at once, except for longer records.
 const PIECE: usize = 256 << 10;
