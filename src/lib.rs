@@ -102,43 +102,25 @@
 #![warn(unreachable_pub)]
 
 pub mod admin;
-mod backup;
-#[cfg(feature = "bench")]
-#[doc(hidden)]
-pub mod bench;
-mod changes;
-mod clock;
-mod committed;
 mod config;
-mod election;
 mod entry;
 mod error;
 mod event;
-mod events;
 mod flow;
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub mod fuzzing;
-mod guard;
-mod histogram;
+mod hooks;
 mod host;
-mod machine;
-mod member_change;
 mod node;
-mod process;
-mod queue;
 mod raft;
 mod request;
-mod resources;
+mod runtime;
 pub mod session;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod start;
 mod state_machine;
 mod status;
-mod test_log;
 mod types;
-mod watch;
+mod util;
 mod wire;
 
 /// Compiles and runs the code in the document.
@@ -146,43 +128,49 @@ mod wire;
 #[doc = include_str!("../docs/embedding.md")]
 struct Embedding;
 
-pub use backup::restore;
-pub use committed::{Committed, ReadCommittedError};
+pub use admin::member_change::{MemberChange, MemberChangeError};
 pub use config::Config;
 pub use config::group::{GroupConfig, Lease};
 pub use config::host::{Flush, HostConfig, IdleStrategy, Threads};
 pub use config::start::StartOptions;
-pub use election::Election;
 pub use error::{
     AckMetadataTooLong, ChangeError, Fault, ProposeError, ReadError, RequestError, ResetError,
     ShutdownError, SnapshotError, StartError, StateMachineError, StateMachineFailure,
     TransferError, WaitError,
 };
 pub use event::{Event, EventKind};
-pub use events::Events;
-pub use histogram::Histogram;
-pub use host::driver::Driver;
-pub use host::stored::StoredNode;
-pub use member_change::{MemberChange, MemberChangeError};
+#[cfg(feature = "bench")]
+#[doc(hidden)]
+pub use hooks::bench;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use hooks::fuzzing;
+pub use host::Host;
 #[cfg(feature = "tls")]
 pub use net::TlsFiles;
 pub use net::{Guard, GuardError};
+pub use node::backup::restore;
+pub use node::committed::{Committed, ReadCommittedError};
+pub use node::events::Events;
+pub use node::watch::{NodeState, Watch};
 pub use node::{Consistency, Node};
-pub use process::Host;
 pub use request::completion_queue::{Completion, CompletionQueue, QueueId};
 pub use request::pending::Pending;
 pub use request::token::Reply;
 pub use ringbuf::Notify;
+pub use runtime::driver::Driver;
+pub use runtime::group::stored::StoredNode;
 pub use session::{Session, Sessions};
 #[doc(hidden)]
 pub use state_machine::Kind;
+pub use state_machine::election::Election;
+pub use state_machine::test_log::TestLog;
 pub use state_machine::{Batch, CapturedState, Entry, EntryStamp, Service, StateMachine};
+pub use status::histogram::Histogram;
 pub use status::{
     ChangePhase, ChangeStatus, EventCount, Exclusion, ExclusionCause, FailedRequests, HopStatus,
     PeerStatus, RefusalStatus, Repairs, RingStatus, Role, SlowCalls, SnapshotStatus, Status,
     TransferStatus,
 };
 pub use storage::StorageError;
-pub use test_log::TestLog;
 pub use types::{Index, Member, Members, NewLeader, NodeId, StateDigest, Term};
-pub use watch::{NodeState, Watch};

@@ -8,13 +8,13 @@ use crate::config::Config;
 use crate::config::host::{HostConfig, Threads};
 use crate::config::start::StartOptions;
 use crate::error::StartError;
-use crate::host::build;
-use crate::host::connections::OnClient;
-use crate::host::driver::Driver;
-use crate::host::group::Handles;
-use crate::host::listen::listen;
-use crate::host::threads::HostThreads;
 use crate::node::Node;
+use crate::runtime::build;
+use crate::runtime::connections::OnClient;
+use crate::runtime::driver::Driver;
+use crate::runtime::group::Handles;
+use crate::runtime::listen::listen;
+use crate::runtime::threads::HostThreads;
 use crate::state_machine::StateMachine;
 
 impl Node {

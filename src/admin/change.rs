@@ -4,9 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::admin::hosts::{AdminError, Hosts, PAUSE};
+use crate::admin::member_change::{MemberChange, MemberChangeError};
 use crate::admin::message::{Answer, Command};
 use crate::admin::report::{GroupReport, MemberReport};
-use crate::member_change::{MemberChange, MemberChangeError};
 use crate::types::{Index, Member};
 
 /// What a leader reports about its peers may be out of date by less than this.

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use net::Guard;
 
 use crate::admin::client::Client;
+use crate::admin::member_change::MemberChangeError;
 use crate::admin::message::{Answer, Command, Request};
 use crate::admin::report::{GroupReport, HostReport, MemberReport};
-use crate::member_change::MemberChangeError;
 
 /// How long a host may take to accept a connection, and to report its status.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);

@@ -27,6 +27,7 @@
 mod change;
 mod client;
 mod hosts;
+pub(crate) mod member_change;
 mod message;
 mod report;
 pub(crate) mod server;

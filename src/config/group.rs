@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use storage::{Membership, MembershipError};
 
-use crate::clock::COUNTS_SUSPENSION;
 use crate::config::check::{address_problem, hash, is_same_address, refuse};
 use crate::error::StartError;
 use crate::request::token::MAX_SLOTS;
 use crate::types::{Member, NodeId};
+use crate::util::clock::COUNTS_SUSPENSION;
 
 /// The shortest and the longest election timeout; other deadlines are small multiples of it.
 const ELECTION_TIMEOUTS: std::ops::RangeInclusive<Duration> =

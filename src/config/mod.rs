@@ -14,8 +14,8 @@ use crate::config::check::{hash, refuse};
 use crate::config::group::GroupConfig;
 use crate::config::host::HostConfig;
 use crate::error::StartError;
-use crate::machine::memory_of_machine;
 use crate::types::{Member, NodeId};
+use crate::util::memory_limit::memory_of_machine;
 
 /// The configuration of a node that runs one group. Start from [`Config::new`] and change individual options:
 ///
@@ -129,9 +129,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::clock::COUNTS_SUSPENSION;
     use crate::config::check::{address_problem, is_same_address};
     use crate::config::group::Lease;
+    use crate::util::clock::COUNTS_SUSPENSION;
 
     fn three() -> Config {
         let member = |id| Member::voter(NodeId(id), format!("127.0.0.1:{}", 7100 + id));

@@ -12,12 +12,12 @@ use std::sync::atomic::{Ordering, fence};
 use ringbuf::{Receiver, Take, Waker};
 use storage::{Dir, FlushState, Log, StorageError, Vote};
 
-use crate::clock::micros;
 use crate::error::Fault;
 use crate::flow::rings::{LogOperation, LogWrite};
+use crate::flow::shared::watermarks::AppendWatermarks;
 use crate::flow::shared::{Shared, Stop};
-use crate::flow::watermarks::AppendWatermarks;
 use crate::request::latency::Stamp;
+use crate::util::clock::micros;
 
 /// How long after the last write the log is settled: its tail marker then says that all of it is durable.
 const SETTLE_AFTER_US: u64 = 50_000;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use ringbuf::Receiver;
 
-use crate::changes::Changes;
+use crate::event::notifier::Changes;
 use crate::request::sinks::{Answered, TURN};
 use crate::request::table::Table;
 use crate::request::token::Token;

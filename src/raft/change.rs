@@ -27,7 +27,7 @@
 //! (`testdata/leader_removed.txt`). Followers that learn of this commit do not wait for their full election timeout either.
 
 use crate::raft::quorum::contains_all;
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::{Core, EntrySizes, Membership, Proposed, Role};
 
 /// Why a change was not begun. Nothing has changed then.

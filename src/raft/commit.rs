@@ -6,7 +6,7 @@
 //! The leader's disk is one voter among the others (§10.2.1): an entry can be committed before the leader's own flush.
 
 use crate::raft::membership::Memberships;
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::{Core, Output};
 
 impl Core {

@@ -8,7 +8,7 @@
 //! shorten it.
 
 use crate::raft::quorum::Tally;
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::writes::Action;
 use crate::raft::{Core, EntrySizes, Message, Output, Role};
 

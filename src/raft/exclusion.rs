@@ -24,7 +24,7 @@
 //! Tests: `tests/exclusion.rs`.
 
 use crate::raft::membership::Memberships;
-use crate::raft::rest::Rest;
+use crate::raft::quiesce::Rest;
 use crate::raft::{Core, Membership, Role};
 
 impl Core {

@@ -8,7 +8,7 @@
 
 use crate::raft::message::{Append, Outcome};
 use crate::raft::progress::Mode;
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::{Core, EntrySizes, Membership, Message, Output, Role};
 
 /// Limit on the appends to one peer per input. The next reply allows as many again, so the window still fills up, and the

@@ -19,7 +19,7 @@
 //!   that is paused in between only shortens the lease or lengthens the grant.
 //! - A leader that steps down has no lease. Check-quorum, which a lease depends on, cannot be switched off.
 //! - A new membership ends the lease: the next leader may need no voter that has granted it (`membership.rs`). So does a transfer
-//!   of the leadership, in which these voters vote nevertheless (`transfer.rs`).
+//!   of the leadership, in which these voters vote nevertheless (`leader_transfer.rs`).
 //!
 //! # Why such a read is linearizable
 //!

@@ -6,11 +6,11 @@
 //!
 //! Nothing here protects against the others: among themselves they can still elect a leader, and its log contradicts this one. So the
 //! caller makes sure that the node hears no earlier member again, before it calls [`Core::begin_reset`]: the group has a new number
-//! (`src/flow/network/presence.rs`), and messages that had arrived before are dropped (`src/flow/consensus/reset.rs`).
+//! (`src/flow/network/presence.rs`), and messages that had arrived before are dropped (`src/flow/consensus/reset_members.rs`).
 //!
 //! `testdata/members_reset.txt`
 
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::{Core, Membership, Proposed, Role};
 
 /// Why a node does not go on alone. Nothing has changed then.

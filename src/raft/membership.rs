@@ -31,7 +31,7 @@
 //! removed too, it asks them for ever, which disturbs nobody.
 
 use crate::raft::progress::Progress;
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::{Core, MAX_INDEX, Membership, Message, Role};
 
 /// For how many election timeouts a leader still sends the log to a node that is no longer a member, so that it learns that.

@@ -101,7 +101,7 @@ pub(crate) enum Message {
         round: u64,
     },
     /// In place of a heartbeat: the leader has nothing to do, its log ends with the committed entry `commit`, and it will send no
-    /// heartbeats when all have accepted this offer (`rest.rs`).
+    /// heartbeats when all have accepted this offer (`quiesce.rs`).
     Rest {
         term: u64,
         commit: u64,

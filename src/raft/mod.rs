@@ -27,15 +27,15 @@
 //! | `change.rs` | **membership changes**: learners, joint consensus | 4.2.1, 4.3 |
 //! | `read.rs` | **linearizable reads**: read index | 6.4 |
 //! | `lease.rs` | linearizable reads by a leader lease | 6.4.1 |
-//! | `transfer.rs` | leadership transfer | 3.10 |
-//! | `rest.rs` | an idle group sends no heartbeats | not there |
+//! | `leader_transfer.rs` | leadership transfer | 3.10 |
+//! | `quiesce.rs` | an idle group sends no heartbeats | not there |
 //! | `priority.rs` | which voters should lead | not there |
 //! | `snapshot.rs` | log compaction, a follower behind the log | 5 |
 //! | `heal.rs` | a node that has lost durable data | not there |
 //! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow from it | not there |
 //! | `exclusion.rs` | a node with the wrong directory; founding | not there |
 //! | `lost_majority.rs` | a node that goes on alone | not there |
-//! | `transition.rs` | a record of the steps, for the simulator | |
+//! | `trace.rs` | a record of the steps, for the simulator | |
 //!
 //! `testdata/*.txt` are short stories in which every message can be followed; `figure_8.txt` and `election_3.txt` are good
 //! ones to begin with.
@@ -48,6 +48,7 @@ mod exclusion;
 mod follower;
 mod heal;
 mod leader;
+mod leader_transfer;
 mod lease;
 mod log;
 mod lost_majority;
@@ -56,15 +57,14 @@ mod message;
 mod output;
 mod priority;
 mod progress;
+mod quiesce;
 mod quorum;
 mod read;
-mod rest;
 mod rng;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-mod transfer;
-mod transition;
+mod trace;
 mod vote;
 mod writes;
 
@@ -73,26 +73,26 @@ use std::fmt;
 
 pub(crate) use self::change::ChangeRefused;
 pub(crate) use self::heal::DataLoss;
+pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
 pub(crate) use self::lost_majority::ResetRefused;
 pub(crate) use self::message::{Append, MAX_RUNS, Message, Outcome};
 pub(crate) use self::output::Output;
 pub(crate) use self::quorum::Membership;
-pub(crate) use self::transfer::TransferRefused;
-pub(crate) use self::transition::Step;
+pub(crate) use self::trace::Step;
 #[cfg(feature = "sim")]
-pub(crate) use self::transition::Transition;
+pub(crate) use self::trace::Transition;
 
 use self::heal::{HealRequests, LostVote};
+use self::leader_transfer::{Pause, Transfer};
 use self::lease::Lease;
 use self::log::TermRuns;
 use self::membership::Memberships;
 use self::priority::Preference;
 use self::progress::Progress;
+use self::quiesce::Rest;
 use self::read::Reads;
-use self::rest::Rest;
 use self::rng::Rng;
-use self::transfer::{Pause, Transfer};
 use self::writes::{Action, Writes};
 
 /// Exclusive upper bound for terms and indexes from peers. Sums of smaller ones do not overflow.
@@ -249,7 +249,7 @@ pub(crate) struct Core {
     now_us: u64,
     outputs: VecDeque<Output>,
     #[cfg(feature = "sim")]
-    recorded: transition::Recorded,
+    recorded: trace::Recorded,
 }
 
 /// Entry points. Each takes the time, which must not go backwards.
@@ -526,7 +526,7 @@ impl Core {
 
     // Further entry points: `read` in `read.rs`; `observe_clock` in `lease.rs`; `compact` and `snapshot_*` in `snapshot.rs`;
     // `exclude` and `wait_to_join` in `exclusion.rs`; `plan_change`, `due_membership` and `append_membership` in `change.rs`; `transfer` in
-    // `transfer.rs`; `check_reset`, `begin_reset` and `reset_members` in `lost_majority.rs`.
+    // `leader_transfer.rs`; `check_reset`, `begin_reset` and `reset_members` in `lost_majority.rs`.
 
     /// The next action for the caller.
     pub(crate) fn pop_output(&mut self) -> Option<Output> {

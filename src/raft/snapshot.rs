@@ -10,7 +10,7 @@
 use crate::raft::membership::Memberships;
 use crate::raft::message::Outcome;
 use crate::raft::progress::Mode;
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output, Role};
 
 /// On any node.

@@ -6,9 +6,9 @@
 //!   entries compares with the log it may have had (`heal.rs`).
 //! - A node that hears from its leader ignores candidates of later terms and does not adopt their term (stickiness, §4.2.3;
 //!   `testdata/stickiness.txt`). So does a node that has granted its leader a lease (`lease.rs`). An election for which the leader
-//!   itself has asked is the exception (`transfer.rs`).
+//!   itself has asked is the exception (`leader_transfer.rs`).
 
-use crate::raft::transition::Step;
+use crate::raft::trace::Step;
 use crate::raft::{Core, Message, Role};
 
 impl Core {

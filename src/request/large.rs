@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::queue::Queue;
+use crate::util::lazy_queue::Queue;
 
 /// Size classes: the length of a buffer, and the most spare ones (4 MiB, 8 MiB and 16 MiB in total), or fewer if all of them could not
 /// wait at the same time. A longer command gets a buffer of its own length, which is not reused.

@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::clock::Clock;
-use crate::histogram::Histogram;
 use crate::status::HopStatus;
+use crate::status::histogram::Histogram;
+use crate::util::clock::Clock;
 
 /// A point on the path of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use atomic_waker::AtomicWaker;
 
-use crate::clock;
 use crate::error::WaitError;
+use crate::util::clock;
 
 thread_local! {
     /// Made once per thread, so that waiting allocates nothing.

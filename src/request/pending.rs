@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use crate::clock::deadline;
 use crate::error::ProposeError;
-use crate::guard;
 use crate::request::failure::Failure;
 use crate::request::park::park_until;
 use crate::request::table::{DONE, LEFT, OPEN, Slot, Table};
 use crate::request::token::{Reply, Token};
 use crate::types::{NewLeader, NodeId};
+use crate::util::clock::deadline;
+use crate::util::panic;
 
 type Callback<E, T> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
@@ -258,7 +258,7 @@ impl<E, T> RunOnce<E, T> {
         let result = self.table.collect(self.token);
         let result = result.map(self.read).map_err(self.convert);
         if let Some(callback) = callback {
-            guard::contain("a callback of Pending::on_complete", || callback(result));
+            panic::contain("a callback of Pending::on_complete", || callback(result));
         }
         true
     }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use atomic_waker::AtomicWaker;
 use ringbuf::Waker;
 
-use crate::guard;
+use crate::util::panic;
 
 /// The time between two looks, and the shortest pause.
 const LOOK_EVERY_US: u64 = 1_000;
@@ -151,7 +151,7 @@ impl WaitingTasks {
 
 fn wake(turns: &[Arc<Turn>]) {
     for turn in turns {
-        guard::contain("the waker of a task that waits for room", || {
+        panic::contain("the waker of a task that waits for room", || {
             turn.task.wake()
         });
     }

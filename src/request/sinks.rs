@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringbuf::{ManySender, Notify, Receiver, Sleeper, Waker};
 
-use crate::guard;
 use crate::request::own_thread;
 use crate::request::token::Token;
+use crate::util::panic;
 
 /// The most answers delivered in one turn. A ring with many writers is read best in large batches.
 pub(crate) const TURN: usize = 4096;
@@ -97,7 +97,7 @@ impl Notifiers {
     fn notify_queue(&self, at: usize) {
         let notify = self.place(at).clone();
         if let Some(notify) = notify {
-            guard::contain("the notify of a completion queue", || notify.notify());
+            panic::contain("the notify of a completion queue", || notify.notify());
         }
     }
 

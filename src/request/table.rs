@@ -25,7 +25,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use atomic_waker::AtomicWaker;
 use crossbeam_utils::CachePadded;
 
-use crate::guard;
 use crate::request::failure::{Failure, FailureCounts};
 use crate::request::latency::Hops;
 use crate::request::own_thread::HostNumber;
@@ -34,6 +33,7 @@ use crate::request::sinks::{SinkId, Sinks};
 use crate::request::slots::Slots;
 use crate::request::token::{ROUND_MASK, Reply, SLOT_BITS, Token};
 use crate::types::Index;
+use crate::util::panic;
 
 pub(super) const FREE: u64 = 0;
 pub(super) const OPEN: u64 = 1;
@@ -85,7 +85,7 @@ impl Slot {
     /// Wakes the thread, the task or the callback that waits for the answer.
     fn wake(&self) {
         self.unpark.wake();
-        guard::contain("the waker of a request", || self.waker.wake());
+        panic::contain("the waker of a request", || self.waker.wake());
     }
 }
 

@@ -8,7 +8,6 @@ use std::task::{Context, Wake, Waker};
 
 use ringbuf::Receiver;
 
-use crate::clock::Clock;
 use crate::error::ProposeError;
 use crate::request::completion_queue::CompletionQueue;
 use crate::request::latency::Hops;
@@ -17,6 +16,7 @@ use crate::request::pending::Pending;
 use crate::request::sinks::{Answered, Sinks};
 use crate::request::table::{Caller, Table};
 use crate::request::token::Reply;
+use crate::util::clock::Clock;
 
 const SLOTS: usize = 64;
 

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use ringbuf::Gauge;
 
-use crate::changes::Changes;
-use crate::clock::micros;
 use crate::config::Config;
+use crate::event::notifier::Changes;
 use crate::request::table::Table;
+use crate::util::clock::micros;
 
 /// The least time between two searches for expired requests.
 const SEARCH_EVERY_US: u64 = 10_000;

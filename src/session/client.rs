@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use ringraft_session::{Answer, Request, Sequence, SequenceTracker};
 
-use crate::clock::{deadline, time_left};
 use crate::error::ProposeError;
 use crate::node::Node;
 use crate::request::token::Reply;
+use crate::util::clock::{deadline, time_left};
 
 /// One attempt waits at most this fraction of the session's limit before the next node is tried.
 const ATTEMPTS: u32 = 4;

@@ -25,9 +25,9 @@ use std::sync::Arc;
 use ringraft_session::{Answer, Request, Sequence, SessionLimits};
 
 use super::SessionMetrics;
-use crate::clock::micros;
 use crate::state_machine::Entry;
 use crate::types::Index;
+use crate::util::clock::micros;
 
 /// Longest answer that is stored in the ring itself.
 pub(super) const SHORT_BYTES: usize = 22;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::{Answer, MAX_WINDOW, Request, Sequence, SessionLimits, Sessions};
 use crate::state_machine::Lend;
+use crate::state_machine::test_log::TestLog;
 use crate::state_machine::{Batch, CapturedState, Entry, StateMachine};
-use crate::test_log::TestLog;
 use crate::types::{Index, NodeId};
 
 /// Feeds entries to a state machine without a log, and collects its answers.

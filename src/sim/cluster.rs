@@ -10,7 +10,7 @@ use crate::sim::rng::{Rng, digest};
 use crate::sim::service::{AnsweredQuery, Service, SharedService};
 use crate::sim::{Options, Report, run, run_traced};
 use crate::state_machine::StateMachine;
-use crate::test_log::TestLog;
+use crate::state_machine::test_log::TestLog;
 
 /// The environment variable with the seed to which [`Cluster::check`] restricts itself.
 const SEED_VARIABLE: &str = "RINGRAFT_SEED";

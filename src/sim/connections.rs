@@ -93,7 +93,7 @@ impl SimConnections {
         self.announce();
     }
 
-    /// Passes what has arrived to the groups, in the same order as `host/connections.rs`.
+    /// Passes what has arrived to the groups, in the same order as `runtime/connections.rs`.
     pub(crate) fn receive(&mut self, groups: &mut impl OpenGroups) -> usize {
         let taken = self.multiplexer.deliver_events(groups);
         let received = self.poll(groups);

@@ -55,8 +55,8 @@ pub use self::test_cluster::TestCluster;
 
 use self::service::SharedService;
 use self::world::World;
-use crate::guard::text;
 use crate::types::Index;
+use crate::util::panic::text;
 
 /// The most groups of a run.
 pub const MAX_GROUPS: usize = 16;

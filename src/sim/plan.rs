@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::config::group::{GroupConfig, Lease};
-use crate::host::rings::RingSizes;
+use crate::runtime::group::rings::RingSizes;
 use crate::session::SessionLimits;
 use crate::sim::network::NetworkConditions;
 use crate::sim::rng::Rng;

@@ -1,7 +1,7 @@
 //! Format levels: what a node can read. Each node announces its level (`presence.rs`).
 //!
 //! A node sends a message only to a peer that has announced the level of its kind. It appends an entry, or writes a snapshot, only
-//! when all members have (`flow/peer_levels.rs`). So nodes of different versions work together while a cluster is upgraded. A release
+//! when all members have (`flow/shared/peer_levels.rs`). So nodes of different versions work together while a cluster is upgraded. A release
 //! that adds such a kind adds a level, and a row in `docs/wire_format.md`.
 
 /// A set of kinds of entries, messages and snapshots. It includes those of all lower levels.

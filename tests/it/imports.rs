@@ -508,7 +508,7 @@ fn no_files_import_each_other_in_a_circle() {
         ("ringbuf/src", 5),
         ("storage/src", 50),
         ("net/src", 15),
-        ("src/session/protocol/src", 4),
+        ("session/src", 4),
         ("cli/src", 5),
         ("services/monitoring/src", 5),
         ("services/zookeeper/src", 15),

@@ -91,7 +91,7 @@ fn log_lines() -> Vec<LogLine> {
 const WITHOUT_NODE: [&str; 4] = [
     "net/src/event_loop.rs",
     "net/src/waker.rs",
-    "src/guard.rs",
+    "src/util/panic.rs",
     "src/session/table.rs",
 ];
 

@@ -62,7 +62,7 @@ const MANIFESTS: [&str; 9] = [
     "ringbuf/Cargo.toml",
     "storage/Cargo.toml",
     "net/Cargo.toml",
-    "src/session/protocol/Cargo.toml",
+    "session/Cargo.toml",
     "services/monitoring/Cargo.toml",
     "services/zookeeper/Cargo.toml",
     "services/nacos/Cargo.toml",

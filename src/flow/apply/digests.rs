@@ -8,11 +8,11 @@ use std::io;
 
 use ringbuf::Waker;
 
-use crate::clock::micros;
 use crate::config::group::GroupConfig;
 use crate::error::Fault;
 use crate::flow::apply::{Apply, guard, here};
 use crate::types::Index;
+use crate::util::clock::micros;
 
 const INTERVAL: u64 = 1024;
 const NEVER: u64 = u64::MAX;

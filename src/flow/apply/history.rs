@@ -1,4 +1,4 @@
-//! A state that is ahead of the log at the start (`host/restore.rs`): its last entry is compared with that of the group as soon as the
+//! A state that is ahead of the log at the start (`runtime/group/restore.rs`): its last entry is compared with that of the group as soon as the
 //! log has it. No read is answered before.
 
 use storage::Reader;

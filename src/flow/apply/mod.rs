@@ -31,17 +31,17 @@ use crate::flow::apply::digests::DigestTrigger;
 use crate::flow::apply::settings::{Founding, OwnSettings};
 use crate::flow::apply::snapshot_trigger::SnapshotTrigger;
 use crate::flow::apply::waiting::WaitingReads;
-use crate::flow::log_limiter::LogLimiter;
 use crate::flow::rings::ApplyEvent;
+use crate::flow::shared::slow_calls::MachineCall;
+use crate::flow::shared::watermarks::ApplyWatermarks;
 use crate::flow::shared::{Shared, Stop};
-use crate::flow::slow_calls::MachineCall;
-use crate::flow::watermarks::ApplyWatermarks;
-use crate::guard::{self, text};
 use crate::request::failure::Failure;
 use crate::request::latency::Stamp;
 use crate::request::token::Token;
 use crate::state_machine::{Batch, EntryStamp, StateMachine, Taken};
 use crate::types::{Index, Term};
+use crate::util::log_limiter::LogLimiter;
+use crate::util::panic::{self, text};
 
 /// Capacity of the reply buffer: at first, and at most while the stage is idle.
 const FIRST_REPLY_BYTES: usize = 4 << 10;
@@ -60,7 +60,7 @@ pub(crate) struct Apply {
     leadership: VecDeque<ApplyEvent>,
     shared: Arc<Shared>,
     consensus: Waker,
-    /// The state contains everything up to this index. It may start ahead of the log, see `host/restore.rs`.
+    /// The state contains everything up to this index. It may start ahead of the log, see `runtime/group/restore.rs`.
     applied: Index,
     /// The last entry of a state that is ahead of the log, until it is compared with the log (`history.rs`).
     unverified: Option<Box<EntryStamp>>,
@@ -421,7 +421,7 @@ impl Apply {
                 let line = self.log_limiter.allow(shared.clock.now_us(), node.into());
                 if let Some(suppressed) = line {
                     let message = text(&**panic);
-                    guard::log(|| {
+                    panic::log(|| {
                         tracing::error!(
                             node,
                             group,

@@ -12,7 +12,6 @@ use ringbuf::ManySender;
 use storage::record::Header;
 use storage::{Dir, Settings, SettingsFile};
 
-use crate::clock::micros;
 use crate::config::Config;
 use crate::error::{ProposeError, StartError};
 use crate::flow::rings::{Proposal, ProposalKind};
@@ -21,6 +20,7 @@ use crate::request::pending::Pending;
 use crate::request::table::{Caller, WAITING_CALLER};
 use crate::state_machine::{Entry, Lend, StateMachine};
 use crate::types::NodeId;
+use crate::util::clock::micros;
 
 /// The settings of this node's state machine, encoded.
 pub(crate) fn configured(machine: &dyn StateMachine) -> Vec<u8> {

@@ -1,8 +1,8 @@
 //! Decides when the next snapshot is due.
 
-use crate::clock::micros;
 use crate::config::Config;
 use crate::types::Index;
+use crate::util::clock::micros;
 
 /// What was applied since the last snapshot, and the limits of that.
 #[derive(Debug)]

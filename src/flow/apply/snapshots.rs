@@ -11,7 +11,7 @@ use crate::flow::apply::{Apply, guard, here};
 use crate::flow::handoff::{Job, Returned};
 use crate::flow::rings::ApplyEvent;
 use crate::flow::shared::Stop;
-use crate::flow::slow_calls::MachineCall;
+use crate::flow::shared::slow_calls::MachineCall;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::Index;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use storage::{Dir, SnapshotId, SnapshotMeta, SnapshotReader, Snapshots, StorageError};
 
 use crate::error::{Fault, StartError, StateMachineError, StateMachineFailure};
-use crate::guard::text;
 use crate::state_machine::StateMachine;
 use crate::types::Index;
+use crate::util::panic::text;
 
 /// Why a snapshot did not become the state.
 pub(crate) enum RestoreError {

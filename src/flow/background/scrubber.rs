@@ -16,11 +16,11 @@ use storage::scrub::Scrub;
 use storage::scrub::record_repair::{RecordRepair, RepairError, RepairedRecords};
 use storage::{Dir, SnapshotId, Snapshots};
 
-use crate::clock::micros;
 use crate::config::Config;
-use crate::flow::repair_request::{RepairRequest, Wanted};
+use crate::flow::handoff::repair_request::{RepairRequest, Wanted};
 use crate::flow::shared::Shared;
 use crate::types::Index;
+use crate::util::clock::micros;
 
 /// How often the scrubber reads on during a pass.
 const STEP_US: u64 = 250_000;

@@ -23,17 +23,17 @@ use crate::config::Config;
 use crate::error::Fault;
 use crate::flow::background::restore::{open, restore};
 use crate::flow::background::scrubber::{Damage, ScrubEvent, Scrubber};
+use crate::flow::handoff::repair_request::RepairRequest;
 use crate::flow::handoff::{Job, Returned};
-use crate::flow::pace::Pace;
-use crate::flow::repair_request::RepairRequest;
+use crate::flow::shared::slow_calls::MachineCall;
+use crate::flow::shared::watermarks::BackgroundWatermarks;
 use crate::flow::shared::{Shared, Stop};
-use crate::flow::slow_calls::MachineCall;
-use crate::flow::watermarks::BackgroundWatermarks;
-use crate::guard::text;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::state_machine::{CapturedState, StateMachine};
 use crate::types::Index;
+use crate::util::panic::text;
+use crate::util::rate_limit::Pace;
 
 /// Pause between two pieces of a pruned snapshot that are freed, so that the log gets its turn on the disk.
 const RECLAIM_US: u64 = 2_000;

@@ -4,7 +4,7 @@
 use storage::Reader;
 use storage::record::encoded_len;
 
-use crate::flow::watermarks::Watermarks;
+use crate::flow::shared::watermarks::Watermarks;
 use crate::raft;
 
 /// Entries whose sizes are kept at first. A group with little traffic needs no more.
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
     use crate::entry::KIND_TERM_START;
-    use crate::flow::watermarks::watermarks;
+    use crate::flow::shared::watermarks::watermarks;
     use crate::raft::EntrySizes;
 
     /// Neither a commit by other nodes nor a write that may be truncated is enough.

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use storage::{Member, Membership};
 
 use crate::flow::consensus::Engine;
+use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::life_cycle::reconcile::{Group, Step};
 use crate::flow::life_cycle::wish::{Wish, is_as_listed};
-use crate::flow::peer_files::UpdateRequest;
 use crate::flow::shared::Stop;
 use crate::request::token::Token;
 use crate::wire::standing::Standing;

@@ -9,13 +9,14 @@
 //! messages and reads still find room on ring 3 when entries and proposals do not: a slow disk holds up no read.
 //!
 //! This file has the inputs and [`act`](Engine::act); `proposals.rs` makes batches, `reads.rs` finds the index of each read,
-//! `members.rs` changes the members, `member_list.rs` does so by itself, `reset.rs` makes this node leave its group,
+//! `members.rs` changes the members, `member_list.rs` does so by itself, `reset_members.rs` makes this node leave its group,
 //! `leadership.rs` lets another node lead, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened.
 
 mod events;
 mod held;
 mod leadership;
+pub(crate) mod log_clock;
 pub(crate) mod log_sizes;
 mod lost_forwards;
 pub(crate) mod member_list;
@@ -23,7 +24,7 @@ mod members;
 mod proposals;
 mod publish;
 mod reads;
-mod reset;
+mod reset_members;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,35 +34,35 @@ use ringbuf::{Receiver, Sender, Take, Waker};
 use storage::Membership;
 use storage::record::{self, Header};
 
-use crate::clock::micros;
 use crate::config::Config;
 use crate::entry::KIND_TERM_START;
 use crate::event::EventWriter;
 use crate::flow::consensus::events::EventRecorder;
 use crate::flow::consensus::held::HeldWrites;
 use crate::flow::consensus::leadership::LeadershipTransfer;
+use crate::flow::consensus::log_clock::LogClock;
 use crate::flow::consensus::log_sizes::LogSizes;
 use crate::flow::consensus::lost_forwards::LostForwards;
 use crate::flow::consensus::member_list::{Follower, MemberList};
 use crate::flow::consensus::members::KnownMembers;
 use crate::flow::consensus::publish::Publisher;
 use crate::flow::consensus::reads::Unconfirmed;
-use crate::flow::consensus::reset::Reset;
-use crate::flow::log_clock::LogClock;
-use crate::flow::members::{MetNodes, Own};
+use crate::flow::consensus::reset_members::Reset;
+use crate::flow::rings::trim::{self, Trim};
 use crate::flow::rings::{
     ApplyEvent, BulkMessage, InBulk, InBulkMessage, InSmall, LogOperation, LogWrite, Order,
     PeerEvent, Proposal, ReadLevel, ReadRequest, SendBulk, SendSmall, SnapshotRequest,
     TransferEvent,
 };
-use crate::flow::role::RoleWriter;
 use crate::flow::shared::Shared;
-use crate::flow::trim::{self, Trim};
-use crate::flow::watermarks::ConsensusWatermarks;
+use crate::flow::shared::members::{MetNodes, Own};
+use crate::flow::shared::role::RoleWriter;
+use crate::flow::shared::watermarks::ConsensusWatermarks;
 use crate::raft::{self, Core, Message, Outcome, Output};
 use crate::request::failure::Failure;
 use crate::request::latency::Stamp;
 use crate::request::token::Token;
+use crate::util::clock::micros;
 
 /// Maximum inputs of one kind taken in one turn.
 const TURN: usize = 256;

@@ -7,8 +7,8 @@ use ringbuf::Waker;
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::ApplyEvent;
-use crate::flow::role::RoleWriter;
-use crate::flow::watermarks::ConsensusWatermarks;
+use crate::flow::shared::role::RoleWriter;
+use crate::flow::shared::watermarks::ConsensusWatermarks;
 use crate::raft;
 use crate::request::latency::Stamp;
 use crate::status::{PeerStatus, Role};

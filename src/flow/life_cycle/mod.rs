@@ -4,7 +4,7 @@
 //!
 //! | file | rule | carried out by |
 //! |---|---|---|
-//! | `evidence.rs` | a node with history outranks an empty or a younger one | `network/standings.rs`, `consensus/reset.rs` |
+//! | `evidence.rs` | a node with history outranks an empty or a younger one | `network/standings.rs`, `consensus/reset_members.rs` |
 //! | `wish.rs` | when this node's list asks for a change | `consensus/member_list.rs` |
 //! | `reconcile.rs` | which change the leader makes, for lists and for lost directories | `consensus/member_list.rs` |
 //! | `dialed.rs` | which addresses the node dials | `network/standings.rs` |

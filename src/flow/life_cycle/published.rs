@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::flow::sparse::Sparse;
 use crate::types::{Member, NodeId};
+use crate::util::sparse::Sparse;
 use crate::wire::standing::Standing;
 
 /// Maximum peers whose standing is kept: any node of the cluster can connect.

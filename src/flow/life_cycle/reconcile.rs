@@ -20,7 +20,7 @@ use std::sync::Arc;
 use storage::{Member, Membership};
 
 use crate::flow::life_cycle::wish::is_as_listed;
-use crate::flow::members::may_have;
+use crate::flow::shared::members::may_have;
 use crate::wire::standing::{Standing, address_number};
 
 /// The members in force, which are not joint, and the nodes that are connected.

@@ -21,12 +21,12 @@ use net::Refusal;
 use storage::{Exclusion, ExclusionCause, Membership};
 
 use crate::error::Fault;
+use crate::flow::handoff::peer_files::NewGroup;
 use crate::flow::network::link::Link;
 use crate::flow::network::peers::{Admission, Directory, Recorded};
 use crate::flow::network::presence::GroupEvent;
 use crate::flow::network::receive::Inbound;
 use crate::flow::network::standings::{ContactState, Outranked};
-use crate::flow::peer_files::NewGroup;
 use crate::flow::rings::{InBulkMessage, Order, PeerEvent};
 use crate::wire::presence::GroupRefusal;
 use crate::wire::standing::Standing;

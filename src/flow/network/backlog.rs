@@ -13,8 +13,8 @@ use ringbuf::Sender;
 use storage::record;
 
 use crate::config::group::GroupConfig;
+use crate::flow::rings::trim::{KEEP_BYTES, Trim};
 use crate::flow::rings::{InBulk, InBulkMessage, InSmall, PeerEvent, RecordSummary};
-use crate::flow::trim::{KEEP_BYTES, Trim};
 
 /// Maximum small messages that wait. Changes of connections come on top.
 const MAX_SMALL: usize = 4096;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use storage::Slice;
 
-use crate::queue::Queue;
+use crate::util::lazy_queue::Queue;
 
 /// Maximum buffers for forwarded proposals that are kept for reuse.
 const POOLED: usize = 64;

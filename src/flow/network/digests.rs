@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use net::Lane;
 
 use crate::error::Fault;
-use crate::flow::log_limiter::LogLimiter;
 use crate::flow::network::comparison::{Comparison, Finding};
 use crate::flow::network::link::{Link, Outgoing};
 use crate::flow::shared::Shared;
 use crate::types::Index;
+use crate::util::log_limiter::LogLimiter;
 use crate::wire::digest::{self, DIGEST, DigestMessage};
 use crate::wire::level::Level;
 

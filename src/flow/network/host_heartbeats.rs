@@ -1,4 +1,4 @@
-//! Heartbeats between hosts. They stand for those of all groups that rest (`raft/rest.rs`).
+//! Heartbeats between hosts. They stand for those of all groups that rest (`raft/quiesce.rs`).
 //!
 //! While two hosts are connected, each sends the other one several times per election timeout. It does so only if the thread of its
 //! consensus stages has had a turn since the last one: a connection that works proves nothing about the groups.

@@ -1,4 +1,4 @@
-//! What passes between a group and the connections of its host (`host/connections.rs`), or the simulator's.
+//! What passes between a group and the connections of its host (`runtime/connections.rs`), or the simulator's.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Shares the connections of a host among its groups: passes each received frame to its group, and tells the peers which groups are
 //! open here.
 //!
-//! `presence.rs` has the rules. There is no socket here: `host/connections.rs` has them, and the simulator has its own network.
+//! `presence.rs` has the rules. There is no socket here: `runtime/connections.rs` has them, and the simulator has its own network.
 
 use net::Event;
 

@@ -16,14 +16,14 @@
 //! replaced the other one while this node was down. A refusal would exclude that peer for good (`raft/exclusion.rs`).
 //!
 //! Invariant: nothing that a peer says counts before a restart of this node would remember who said it. Otherwise a peer that loses
-//! its directory could promise the opposite, and this node would not notice. The transfer stage writes the files (`peer_files.rs`).
+//! its directory could promise the opposite, and this node would not notice. The transfer stage writes the files (`handoff/peer_files.rs`).
 
 use std::sync::Arc;
 
 use storage::{Exclusion, ExclusionCause, Membership, StorageError};
 
-use crate::flow::members::may_have;
-use crate::flow::peer_files::{NewGroup, Update, UpdateRequest};
+use crate::flow::handoff::peer_files::{NewGroup, Update, UpdateRequest};
+use crate::flow::shared::members::may_have;
 
 /// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room for a few more than these.
 const MAX_PEERS: usize = 128;
@@ -347,7 +347,7 @@ mod tests {
     use storage::{Log, Member, Memory, Options};
 
     use super::*;
-    use crate::flow::peer_files::PeerFiles;
+    use crate::flow::handoff::peer_files::PeerFiles;
 
     /// The founders 1 to 3.
     fn members() -> Membership {

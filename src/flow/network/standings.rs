@@ -11,10 +11,10 @@ use storage::{Exclusion, ExclusionCause, Membership};
 
 use crate::flow::life_cycle::dialed::{Dialed, place_of};
 use crate::flow::life_cycle::evidence::{self, Other, Verdict};
-use crate::flow::members::Own;
 use crate::flow::network::link::{Link, Outgoing};
 use crate::flow::network::peers::Peers;
 use crate::flow::shared::Shared;
+use crate::flow::shared::members::Own;
 use crate::wire::level::Level;
 use crate::wire::standing::{Place, STANDING, Standing};
 

@@ -24,7 +24,7 @@
 //! A follower that refuses a snapshot says why. If its bytes do not match their checksums, or if the leader cannot read its own
 //! file, the leader's background worker verifies the snapshot; a bad one is set aside and replaced by a new one.
 //!
-//! The stage also writes the files about the peers (`flow/peer_files.rs`), because it runs no user code and may wait for the disk.
+//! The stage also writes the files about the peers (`flow/handoff/peer_files.rs`), because it runs no user code and may wait for the disk.
 //!
 //! Chunks use the bulk lane, so a heartbeat waits for one of them at most. This stage never holds a connection back: a message
 //! without room is dropped, and its sender repeats it.
@@ -43,16 +43,16 @@ use storage::{Dir, SnapshotId, Snapshots};
 use self::receiving::Receiving;
 use self::records::Records;
 use self::sending::Sending;
-use crate::clock::micros;
 use crate::config::Config;
-use crate::flow::log_limiter::LogLimiter;
-use crate::flow::pace::Pace;
-use crate::flow::peer_files::PeerFiles;
-use crate::flow::repair_request::RepairRequest;
+use crate::flow::handoff::peer_files::PeerFiles;
+use crate::flow::handoff::repair_request::RepairRequest;
 use crate::flow::rings::{InTransfer, SendTransfer, SnapshotRequest, TransferEvent};
 use crate::flow::shared::Shared;
 use crate::status::TransferStatus;
 use crate::types::NodeId;
+use crate::util::clock::micros;
+use crate::util::log_limiter::LogLimiter;
+use crate::util::rate_limit::Pace;
 use crate::wire::transfer::TransferMessage;
 
 /// Maximum bytes of a snapshot file in one frame.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use storage::Dir;
 use storage::scrub::record_repair::{NotFetched, RecordSource};
 
-use crate::flow::repair_request::{RepairRequest, Wanted};
+use crate::flow::handoff::repair_request::{RepairRequest, Wanted};
 use crate::flow::transfer::{CHUNK_BYTES, Tools};
 use crate::wire::transfer::TransferMessage;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::flow::members::ids_of;
+use crate::flow::shared::members::ids_of;
 use crate::raft::Membership;
 use crate::sim::invariants::Violation;
 use crate::sim::invariants::leadership::Leadership;

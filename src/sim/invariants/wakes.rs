@@ -12,10 +12,10 @@ use ringbuf::{ReadySet, Sleeper, Waker};
 
 use crate::error::Fault;
 use crate::flow::shared::Shared;
-use crate::host::ending::Ending;
-use crate::host::groups::{Agent, Groups, Part};
-use crate::host::stages::{BackgroundStages, Stages};
-use crate::host::wakers::Wakers;
+use crate::runtime::group::shutdown::Ending;
+use crate::runtime::group::stages::{BackgroundStages, Stages};
+use crate::runtime::group::wakers::Wakers;
+use crate::runtime::scheduler::{Agent, Groups, Part};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
@@ -131,7 +131,7 @@ impl StageThread {
         }
     }
 
-    /// Chooses which groups to poll next, as `host/worker.rs` does.
+    /// Chooses which groups to poll next, as `runtime/worker.rs` does.
     fn choose(&mut self, now_us: u64) {
         let groups = &mut self.groups;
         self.ready.take(|number| groups.poll_next(number));

@@ -7,7 +7,7 @@ use storage::medium::File;
 use storage::{Dir, Log, Memory, Recovered, StorageError};
 
 use crate::config::Config;
-use crate::host::origin::HostCluster;
+use crate::runtime::group::origin::HostCluster;
 
 /// The directory of a node.
 pub(crate) type SimDisk = Journaled<Memory>;

@@ -10,23 +10,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use storage::{Memory, Reader, Recovered, StorageError};
 
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::error::{Fault, RequestError, StartError};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
-use crate::host::ending::Ending;
-use crate::host::group::{self, Group, Parts};
-use crate::host::origin::{self, Beginning, HostCluster};
-use crate::host::restore::restore_state;
-use crate::host::rings::RingSizes;
-use crate::host::stages::{BackgroundStages, Stages};
-use crate::host::wakers::Wakers;
 use crate::node::Node;
 use crate::request::completion_queue::CompletionQueue;
 use crate::request::own_thread::HostNumber;
 use crate::request::token::Reply;
+use crate::runtime::group::origin::{self, Beginning, HostCluster};
+use crate::runtime::group::restore::restore_state;
+use crate::runtime::group::rings::RingSizes;
+use crate::runtime::group::shutdown::Ending;
+use crate::runtime::group::stages::{BackgroundStages, Stages};
+use crate::runtime::group::wakers::Wakers;
+use crate::runtime::group::{self, Group, Parts};
 use crate::sim::invariants::events::Subscriber;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::logs::{DurableState, LogModel};
@@ -38,6 +37,7 @@ use crate::sim::node::disk::{SimDisk, open};
 use crate::sim::node::task::Task;
 use crate::state_machine::StateMachine;
 use crate::status::Role;
+use crate::util::clock::Clock;
 
 /// A reply on its way to a client: the operation's number and the outcome.
 pub(crate) type Answer = (u64, Result<Reply, RequestError>);

@@ -165,7 +165,7 @@ impl Site<'_> {
 
 /// The voters, and during a change also the outgoing ones.
 fn voters_of(members: &Arc<Membership>) -> impl Iterator<Item = Vec<u64>> + use<> {
-    let ids = crate::flow::members::ids_of(members);
+    let ids = crate::flow::shared::members::ids_of(members);
     let both = [ids.voters, ids.outgoing].into_iter();
     both.filter(|voters| !voters.is_empty())
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Waker};
 
 use storage::medium::memory::Loss;
 
-use crate::member_change::MemberChange;
+use crate::admin::member_change::MemberChange;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::site::server::Directory;

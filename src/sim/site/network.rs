@@ -401,7 +401,7 @@ impl Connections<'_> {
             .announce(|to, kind, head| network.send(at, to, of_host(kind, head)).is_ok());
     }
 
-    /// Passes some of what has arrived to the group, in the same order as `host/connections.rs`. `now_us`: on the clock of the host.
+    /// Passes some of what has arrived to the group, in the same order as `runtime/connections.rs`. `now_us`: on the clock of the host.
     pub(super) fn receive(&mut self, now_us: u64, groups: &mut impl OpenGroups) -> usize {
         let mut work = self.multiplexer.deliver_events(groups);
         for _ in 0..self.network.rng.between(1, 16) {

@@ -11,7 +11,7 @@
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 
-use crate::member_change::MemberChange;
+use crate::admin::member_change::MemberChange;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::site::{OWN, Site};

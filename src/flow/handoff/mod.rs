@@ -1,0 +1,206 @@
+//! The handoff between the apply stage and the background worker: snapshots to write, and the state machine while a snapshot is
+//! restored into it.
+//!
+//! Both are rare, and there is one of each at a time, so these are small queues instead of a ring.
+
+pub(crate) mod peer_files;
+pub(crate) mod repair_request;
+pub(crate) mod slot;
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ringbuf::Waker;
+use storage::{SnapshotId, SnapshotMeta};
+
+use crate::flow::background::restore::RestoreError;
+use crate::request::token::Token;
+use crate::state_machine::{CapturedState, StateMachine};
+use crate::types::Index;
+use crate::util::lazy_queue::Queue;
+
+/// Callers that may wait for a snapshot to begin.
+const MAX_CALLS: usize = 64;
+
+/// Snapshots that may wait to be verified.
+const MAX_DOUBTS: usize = 4;
+
+/// Work for the background worker.
+pub(crate) enum Job {
+    /// Write a captured state.
+    Take {
+        meta: SnapshotMeta,
+        writer: CapturedState,
+        /// The request to answer, if there is one.
+        caller: Option<Token>,
+    },
+    /// Replace the machine's state by the snapshot of everything up to `index`.
+    Restore {
+        machine: Box<dyn StateMachine>,
+        index: Index,
+    },
+}
+
+/// The machine after a restore, and what its state contains now, or why it could not be restored.
+pub(crate) struct Returned {
+    pub(crate) machine: Box<dyn StateMachine>,
+    pub(crate) outcome: Result<SnapshotMeta, RestoreError>,
+}
+
+pub(crate) struct Handoff {
+    jobs: Queue<Job>,
+    returned: Queue<Returned>,
+    calls: Queue<Token>,
+    /// Snapshots that may be bad. One that finds no room is reported again at the next offer.
+    doubts: Queue<SnapshotId>,
+    /// A snapshot is wanted, but no caller waits for it.
+    wanted: AtomicBool,
+    /// The log has found no room for its next segment.
+    disk_full: AtomicBool,
+    /// A snapshot is being taken.
+    taking: AtomicBool,
+    background: Waker,
+    apply: Waker,
+}
+
+impl fmt::Debug for Handoff {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Handoff {{ {} jobs }}", self.jobs.len())
+    }
+}
+
+/// For any thread.
+impl Handoff {
+    pub(crate) fn new(background: Waker, apply: Waker) -> Self {
+        Self {
+            jobs: Queue::new(2),
+            returned: Queue::new(1),
+            calls: Queue::new(MAX_CALLS),
+            doubts: Queue::new(MAX_DOUBTS),
+            wanted: AtomicBool::new(false),
+            disk_full: AtomicBool::new(false),
+            taking: AtomicBool::new(false),
+            background,
+            apply,
+        }
+    }
+
+    /// Requests a snapshot for a caller. False when too many callers wait already.
+    pub(crate) fn call(&self, caller: Token) -> bool {
+        let called = self.calls.push(caller).is_ok();
+        self.apply.wake();
+        called
+    }
+
+    /// Requests a snapshot that no caller waits for, as soon as none is being taken.
+    pub(crate) fn want(&self) {
+        self.wanted.store(true, Ordering::Release);
+        self.apply.wake();
+    }
+
+    /// Asks the background worker to verify a snapshot.
+    pub(crate) fn doubt(&self, id: SnapshotId) {
+        let _ = self.doubts.push(id);
+        self.background.wake();
+    }
+
+    /// Tells the background worker that the log has found no room for its next segment.
+    pub(crate) fn report_full_disk(&self) {
+        self.disk_full.store(true, Ordering::Release);
+        self.background.wake();
+    }
+
+    /// Whether such a report waits.
+    pub(crate) fn has_full_disk(&self) -> bool {
+        self.disk_full.load(Ordering::Acquire)
+    }
+
+    /// Takes that report.
+    pub(crate) fn take_full_disk(&self) -> bool {
+        self.disk_full.swap(false, Ordering::AcqRel)
+    }
+
+    /// Drops what no stage will take.
+    pub(crate) fn clear(&self) {
+        while self.jobs.pop().is_some() {}
+        drop(self.returned.pop());
+    }
+}
+
+/// For the apply stage.
+impl Handoff {
+    /// Whether a snapshot is wanted and can begin.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.wanted.load(Ordering::Acquire) && !self.is_taking()
+    }
+
+    /// Cancels that request: the state machine could not capture its state.
+    pub(crate) fn unwant(&self) {
+        self.wanted.store(false, Ordering::Release);
+    }
+
+    pub(crate) fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    pub(crate) fn next_call(&self) -> Option<Token> {
+        self.calls.pop()
+    }
+
+    pub(crate) fn is_taking(&self) -> bool {
+        self.taking.load(Ordering::Acquire)
+    }
+
+    /// Hands a job to the background worker: at most one of each kind at a time.
+    pub(crate) fn send(&self, job: Job) {
+        if let Job::Take { .. } = job {
+            let before = self.taking.swap(true, Ordering::AcqRel);
+            assert!(!before, "a snapshot begins while another is being taken");
+            self.wanted.store(false, Ordering::Release);
+        }
+        assert!(
+            self.jobs.push(job).is_ok(),
+            "one job of each kind at a time"
+        );
+        self.background.wake();
+    }
+
+    /// Whether the machine is back.
+    pub(crate) fn has_machine(&self) -> bool {
+        !self.returned.is_empty()
+    }
+
+    pub(crate) fn take_machine(&self) -> Option<Returned> {
+        self.returned.pop()
+    }
+}
+
+/// For the background worker.
+impl Handoff {
+    pub(crate) fn has_jobs(&self) -> bool {
+        !self.jobs.is_empty()
+    }
+
+    pub(crate) fn next_job(&self) -> Option<Job> {
+        self.jobs.pop()
+    }
+
+    pub(crate) fn has_doubts(&self) -> bool {
+        !self.doubts.is_empty()
+    }
+
+    pub(crate) fn next_doubt(&self) -> Option<SnapshotId> {
+        self.doubts.pop()
+    }
+
+    /// The snapshot was taken, or has failed.
+    pub(crate) fn taken(&self) {
+        self.taking.store(false, Ordering::Release);
+        self.apply.wake();
+    }
+
+    pub(crate) fn return_machine(&self, returned: Returned) {
+        assert!(self.returned.push(returned).is_ok(), "there is one machine");
+        self.apply.wake();
+    }
+}

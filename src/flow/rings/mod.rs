@@ -1,0 +1,418 @@
+//! The rings between the stages: what one slot of each carries. `runtime/group/rings.rs` makes them.
+//!
+//! The numbers are those of ARCHITECTURE.md, which says for each ring what happens when it is full; the names are those of
+//! `Status::rings`.
+//!
+//! | # | ring | writer → reader | slot |
+//! |---|---|---|---|
+//! | 1 | `propose` | any thread → consensus | [`Proposal`] |
+//! | 2 | `read` | any thread → consensus | [`ReadRequest`] |
+//! | 3 | `entry` | consensus → append | [`LogWrite`] |
+//! | 4 | `send_small` | consensus → network | [`SendSmall`] |
+//! | 5 | `send_bulk` | consensus → network | [`SendBulk`] |
+//! | 6 | `in_small` | network → consensus | [`InSmall`] |
+//! | 7 | `in_bulk` | network → consensus | [`InBulk`] |
+//! | 8 | `apply` | consensus → apply | [`ApplyEvent`] |
+//! | 9 | `replied` | any stage → reply | `request::sinks::Answered` |
+//! | 10 | `snapshot_request` | consensus → transfer | [`SnapshotRequest`] |
+//! | 11 | `send_transfer` | transfer → network | [`SendTransfer`] |
+//! | 12 | `in_transfer` | network → transfer | [`InTransfer`] |
+//! | 13 | `transfer_event` | transfer → consensus | [`TransferEvent`] |
+//!
+//! All other edges are single numbers in [`Watermarks`](crate::flow::shared::watermarks::Watermarks).
+
+pub(crate) mod trim;
+
+use std::sync::{Arc, Mutex};
+
+use ringbuf::ManySender;
+use storage::{Membership, SnapshotId, record};
+
+use crate::raft::Message;
+use crate::wire::transfer::TransferMessage;
+
+/// The rings that any thread may write to.
+#[derive(Clone, Debug)]
+pub(crate) struct Ingress {
+    pub(crate) propose: ManySender<Proposal>,
+    pub(crate) read: ManySender<ReadRequest>,
+}
+
+/// Which proposal is made, and what a follower does with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProposalKind {
+    /// A command. A follower forwards it to the leader.
+    Command,
+    /// A command. A follower refuses it.
+    LeaderCommand,
+    /// A command with a setting of this node. A follower forwards it even if it forwards nothing else.
+    Setting,
+    /// A query that goes through the log. A follower forwards it to the leader.
+    Query,
+    /// A message for the leader, which does not append it. A follower forwards it. Has no token: nobody learns what becomes of it.
+    Message,
+    /// A `u64`: the node that is to lead; 0 for any voter. A follower refuses it.
+    Leadership,
+    /// A `storage::Membership`: the members that the group is to have, and the index of those that the caller has changed. A
+    /// follower refuses it.
+    Members,
+    /// This leader is to take back the change of the voters that it has begun.
+    TakeBack,
+    /// This node is to go on alone, as the group `founding`.
+    Reset { founding: u64 },
+}
+
+/// Ring 1, `propose`.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    pub(crate) kind: ProposalKind,
+    pub(crate) token: u64,
+    /// The command, unless it is large. The buffer grows to `GroupConfig::inline_bytes`, which it has from the start in larger groups.
+    pub(crate) inline: Vec<u8>,
+    /// The command is longer than `GroupConfig::inline_bytes` and in `large`.
+    pub(crate) is_large: bool,
+    /// The lock is free whenever it is taken: the writer has left the slot before the reader sees it.
+    pub(crate) large: Mutex<Option<Vec<u8>>>,
+}
+
+impl Proposal {
+    pub(crate) fn slot(inline_bytes: usize) -> Self {
+        Self {
+            kind: ProposalKind::Command,
+            token: 0,
+            inline: Vec::with_capacity(inline_bytes),
+            is_large: false,
+            large: Mutex::new(None),
+        }
+    }
+}
+
+/// Which writes a read must see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadLevel {
+    /// All that were acknowledged before the read arrived; confirmed by a round to a quorum.
+    Linearizable,
+    /// The same; confirmed by the leader's lease while it is valid, by a round otherwise.
+    Lease,
+    /// All that were committed `max_age_us` ago, except for the last `max_lag` entries of those.
+    BoundedStaleness { max_age_us: u64, max_lag: u64 },
+    /// Those that are applied here.
+    Stale,
+    /// No query: the request is answered once `index` is applied.
+    Applied { index: u64 },
+    /// No query: the request is answered once everything is applied that [`Linearizable`](Self::Linearizable) would see.
+    CaughtUp,
+}
+
+/// Ring 2, `read`. The query is in the request's slot of the table. Reads have a ring of their own so that none waits behind
+/// proposals that cannot be taken yet.
+#[derive(Debug)]
+pub(crate) struct ReadRequest {
+    pub(crate) level: ReadLevel,
+    pub(crate) token: u64,
+}
+
+impl ReadRequest {
+    pub(crate) fn slot() -> Self {
+        Self {
+            level: ReadLevel::Stale,
+            token: 0,
+        }
+    }
+}
+
+/// What the append stage does with the log. The order on disk is the order in the ring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogOperation {
+    /// Append the records `first ..= last`, which are in `LogWrite::bytes`.
+    Append { first: u64, last: u64 },
+    /// Remove all entries after `after`.
+    Truncate { after: u64 },
+    /// Save the term and the vote in it.
+    Vote { term: u64, vote: Option<u64> },
+    /// Replace the whole log by the snapshot of (index, term).
+    Install { index: u64, term: u64 },
+    /// The log lacks acknowledged entries, up to this index and term.
+    Lost { upto: u64, term: u64 },
+    /// Recovery from data loss is complete.
+    Healed,
+    /// Remove the entries before `before`. Has no write number: nothing waits for it to be durable.
+    Purge { before: u64 },
+    /// Nothing: the slot is sent to shrink its buffer. Has no write number.
+    Nothing,
+}
+
+impl LogOperation {
+    /// Whether the core has numbered it, and waits until it is durable.
+    pub(crate) fn has_number(self) -> bool {
+        !matches!(self, Self::Purge { .. } | Self::Nothing)
+    }
+}
+
+/// Ring 3, `entry`: one batch per slot.
+#[derive(Debug)]
+pub(crate) struct LogWrite {
+    /// The core's number of this write. `Watermarks::durable_write` reaches it once the write is on disk.
+    pub(crate) seq: u64,
+    pub(crate) operation: LogOperation,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl LogWrite {
+    pub(crate) fn slot(batch_bytes: usize) -> Self {
+        Self {
+            seq: 0,
+            operation: LogOperation::Nothing,
+            bytes: Vec::with_capacity(batch_bytes),
+        }
+    }
+}
+
+/// Ring 4, `send_small`: messages that must not wait behind entries, such as votes, acknowledgements and heartbeats.
+#[derive(Debug)]
+pub(crate) struct SendSmall {
+    pub(crate) to: u64,
+    pub(crate) message: Message,
+}
+
+impl SendSmall {
+    pub(crate) fn slot() -> Self {
+        Self {
+            to: 0,
+            message: Message::HeartbeatReply { term: 0, round: 0 },
+        }
+    }
+}
+
+/// A message on the bulk lane.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BulkMessage {
+    /// An append. Its entries are read from the log when it is sent.
+    Append(Message),
+    /// Proposals of this node for the leader of `term`, in `SendBulk::bytes`.
+    Forward { term: u64 },
+    /// This node forwards none for now: `Message::Paused`.
+    Paused(Message),
+    /// Tokens of forwarded proposals that were not appended, in `SendBulk::bytes`.
+    Refused { term: u64 },
+    /// For the network stage itself.
+    Order(Order),
+    /// Nothing: the slot is sent to shrink its buffer.
+    Nothing,
+}
+
+/// What the network stage has to record and tell the peers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Order {
+    /// This node goes on alone, as the group `founding`.
+    Reset { founding: u64 },
+    /// The answer to `PeerEvent::Outranked`: whether the log is empty, and stays so.
+    Yield { is_empty: bool },
+    /// The committed entry `index` conflicts with that of `leader`.
+    Diverged { leader: u64, index: u64 },
+}
+
+/// Ring 5, `send_bulk`: entries and forwarded proposals.
+#[derive(Debug)]
+pub(crate) struct SendBulk {
+    pub(crate) to: u64,
+    pub(crate) message: BulkMessage,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl SendBulk {
+    pub(crate) fn slot() -> Self {
+        Self {
+            to: 0,
+            message: BulkMessage::Nothing,
+            bytes: Vec::new(),
+        }
+    }
+}
+
+/// A small message of a peer, or a change of its connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PeerEvent {
+    Message(Message),
+    /// `incarnation`: of its directory.
+    Up {
+        incarnation: u64,
+    },
+    Down,
+    /// The peer's host is connected, and has not shown for `silent_us` that it runs its groups.
+    Silent {
+        silent_us: u64,
+    },
+    /// A peer has refused this node's directory.
+    Excluded,
+    /// A peer with history outranks this node, which waits to join if its log is empty, and is excluded otherwise.
+    Outranked,
+    /// Whether a listed node has answered without showing whether it has history.
+    Undecided(bool),
+    /// The peer's standing has changed (`LifeCycle::standings`).
+    Standing,
+    /// This node refuses its former peers: nothing of theirs follows on this ring.
+    Reset,
+}
+
+/// Ring 6, `in_small`.
+#[derive(Debug)]
+pub(crate) struct InSmall {
+    pub(crate) from: u64,
+    pub(crate) event: PeerEvent,
+    /// What a follower attached to its acknowledgement; mostly empty.
+    pub(crate) ack_metadata: Vec<u8>,
+}
+
+impl InSmall {
+    pub(crate) fn slot() -> Self {
+        Self {
+            from: 0,
+            event: PeerEvent::Down,
+            ack_metadata: Vec::new(),
+        }
+    }
+}
+
+/// A message of a peer whose payload is in `InBulk::body`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum InBulkMessage {
+    /// Entries, verified record by record.
+    Append(Message),
+    /// Proposals from the node and process `origin`, for the leader of `term`.
+    Forward { term: u64, origin: u64 },
+    /// The peer forwards none for now: `Message::Paused`.
+    Paused(Message),
+    /// Tokens of this node's proposals that a leader did not append; unless `limit` is 0, because they are longer than that.
+    Refused { limit: u64 },
+    /// As `PeerEvent::Reset`, for this ring.
+    Reset,
+    /// Nothing: the slot is sent to shrink its buffer.
+    Nothing,
+}
+
+/// Ring 7, `in_bulk`.
+#[derive(Debug)]
+pub(crate) struct InBulk {
+    pub(crate) from: u64,
+    pub(crate) message: InBulkMessage,
+    pub(crate) body: Vec<u8>,
+    /// Of an append.
+    pub(crate) records: RecordSummary,
+}
+
+/// What the verification of an append has learned about its records, so that no later stage decodes them again.
+#[derive(Debug, Default)]
+pub(crate) struct RecordSummary {
+    /// Encoded bytes of each record, in order.
+    pub(crate) sizes: Vec<u32>,
+    /// The latest log time among them.
+    pub(crate) time_us: u64,
+    /// The memberships among them.
+    pub(crate) memberships: Vec<Arc<Membership>>,
+}
+
+impl RecordSummary {
+    /// With room for as many records as a batch of this length can have, so that it does not grow later.
+    pub(crate) fn for_batch(batch_bytes: usize) -> Self {
+        Self {
+            sizes: Vec::with_capacity(batch_bytes / record::HEADER_LEN),
+            time_us: 0,
+            memberships: Vec::new(),
+        }
+    }
+}
+
+impl InBulk {
+    pub(crate) fn slot(batch_bytes: usize) -> Self {
+        Self {
+            from: 0,
+            message: InBulkMessage::Nothing,
+            body: Vec::with_capacity(batch_bytes),
+            records: RecordSummary::for_batch(batch_bytes),
+        }
+    }
+}
+
+/// Ring 8, `apply`: something that happens at an index.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ApplyEvent {
+    /// Answer the read once `index` is applied.
+    Read { index: u64, token: u64 },
+    /// Answer the request once `index` is applied; it has no query.
+    Applied { index: u64, token: u64 },
+    /// This node has become leader of `term`, whose first entry is `index`.
+    LeaderStart { index: u64, term: u64 },
+    /// This node no longer leads in `term`.
+    LeaderStop { term: u64 },
+}
+
+/// Ring 10, `snapshot_request`: the leader of `term` asks the transfer stage to send a snapshot to `to`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SnapshotRequest {
+    pub(crate) to: u64,
+    pub(crate) term: u64,
+}
+
+/// Ring 11, `send_transfer`.
+#[derive(Debug)]
+pub(crate) struct SendTransfer {
+    pub(crate) to: u64,
+    pub(crate) message: TransferMessage,
+    /// The payload of a bulk message. The buffer is reused unless its last contents are still being sent.
+    pub(crate) bytes: Arc<Vec<u8>>,
+}
+
+impl SendTransfer {
+    pub(crate) fn slot() -> Self {
+        Self {
+            to: 0,
+            message: NO_MESSAGE,
+            bytes: Arc::default(),
+        }
+    }
+}
+
+/// Ring 12, `in_transfer`.
+#[derive(Debug)]
+pub(crate) struct InTransfer {
+    pub(crate) from: u64,
+    pub(crate) message: TransferMessage,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl InTransfer {
+    pub(crate) fn slot() -> Self {
+        Self {
+            from: 0,
+            message: NO_MESSAGE,
+            bytes: Vec::new(),
+        }
+    }
+}
+
+/// The message of a slot that was never sent.
+const NO_MESSAGE: TransferMessage = TransferMessage::Done {
+    id: SnapshotId {
+        index: 0,
+        term: 0,
+        bytes: 0,
+        digest: 0,
+    },
+};
+
+/// Ring 13, `transfer_event`.
+#[derive(Clone, Debug)]
+pub(crate) enum TransferEvent {
+    /// A snapshot was received and is durable.
+    Received {
+        index: u64,
+        term: u64,
+        time_us: u64,
+        membership: Arc<Membership>,
+    },
+    /// The peer `to` has the snapshot that it was sent.
+    Sent { to: u64, index: u64 },
+    /// The snapshot for `to` could not be sent.
+    Failed { to: u64 },
+}

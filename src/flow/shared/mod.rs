@@ -1,0 +1,335 @@
+//! What every handle and every stage of a node may use: its identity, its requests, the read side of what the stages publish, and
+//! the order to stop.
+
+pub(crate) mod ack_metadata;
+pub(crate) mod digests;
+pub(crate) mod exports;
+pub(crate) mod leader_inbox;
+pub(crate) mod members;
+pub(crate) mod peer_levels;
+pub(crate) mod report;
+pub(crate) mod role;
+pub(crate) mod slow_calls;
+pub(crate) mod status;
+pub(crate) mod watermarks;
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use ringbuf::{Gauge, Waker};
+use storage::{MachineFormat, Reader};
+
+use crate::error::Fault;
+use crate::event::EventLog;
+use crate::event::notifier::Changes;
+use crate::flow::handoff::Handoff;
+use crate::flow::life_cycle::published::LifeCycle;
+use crate::flow::shared::ack_metadata::AckMetadata;
+use crate::flow::shared::digests::Digests;
+use crate::flow::shared::exports::Exports;
+use crate::flow::shared::leader_inbox::Messages;
+use crate::flow::shared::peer_levels::PeerLevels;
+use crate::flow::shared::report::Report;
+use crate::flow::shared::role::PublishedRole;
+use crate::flow::shared::slow_calls::MachineCall;
+use crate::flow::shared::watermarks::Watermarks;
+use crate::request::large::LargeCommands;
+use crate::request::latency::Hops;
+use crate::request::table::Table;
+use crate::status::Role;
+use crate::types::{Index, NodeId, Term};
+use crate::util::clock::Clock;
+use crate::util::panic;
+
+/// Whether, and how, a node is to stop. A later variant overrides an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stop {
+    No = 0,
+    /// Take no new request; finish those under way.
+    Drain = 1,
+    /// Finish nothing.
+    Now = 2,
+}
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) id: NodeId,
+    /// Changes only while the log is empty (`life_cycle/evidence.rs`).
+    cluster: AtomicU64,
+    pub(crate) group: u32,
+    /// What this node writes into its snapshots, and can read.
+    pub(crate) machine: MachineFormat,
+    /// The last entry of a state that was ahead of the log at the start, and that cannot be compared with it; 0: there is none.
+    pub(crate) unproven_state: Index,
+    /// The settings that this node's state machine is configured with, encoded (`apply/settings.rs`).
+    pub(crate) settings: Box<[u8]>,
+    /// The origin of entries proposed here: node id in the upper half, a random number in the lower, drawn when the group opens,
+    /// so that entries from before are never taken for its own.
+    pub(crate) origin: u64,
+    pub(crate) clock: Clock,
+    /// Connections to the host that were rejected.
+    pub(crate) rejected: Arc<AtomicU64>,
+    pub(crate) table: Arc<Table>,
+    pub(crate) hops: Arc<Hops>,
+    pub(crate) large_commands: LargeCommands,
+    pub(crate) watermarks: Watermarks,
+    pub(crate) handoff: Handoff,
+    pub(crate) exports: Exports,
+    pub(crate) report: Report,
+    pub(crate) ack_metadata: AckMetadata,
+    pub(crate) digests: Digests,
+    pub(crate) levels: PeerLevels,
+    pub(crate) life_cycle: LifeCycle,
+    /// From the members to this node while it leads.
+    pub(crate) messages: Messages,
+    /// Every ring of the node, by its number in ARCHITECTURE.md.
+    pub(crate) rings: Vec<Gauge>,
+    pub(crate) flush_backend: &'static str,
+    role: PublishedRole,
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) events: Arc<EventLog>,
+    /// For reading committed entries back from any thread; the stages have readers of their own.
+    reader: Mutex<Reader>,
+    stop: AtomicU8,
+    fault: OnceLock<Box<Fault>>,
+    /// The consensus stage is gone.
+    consensus_has_ended: AtomicBool,
+    /// The last stage on the path of an entry is gone.
+    has_ended: AtomicBool,
+    /// One per thread: all are woken when the node is to stop.
+    wakers: Vec<Waker>,
+}
+
+/// What a node's shared state is made of.
+pub(crate) struct Parts {
+    pub(crate) id: NodeId,
+    pub(crate) cluster: u64,
+    pub(crate) group: u32,
+    pub(crate) machine: MachineFormat,
+    pub(crate) unproven_state: Index,
+    pub(crate) settings: Box<[u8]>,
+    pub(crate) nonce: u32,
+    pub(crate) clock: Clock,
+    pub(crate) rejected: Arc<AtomicU64>,
+    pub(crate) table: Arc<Table>,
+    pub(crate) large_commands: LargeCommands,
+    pub(crate) watermarks: Watermarks,
+    pub(crate) role: PublishedRole,
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) events: Arc<EventLog>,
+    pub(crate) handoff: Handoff,
+    pub(crate) exports: Exports,
+    pub(crate) report: Report,
+    pub(crate) rings: Vec<Gauge>,
+    pub(crate) flush_backend: &'static str,
+    pub(crate) reader: Reader,
+    pub(crate) wakers: Vec<Waker>,
+}
+
+impl Shared {
+    pub(crate) fn new(parts: Parts) -> Self {
+        let Parts {
+            id,
+            cluster,
+            group,
+            machine,
+            unproven_state,
+            settings,
+            nonce,
+            clock,
+            rejected,
+            table,
+            large_commands,
+            watermarks,
+            role,
+            changes,
+            events,
+            handoff,
+            exports,
+            report,
+            rings,
+            flush_backend,
+            reader,
+            wakers,
+        } = parts;
+        Self {
+            id,
+            cluster: AtomicU64::new(cluster),
+            group,
+            machine,
+            unproven_state,
+            settings,
+            origin: u64::from(id.0) << 32 | u64::from(nonce),
+            clock,
+            rejected,
+            hops: table.hops().clone(),
+            table,
+            large_commands,
+            watermarks,
+            handoff,
+            exports,
+            report,
+            ack_metadata: AckMetadata::default(),
+            digests: Digests::default(),
+            levels: PeerLevels::default(),
+            life_cycle: LifeCycle::default(),
+            messages: Messages::default(),
+            rings,
+            flush_backend,
+            role,
+            changes,
+            events,
+            reader: Mutex::new(reader),
+            stop: AtomicU8::new(Stop::No as u8),
+            fault: OnceLock::new(),
+            consensus_has_ended: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
+            wakers,
+        }
+    }
+
+    pub(crate) fn cluster(&self) -> u64 {
+        self.cluster.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_cluster(&self, cluster: u64) {
+        self.cluster.store(cluster, Ordering::Release);
+    }
+
+    /// Node and group, the first fields of every log line about a group.
+    pub(crate) fn ids(&self) -> (u32, u32) {
+        (self.id.0, self.group)
+    }
+
+    /// A call of the state machine has ended, which began at `begin_us`.
+    pub(crate) fn call_ended(&self, call: MachineCall, index: Index, begin_us: u64) {
+        let times = (begin_us, self.clock.now_us());
+        self.report.slow_calls.took(call, index, times, self.ids());
+    }
+
+    /// Whether the node exchanges no heartbeats, because the group has nothing to do.
+    pub(crate) fn is_resting(&self) -> bool {
+        self.role.is_resting() && !self.is_out()
+    }
+
+    /// Attaches these bytes to the node's acknowledgements. All threads are woken: a group that rests sends one.
+    pub(crate) fn set_ack_metadata(&self, bytes: &[u8]) {
+        self.ack_metadata.set(bytes);
+        if self.role.is_resting() {
+            self.wakers.iter().for_each(Waker::wake);
+        }
+    }
+
+    /// The log, for reading committed entries back.
+    pub(crate) fn reader(&self) -> MutexGuard<'_, Reader> {
+        self.reader.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn stop(&self) -> Stop {
+        match self.stop.load(Ordering::Acquire) {
+            0 => Stop::No,
+            1 => Stop::Drain,
+            _ => Stop::Now,
+        }
+    }
+
+    /// Asks all threads to end. `Stop::Drain` does not weaken an earlier `Stop::Now`.
+    pub(crate) fn request_stop(&self, how: Stop) {
+        self.stop.fetch_max(how as u8, Ordering::AcqRel);
+        for waker in &self.wakers {
+            waker.wake();
+        }
+        self.changes.announce();
+    }
+
+    /// Stops the node because it can no longer keep its promises. The first fault is kept.
+    pub(crate) fn fail(&self, fault: Fault) {
+        let text = fault.to_string();
+        let _ = self.fault.set(Box::new(fault));
+        self.request_stop(Stop::Now);
+        let (node, group) = self.ids();
+        panic::log(|| tracing::error!(node, group, "group stopped by a fault: {text}"));
+    }
+
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        self.fault.get().map(|fault| (**fault).clone())
+    }
+
+    pub(crate) fn end_consensus(&self) {
+        self.consensus_has_ended.store(true, Ordering::Release);
+    }
+
+    /// Whether the consensus stage has ended. Before that it may still write and send something, to transfer its leadership.
+    pub(crate) fn consensus_has_ended(&self) -> bool {
+        self.consensus_has_ended.load(Ordering::Acquire)
+    }
+
+    /// The last stage on the path of an entry has ended: answers every request that is left.
+    pub(crate) fn end(&self) {
+        self.has_ended.store(true, Ordering::Release);
+        // A stage that panicked may have passed a request on without recording that.
+        let in_doubt = matches!(
+            self.fault.get().map(|fault| &**fault),
+            Some(Fault::Panic { .. })
+        );
+        self.table.abandon_all(in_doubt);
+        self.changes.end();
+        self.clear_handoff();
+    }
+
+    /// Drops a state machine that no stage takes back, or a snapshot that no stage writes.
+    pub(crate) fn clear_handoff(&self) {
+        panic::contain("dropping a state machine", || self.handoff.clear());
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.role.term()
+    }
+
+    /// Whether the node is recovering from data loss.
+    pub(crate) fn is_healing(&self) -> bool {
+        self.role.is_healing()
+    }
+
+    /// Whether the node was removed from the group.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.role.is_removed()
+    }
+
+    /// Whether the node no longer takes part in the group, whatever role the consensus stage published last.
+    fn is_out(&self) -> bool {
+        self.stop() == Stop::Now || self.has_ended.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        match self.is_out() {
+            true => Role::Follower,
+            false => self.role.role(),
+        }
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        let leader = self.role.leader();
+        (leader != 0 && !self.is_out()).then_some(NodeId(leader))
+    }
+
+    /// Term, role and leader of one moment.
+    pub(crate) fn leadership(&self) -> (Term, Role, Option<NodeId>) {
+        let (term, role, leader) = self.role.read();
+        match self.is_out() {
+            true => (term, Role::Follower, None),
+            false => (term, role, (leader != 0).then_some(NodeId(leader))),
+        }
+    }
+
+    /// How long role, term and leader have been the same.
+    pub(crate) fn unchanged_for(&self) -> Duration {
+        Duration::from_micros(self.clock.now_us().saturating_sub(self.role.since_us()))
+    }
+
+    /// Whether the consensus stage leads in `term`; also while the node stops.
+    pub(crate) fn leads(&self, term: u64) -> bool {
+        self.role.role() == Role::Leader && self.term() == term
+    }
+}

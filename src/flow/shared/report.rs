@@ -1,0 +1,118 @@
+//! What the stages report about themselves for `Node::status`.
+//!
+//! `Node::status` copies these values under their locks, so no stage waits for one on the path of an entry or of an
+//! acknowledgement: consensus only tries the lock of the peers.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use storage::Membership;
+
+use crate::config::Config;
+use crate::flow::shared::members::PublishedMembers;
+use crate::flow::shared::slow_calls::SlowCallLog;
+use crate::status::{Exclusion, PeerStatus, RefusalStatus, Repairs, SnapshotStatus};
+use crate::types::NodeId;
+use crate::util::sparse::{Sparse, SparseGuard};
+
+#[derive(Debug)]
+pub(crate) struct Report {
+    node: NodeId,
+    group: u32,
+    pub(crate) members: PublishedMembers,
+    pub(crate) slow_calls: SlowCallLog,
+    peers: Mutex<Vec<PeerStatus>>,
+    snapshots: Sparse<SnapshotStatus>,
+    repairs: Sparse<Repairs>,
+    exclusion: OnceLock<Box<Exclusion>>,
+    refusals: Sparse<Vec<RefusalStatus>>,
+}
+
+impl Report {
+    pub(crate) fn new(config: &Config, members: Arc<Membership>, repairs: Repairs) -> Self {
+        Self {
+            node: config.host.id,
+            group: config.group.id,
+            members: PublishedMembers::new(members),
+            slow_calls: SlowCallLog::default(),
+            peers: Mutex::default(),
+            snapshots: Sparse::default(),
+            repairs: Sparse::new(repairs),
+            exclusion: OnceLock::new(),
+            refusals: Sparse::default(),
+        }
+    }
+
+    /// Whether the group has other members, from which lost data can be fetched.
+    pub(crate) fn has_peers(&self) -> bool {
+        let members = self.members.get();
+        let mut others = members.members().iter();
+        others.any(|member| member.id != u64::from(self.node.0))
+    }
+
+    /// The peers as the leader last saw them, to be updated; `None` while another thread copies them.
+    pub(crate) fn try_peers(&self) -> Option<MutexGuard<'_, Vec<PeerStatus>>> {
+        self.peers.try_lock().ok()
+    }
+
+    pub(crate) fn peers(&self) -> Vec<PeerStatus> {
+        let peers = self.peers.lock();
+        peers.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn snapshots(&self) -> SparseGuard<'_, SnapshotStatus> {
+        self.snapshots.lock()
+    }
+
+    /// Damage found on disk, and its repairs.
+    pub(crate) fn repairs(&self) -> SparseGuard<'_, Repairs> {
+        self.repairs.lock()
+    }
+
+    pub(crate) fn exclusion(&self) -> Option<&Exclusion> {
+        self.exclusion.get().map(Box::as_ref)
+    }
+
+    /// The node takes no part any more. Logged once per process.
+    pub(crate) fn set_exclusion(
+        &self,
+        exclusion: storage::Exclusion,
+        cause: storage::ExclusionCause,
+    ) {
+        let exclusion = Exclusion::of(&exclusion, cause);
+        let (node, group) = (self.node.0, self.group);
+        tracing::error!(node, group, "excluded: {exclusion}");
+        let _ = self.exclusion.set(Box::new(exclusion));
+    }
+
+    /// Peers that refuse this node, or that it refuses.
+    pub(crate) fn refusals(&self) -> Vec<RefusalStatus> {
+        self.refusals.lock().clone()
+    }
+
+    pub(crate) fn set_refusal(&self, peer: u64, by_peer: bool, reason: &dyn fmt::Display) {
+        self.clear_refusal(peer);
+        self.refusals.lock().push(RefusalStatus {
+            peer: NodeId(peer as u32),
+            by_peer,
+            reason: reason.to_string(),
+        });
+    }
+
+    pub(crate) fn clear_refusal(&self, peer: u64) {
+        self.refusals
+            .lock()
+            .retain(|refusal| u64::from(refusal.peer.0) != peer);
+    }
+
+    /// What an operator can do about damage on disk that no snapshot has superseded.
+    pub(crate) fn advice_on_damage(&self) -> &'static str {
+        match self.has_peers() {
+            false => {
+                "keep the node running until a snapshot is taken: without peers it cannot start again from a damaged log, \
+                 and needs a backup (docs/operating.md)"
+            }
+            true => "restart the node to refetch the data from its peers",
+        }
+    }
+}

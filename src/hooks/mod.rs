@@ -1,0 +1,8 @@
+//! Ways into the core for benchmarks and fuzz targets; not part of the public interface.
+
+#[cfg(feature = "bench")]
+#[doc(hidden)]
+pub mod bench;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;

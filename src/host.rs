@@ -1,0 +1,382 @@
+//! The handle of a host: what a process has once for all the groups that it runs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::TcpListener;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::admin::server::Nodes;
+use crate::config::Config;
+use crate::config::group::GroupConfig;
+use crate::config::host::HostConfig;
+use crate::config::start::StartOptions;
+use crate::error::{ShutdownError, StartError};
+use crate::flow::shared::Stop;
+use crate::node::Node;
+use crate::runtime::build::{self, Surroundings};
+use crate::runtime::group::Handles;
+use crate::runtime::listen::listen;
+use crate::runtime::threads::HostThreads;
+use crate::runtime::worker::MAX_GROUPS;
+use crate::start::serve_clients;
+use crate::state_machine::StateMachine;
+use crate::status::Status;
+
+/// The most connections from nodes that no group has as a member, and from others.
+const STRANGERS: usize = 64;
+
+/// The longest single wait on the condition variable; a later time limit is checked again after it.
+const LONGEST_WAIT: Duration = Duration::from_secs(3600);
+
+/// One process of a cluster, which runs any number of groups: cheap to clone, `Send` and `Sync`.
+///
+/// All groups share the directory lock, the listener, one connection to each other host, and the threads. Each has its own log,
+/// state machine, leader and limits, and fails alone. Groups open and close while the host runs.
+///
+/// The groups take turns on the threads. A slow state machine delays the state machines of other groups, unless it has a thread of
+/// its own ([`GroupConfig::own_apply_thread`]). User code cannot wait for a request to any group of the same host
+/// ([`WouldDeadlock`](crate::ProposeError::WouldDeadlock)).
+///
+/// ```no_run
+/// # use ringraft::{GroupConfig, Host, HostConfig, Member, NodeId};
+/// # fn run(machine: impl Fn() -> Counter) -> Result<(), Box<dyn std::error::Error>> {
+/// let mut config = HostConfig::new(NodeId(1), "/var/lib/orders", "10.0.0.1:7100");
+/// config.cluster = "orders".into(); // The same name on every host.
+/// let host = Host::start(config)?;
+/// let members = vec![
+///     Member::voter(NodeId(1), "10.0.0.1:7100"),
+///     Member::voter(NodeId(2), "10.0.0.2:7100"),
+///     Member::voter(NodeId(3), "10.0.0.3:7100"),
+/// ];
+/// let shards: Result<Vec<_>, _> = (0..16)
+///     .map(|shard| host.open(GroupConfig::new(shard, members.clone()), machine()))
+///     .collect();
+/// let shards = shards?; // A group closes with its last handle.
+/// shards[7].propose(b"buy")?.wait()?;
+/// # Ok(()) }
+/// # struct Counter;
+/// # impl ringraft::StateMachine for Counter {
+/// #     fn apply(&mut self, _: &mut ringraft::Batch<'_>) -> std::io::Result<()> { Ok(()) }
+/// #     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+/// # }
+/// ```
+///
+/// A process with a single group starts it with [`Node::start`], which makes a host that ends with it.
+///
+/// Dropping the last `Host` handle leaves the open groups running, and the host ends with the last of them.
+/// [`shutdown`](Host::shutdown) ends all of them.
+#[derive(Clone)]
+pub struct Host {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    config: HostConfig,
+    threads: HostThreads,
+    /// The groups as administration clients reach them.
+    nodes: Arc<Nodes>,
+    groups: Mutex<OpenGroups>,
+    /// A group has been opened, or could not be.
+    opened: Condvar,
+}
+
+/// The open groups, and those that are being opened.
+#[derive(Default)]
+struct OpenGroups {
+    by_id: BTreeMap<u32, OpenGroup>,
+    /// Numbers below `highest` that no group has.
+    free: Vec<usize>,
+    highest: usize,
+    /// The host was asked to shut down: it opens no further groups.
+    is_closing: bool,
+}
+
+struct OpenGroup {
+    /// Its number on the threads.
+    number: usize,
+    /// `None` while it is being opened.
+    handles: Option<Handles>,
+    /// How long a shutdown of the host waits while it is being opened.
+    limit: Duration,
+}
+
+impl OpenGroups {
+    /// Forgets the groups that have ended.
+    fn prune(&mut self) {
+        let Self { by_id, free, .. } = self;
+        by_id.retain(|_, group| {
+            let handles = group.handles.as_ref();
+            let is_over = handles.is_some_and(|handles| handles.ending.is_over());
+            if is_over {
+                free.push(group.number);
+            }
+            !is_over
+        });
+    }
+
+    /// Finds a number for a group that is about to be opened.
+    fn reserve(&mut self, id: u32, limit: Duration) -> Result<usize, StartError> {
+        let refused = |problem: String| StartError::Config {
+            option: "group",
+            problem,
+        };
+        if self.is_closing {
+            return Err(refused("this host has been shut down".into()));
+        }
+        self.prune();
+        if self.by_id.contains_key(&id) {
+            return Err(refused(format!("group {id} is open on this host")));
+        }
+        let number = match self.free.pop() {
+            Some(number) => number,
+            None if self.highest < MAX_GROUPS => {
+                self.highest += 1;
+                self.highest
+            }
+            None => {
+                return Err(refused(format!(
+                    "this host has {MAX_GROUPS} open groups, the maximum"
+                )));
+            }
+        };
+        let group = OpenGroup {
+            number,
+            handles: None,
+            limit,
+        };
+        self.by_id.insert(id, group);
+        Ok(number)
+    }
+
+    /// Ends the reservation: the group is open, or could not be opened.
+    fn opened(&mut self, id: u32, handles: Option<Handles>) {
+        let group = self.by_id.get_mut(&id).expect("it was reserved");
+        match handles {
+            Some(handles) => {
+                if self.is_closing {
+                    handles.shared.request_stop(Stop::Drain);
+                }
+                group.handles = Some(handles);
+            }
+            None => {
+                self.free.push(group.number);
+                self.by_id.remove(&id);
+            }
+        }
+    }
+
+    /// The longest time for which a shutdown waits for a group that is being opened. `None`: there is none.
+    fn opening_limit(&self) -> Option<Duration> {
+        let groups = self.by_id.values();
+        let opening = groups.filter(|group| group.handles.is_none());
+        opening.map(|group| group.limit).max()
+    }
+}
+
+/// A group that is being opened. Dropping it reports how that ended, also after a panic of the state machine.
+struct Opening<'a> {
+    host: &'a Inner,
+    id: u32,
+    /// `None`: it could not be opened.
+    handles: Option<Handles>,
+}
+
+impl Drop for Opening<'_> {
+    fn drop(&mut self) {
+        self.host.groups().opened(self.id, self.handles.take());
+        self.host.opened.notify_all();
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (id, groups) = (self.inner.config.id, self.groups());
+        write!(f, "Host {{ node {id}, groups {groups:?} }}")
+    }
+}
+
+impl Host {
+    /// Starts a host without groups: locks its data directory, listens for its peers, and starts the threads. Blocks meanwhile.
+    ///
+    /// # Errors
+    /// [`StartError`]: nothing runs, and directory and address are free.
+    pub fn start(config: HostConfig) -> Result<Self, StartError> {
+        let config = checked(config)?;
+        Self::launch(|| listen(&config), &config)
+    }
+
+    /// Starts a host like [`start`](Host::start), on a listener that the caller has bound. The peers connect to
+    /// [`HostConfig::addr`]. Blocks as long.
+    ///
+    /// # Errors
+    /// As [`start`](Host::start).
+    pub fn start_on(listener: TcpListener, config: HostConfig) -> Result<Self, StartError> {
+        Self::launch(|| Ok(listener), &checked(config)?)
+    }
+
+    fn launch(
+        listener: impl FnOnce() -> Result<TcpListener, StartError>,
+        config: &HostConfig,
+    ) -> Result<Self, StartError> {
+        let nodes = Arc::<Nodes>::default();
+        let surroundings = Surroundings {
+            unnamed_cluster_id: 0, // It has a name.
+            strangers: STRANGERS,
+            on_client: serve_clients(config, &nodes),
+        };
+        let threads = build::start_host(listener, config, surroundings)?;
+        let inner = Inner {
+            config: config.clone(),
+            threads,
+            nodes,
+            groups: Mutex::default(),
+            opened: Condvar::new(),
+        };
+        Ok(Self {
+            inner: Arc::new(inner),
+        })
+    }
+
+    /// Opens a group: its log, its state, its place on the threads. Blocks while log and state are read; several threads can open
+    /// groups at the same time.
+    ///
+    /// The returned [`Node`] is this host's member of the group. Keep it: the group closes when its last handle is dropped, or by
+    /// [`Node::shutdown`]. Then it can be opened again.
+    ///
+    /// # Errors
+    /// [`StartError`]: the group does not run. The other groups are not affected.
+    pub fn open(&self, group: GroupConfig, machine: impl StateMachine) -> Result<Node, StartError> {
+        self.open_with(group, &StartOptions::new(), machine)
+    }
+
+    /// Opens a group like [`open`](Host::open), with further options.
+    ///
+    /// # Errors
+    /// As [`open`](Host::open).
+    pub fn open_with(
+        &self,
+        group: GroupConfig,
+        options: &StartOptions,
+        machine: impl StateMachine,
+    ) -> Result<Node, StartError> {
+        let host = self.inner.config.clone();
+        let config = Config { host, group };
+        config.check_group()?;
+        let id = config.group.id;
+        let limit = ShutdownError::limit(config.group.proposal_timeout);
+        let number = self.inner.groups().reserve(id, limit)?;
+        let mut opening = Opening {
+            host: &self.inner,
+            id,
+            handles: None,
+        };
+        let handles = build::open_group(
+            &self.inner.threads,
+            Some(number),
+            (&config, options),
+            Box::new(machine),
+        )?;
+        opening.handles = Some(handles.clone());
+        drop(opening);
+        let node = Node::new(handles, &config, None);
+        self.inner.nodes.add(id, &node);
+        Ok(node)
+    }
+
+    /// The ids of the open groups.
+    pub fn groups(&self) -> Vec<u32> {
+        let mut groups = self.inner.groups();
+        groups.prune();
+        groups.by_id.keys().copied().collect()
+    }
+
+    /// The status of each open group, as from [`Node::status`], by id.
+    pub fn status(&self) -> Vec<Status> {
+        let open = self.inner.open_groups();
+        open.values().map(|group| group.shared.status()).collect()
+    }
+
+    /// Shuts all groups down as [`Node::shutdown`] does, at the same time, and then the host. Blocks until all have ended. After `Ok` the directory and the
+    /// address are free.
+    ///
+    /// # Errors
+    /// [`ShutdownError`] of the first group that did not end in order. The host ends with the last group then. A group that had ended
+    /// before the call, for example because of a fault, causes no error. If [`open`](Host::open) does not return on another thread,
+    /// this call gives up after the same time as for a running group, and names that thread `open`.
+    pub fn shutdown(&self) -> Result<(), ShutdownError> {
+        let begin = Instant::now();
+        let open = self.inner.close();
+        if self.inner.threads.number().runs_here() {
+            self.inner.threads.end_with_last_group();
+            return Err(ShutdownError::WouldDeadlock);
+        }
+        let opened = self.inner.wait_for_openings(begin);
+        // Groups that were being opened have only now been asked to end.
+        let (mut late, late_begin) = (self.inner.open_groups(), Instant::now());
+        late.retain(|id, _| !open.contains_key(id));
+        let ended = open.values().map(|group| (group, begin));
+        let ended = ended.chain(late.values().map(|group| (group, late_begin)));
+        let ended = ended.map(|(group, begin)| group.ending.wait_for_end(begin));
+        let ended = ended.chain([opened]);
+        let errors: Vec<ShutdownError> = ended.filter_map(Result::err).collect();
+        let is_running =
+            |error: &ShutdownError| matches!(error, ShutdownError::StillRunning { .. });
+        match errors.iter().any(is_running) {
+            true => self.inner.threads.end_with_last_group(),
+            false => self.inner.threads.end(),
+        }
+        errors.into_iter().next().map_or(Ok(()), Err)
+    }
+}
+
+/// The checked configuration of a host, which has no member list to derive a cluster id from.
+fn checked(config: HostConfig) -> Result<HostConfig, StartError> {
+    match config.cluster.is_empty() {
+        false => config.checked(),
+        true => Err(StartError::Config {
+            option: "cluster",
+            problem: "the hosts of a cluster need a name in common".into(),
+        }),
+    }
+}
+
+impl Inner {
+    fn groups(&self) -> MutexGuard<'_, OpenGroups> {
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens no further group, and shuts the open ones down. Returns them by id.
+    fn close(&self) -> BTreeMap<u32, Handles> {
+        self.groups().is_closing = true;
+        self.threads.env().begin_close();
+        let open = self.open_groups();
+        for group in open.values() {
+            group.shared.request_stop(Stop::Drain);
+        }
+        open
+    }
+
+    fn open_groups(&self) -> BTreeMap<u32, Handles> {
+        let mut groups = self.groups();
+        groups.prune();
+        let groups = groups.by_id.iter();
+        let open = groups.filter_map(|(id, group)| Some((*id, group.handles.clone()?)));
+        open.collect()
+    }
+
+    /// Waits until no group is being opened, as long as for the end of a group.
+    fn wait_for_openings(&self, begin: Instant) -> Result<(), ShutdownError> {
+        let mut groups = self.groups();
+        while let Some(limit) = groups.opening_limit() {
+            let left = limit.saturating_sub(begin.elapsed());
+            if left.is_zero() {
+                let stages = vec!["open"];
+                return Err(ShutdownError::StillRunning { stages, limit });
+            }
+            let opened = self.opened.wait_timeout(groups, left.min(LONGEST_WAIT));
+            groups = opened.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,193 @@
+//! Backups: a snapshot of a running node as a file, and new clusters that begin with one.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use storage::{Backup, Disk, HostDirectory, NewGroup, StorageError};
+
+use crate::config::Config;
+use crate::error::{SnapshotError, StartError};
+use crate::flow::shared::Stop;
+use crate::node::{Node, WeakNode};
+use crate::types::Index;
+use crate::util::clock::Clock;
+use crate::util::rate_limit::Pace;
+
+/// How often a writer is flushed while the snapshot is taken.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+/// The pause before another caller's snapshot is awaited again.
+const PAUSE: Duration = Duration::from_millis(20);
+
+impl Node {
+    /// Writes a backup to `to`: the whole state that this node has applied, with everything that [`restore`] needs to begin a new
+    /// cluster with it. Returns the index of the last entry in the state. Requests go on meanwhile.
+    ///
+    /// Takes a [`snapshot`](Node::snapshot), unless nothing was applied since the last one, and copies its file. Each byte is verified
+    /// before it is written. For a backup with everything that was acknowledged before, call
+    /// [`until_caught_up`](Node::until_caught_up) first.
+    ///
+    /// **Blocks**, for as long as the state takes to be written twice: in async code, use a blocking task. While the snapshot is
+    /// taken, `to` is flushed once per second, so that it can give up by an error. Reads at most
+    /// [`HostConfig::snapshot_bytes_per_second`](crate::HostConfig::snapshot_bytes_per_second).
+    ///
+    /// ```no_run
+    /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut file = std::fs::File::create_new("orders.backup")?;
+    /// node.until_caught_up()?.wait()?;
+    /// let index = node.export_snapshot(&mut file)?;
+    /// file.sync_all()?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`snapshot`](Node::snapshot), with the error of `to` as the source of [`Failed`](SnapshotError::Failed). What was written
+    /// is of no use then, and [`restore`] refuses it.
+    pub fn export_snapshot(&self, to: &mut dyn Write) -> Result<Index, SnapshotError> {
+        if self.is_own_thread() {
+            return Err(SnapshotError::WouldDeadlock);
+        }
+        self.downgrade().export_snapshot(to)
+    }
+}
+
+impl WeakNode {
+    /// [`Node::export_snapshot`], which ends when the node does.
+    pub(crate) fn export_snapshot(&self, to: &mut dyn Write) -> Result<Index, SnapshotError> {
+        let node = self.upgrade().ok_or(SnapshotError::Stopped)?;
+        if let Some(exclusion) = node.shared().report.exclusion() {
+            return Err(failed(io::Error::other(format!("excluded: {exclusion}"))));
+        }
+        drop(node);
+        self.take_snapshot(to)?;
+        let node = self.upgrade().ok_or(SnapshotError::Stopped)?;
+        let shared = node.shared().clone();
+        drop(node);
+        let newest = shared.exports.newest().map_err(damaged)?;
+        let mut export = newest.ok_or_else(|| match shared.stop() {
+            Stop::No => failed(io::Error::other("nothing was applied yet")),
+            _ => SnapshotError::Stopped,
+        })?;
+        let (id, mut pace) = (export.id(), Pace::new(shared.exports.bytes_per_second));
+        loop {
+            if shared.stop() != Stop::No {
+                return Err(SnapshotError::Stopped);
+            }
+            let piece = export.next_piece().map_err(|error| {
+                shared.handoff.doubt(id); // A bad one is replaced.
+                damaged(error)
+            })?;
+            let Some(piece) = piece else {
+                return Ok(id.index);
+            };
+            to.write_all(piece).map_err(failed)?;
+            pace.wait(&shared.clock, piece.len() as u64);
+        }
+    }
+
+    /// Waits for a snapshot of everything that is applied now. One that is being taken already may lack something.
+    fn take_snapshot(&self, to: &mut dyn Write) -> Result<(), SnapshotError> {
+        let mut flushed = Instant::now();
+        loop {
+            let node = self.upgrade().ok_or(SnapshotError::Stopped)?;
+            let mut pending = node.snapshot()?;
+            drop(node);
+            let taken = loop {
+                if flushed.elapsed() >= SIGN_OF_LIFE {
+                    to.flush().map_err(failed)?;
+                    flushed = Instant::now();
+                }
+                match pending.wait_timeout(SIGN_OF_LIFE) {
+                    Ok(taken) => break taken,
+                    Err(waits) => pending = waits,
+                }
+            };
+            match taken {
+                Err(SnapshotError::AlreadyRunning) => std::thread::sleep(PAUSE),
+                taken => return taken.map(drop),
+            }
+        }
+    }
+}
+
+fn damaged(error: StorageError) -> SnapshotError {
+    failed(io::Error::other(error))
+}
+
+fn failed(error: io::Error) -> SnapshotError {
+    SnapshotError::Failed(Arc::new(error))
+}
+
+/// Creates the data directory of a node whose cluster begins with a backup: from [`Node::export_snapshot`] or `ringraft backup`.
+/// Afterwards the node starts with the same configuration. Returns the index of the last entry in the backup.
+///
+/// The members that `config` lists found the new cluster. **Restore the same backup on each of them,** with the same list, before it
+/// starts. A member that begins with another backup, or with an empty directory, is refused by the others, which say why. The new
+/// cluster can have another name, and other members. Nodes of the old one are refused in the same way.
+///
+/// On a [`Host`](crate::Host) with many groups, restore each group before the host starts. Blocks until the whole state is copied.
+///
+/// ```no_run
+/// # use ringraft::{Batch, Config, Member, Node, NodeId};
+/// # fn f(machine: impl ringraft::StateMachine) -> Result<(), Box<dyn std::error::Error>> {
+/// let members = [1, 2, 3].map(|id| Member::voter(NodeId(id), format!("10.0.1.{id}:7100")));
+/// let mut config = Config::new(NodeId(1), "/var/lib/orders", members.into());
+/// config.host.cluster = "orders-2".into();
+/// ringraft::restore("orders.backup", &config)?;
+/// let node = Node::start(config, machine)?;
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+/// [`StartError`]: the backup is damaged, the directory has this group already or belongs to another node, or the disk is full.
+/// Nothing of the group was created.
+pub fn restore(backup: impl AsRef<Path>, config: &Config) -> Result<Index, StartError> {
+    let (id, members) = (config.host.id, &config.group.members);
+    if !members.iter().any(|member| member.id == id) {
+        return Err(StartError::Config {
+            option: "members",
+            problem: format!(
+                "a new cluster needs the members that found it, and node {id} is none of them"
+            ),
+        });
+    }
+    let (host, group) = (config.host.clone().checked()?, &config.group);
+    group.check(host.id)?;
+    let backup = Backup::open(backup.as_ref())?;
+    let is_new = !HostDirectory::exists(&host.data_dir);
+    if is_new && holds_files(&host.data_dir) {
+        return Err(StartError::Config {
+            option: "data_dir",
+            problem: format!(
+                "{} is not empty, and belongs to no node; nothing was changed",
+                host.data_dir.display()
+            ),
+        });
+    }
+    let identity = host.identity(config.unnamed_cluster_id());
+    let directory = HostDirectory::open_to_found(Disk::new(&host.data_dir), &identity)?;
+    let mut options = storage::Options::default();
+    options.created_us = Clock::system().unix_us();
+    options.segment_bytes = group.segment_bytes;
+    options.max_record_bytes = group.max_entry_bytes;
+    let new = NewGroup {
+        group_id: group.id,
+        founding: group.membership_from_backup(backup.digest),
+        options,
+    };
+    let found = backup.found(&directory, &new);
+    if found.is_err() && is_new {
+        directory.forget(); // The next attempt may be for another node.
+    }
+    found?;
+    Ok(backup.last.index)
+}
+
+/// Whether a directory has files of which this library knows nothing. A missing one has none.
+fn holds_files(dir: &Path) -> bool {
+    let known = ["LOCK", "host.tmp", "lost+found"];
+    let names = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut names = names.map(|entry| entry.file_name());
+    names.any(|name| known.iter().all(|known| name != *known))
+}

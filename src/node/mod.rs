@@ -1,0 +1,821 @@
+//! The handle of a node: propose, read, watch, status, shutdown. `start.rs` starts it.
+
+pub(crate) mod backup;
+pub(crate) mod committed;
+pub(crate) mod events;
+pub(crate) mod watch;
+
+use std::fmt;
+use std::sync::{Arc, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use ringbuf::Notify;
+
+use crate::config::Config;
+use crate::config::group::{founding_after_reset, problem_of_members, stored};
+use crate::error::{
+    AckMetadataTooLong, ChangeError, ProposeError, ReadError, ResetError, ShutdownError,
+    SnapshotError, TransferError, WaitError,
+};
+use crate::event::members_of;
+use crate::flow::rings::{Ingress, ProposalKind, ReadLevel};
+use crate::flow::shared::{Shared, Stop};
+use crate::node::committed::{Committed, ReadCommittedError};
+use crate::node::events::Events;
+use crate::node::watch::Watch;
+use crate::request::completion_queue::{CompletionQueue, QueueId};
+use crate::request::failure::Failure;
+use crate::request::pending::{FromReply, Pending};
+use crate::request::room::Wait;
+use crate::request::table::{Caller, WAITING_CALLER};
+use crate::request::token::Token;
+use crate::runtime::group::Handles;
+use crate::runtime::group::shutdown::Ending;
+use crate::runtime::threads::HostThreads;
+use crate::status::Status;
+use crate::types::{Index, Member, Members, NewLeader, NodeId};
+use crate::util::clock::{deadline, micros, time_left};
+use crate::wire::MAX_ATTACHED;
+
+/// The writes that a read must see. Only [`Log`](Consistency::Log) appends an entry to the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// Every write that any node acknowledged before the read began. The leader confirms its leadership with one round to a quorum,
+    /// shared by all reads that wait; other nodes ask the leader, and answer from their own state.
+    Linearizable,
+    /// Like [`Linearizable`](Consistency::Linearizable), but without the round while this node leads and holds a lease
+    /// ([`GroupConfig::lease`](crate::GroupConfig::lease)). The guarantee then assumes that no clock drifts more than configured
+    /// there. Without a lease, the read takes the round.
+    Lease,
+    /// Every write that any node acknowledged more than `max_age` before the read began, except those in the last `max_lag`
+    /// entries before that time. The read takes no round if this node learned the commit index from one within `max_age`; later
+    /// reads share the result of a round. So one round per `max_age` serves any number of reads, on any node.
+    BoundedStaleness {
+        /// The longest time by which the state may be out of date, by this node's clock.
+        max_age: Duration,
+        /// Number of entries that the state may lack in addition, so that a node that lags behind answers sooner.
+        max_lag: u64,
+    },
+    /// The state that this node has applied, of unknown age.
+    Stale,
+    /// Like [`Linearizable`](Consistency::Linearizable), but the query becomes an entry in the log: the read costs a write
+    /// instead of a round, and is ordered after the commands that this thread proposed on this node before.
+    /// [`GroupConfig::max_entry_bytes`](crate::GroupConfig::max_entry_bytes) limits the length of the query.
+    Log,
+}
+
+/// The caller of a read that holds a `Pending`.
+const A_READ: Caller = Caller {
+    sink: WAITING_CALLER,
+    tag: 0,
+    is_read: true,
+};
+
+/// A handle to a node of the cluster: cheap to clone, `Send` and `Sync`.
+///
+/// Dropping the last handle shuts the node down like [`shutdown`](Node::shutdown), but waits for a second at most, and not at all
+/// on a thread of the node itself. Call `shutdown` to reuse the directory or the address, or to learn how the node ended.
+#[derive(Clone)]
+pub struct Node {
+    inner: Arc<Inner>,
+    /// The time limit of requests made with this handle.
+    timeout_us: u64,
+}
+
+struct Inner {
+    shared: Arc<Shared>,
+    ingress: Ingress,
+    ending: Arc<Ending>,
+    /// Whether the state machine has commands.
+    takes_commands: bool,
+    max_entry_bytes: usize,
+    inline_bytes: usize,
+    /// The threads and connections that end with this node; `None` in a simulator.
+    host: Option<Box<HostThreads>>,
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Node {{ {} }}", self.status())
+    }
+}
+
+impl Node {
+    pub(crate) fn new(handles: Handles, config: &Config, host: Option<HostThreads>) -> Self {
+        let Handles {
+            shared,
+            ingress,
+            ending,
+            takes_commands,
+        } = handles;
+        let inner = Inner {
+            shared,
+            ingress,
+            ending,
+            takes_commands,
+            max_entry_bytes: config.group.max_entry_bytes,
+            inline_bytes: config.group.inline_bytes,
+            host: host.map(Box::new),
+        };
+        Self {
+            inner: Arc::new(inner),
+            timeout_us: micros(config.group.proposal_timeout),
+        }
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakNode {
+        WeakNode {
+            inner: Arc::downgrade(&self.inner),
+            timeout_us: self.timeout_us,
+        }
+    }
+
+    /// Returns a handle to the same node whose requests have the time limit `limit` instead of
+    /// [`GroupConfig::proposal_timeout`](crate::GroupConfig::proposal_timeout). Requests without an answer by then end with
+    /// `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun), within another 10 ms. `Duration::MAX`: no
+    /// limit.
+    ///
+    /// ```no_run
+    /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use ringraft::Consistency;
+    /// let fast = node.with_timeout(Duration::from_millis(200));
+    /// let reply = fast.read(b"", Consistency::Linearizable)?.wait()?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use = "it returns another handle, and does not change this one"]
+    pub fn with_timeout(&self, limit: Duration) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            timeout_us: micros(limit),
+        }
+    }
+
+    /// Proposes a command: the leader appends it, a follower forwards it to the leader
+    /// ([`GroupConfig::forward`](crate::GroupConfig::forward)). Never blocks. Validate the command first: every node passes it to
+    /// [`StateMachine::apply`](crate::StateMachine::apply), and an error there stops the node.
+    ///
+    /// Commands that one thread proposes on one node are appended in that order.
+    ///
+    /// # Errors
+    /// `TooLarge` is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and the other errors by the
+    /// [`Pending`].
+    pub fn propose(&self, command: &[u8]) -> Result<Pending, ProposeError> {
+        let token = self.submit(ProposalKind::Command, Caller::default(), command)?;
+        Ok(self.pending(token))
+    }
+
+    /// Proposes a command like [`propose`](Node::propose), but does not forward it: a node that does not lead answers
+    /// `NotLeader`.
+    ///
+    /// # Errors
+    /// As [`propose`](Node::propose).
+    pub fn propose_as_leader(&self, command: &[u8]) -> Result<Pending, ProposeError> {
+        let token = self.submit(ProposalKind::LeaderCommand, Caller::default(), command)?;
+        Ok(self.pending(token))
+    }
+
+    /// Proposes a command like [`propose`](Node::propose); the answer goes to `queue` with `tag`.
+    ///
+    /// # Errors
+    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: nothing was appended, and no answer will arrive in the queue. Later errors
+    /// arrive there.
+    pub fn propose_to(&self, queue: QueueId, tag: u64, command: &[u8]) -> Result<(), ProposeError> {
+        let caller = self.caller(queue, tag, false)?;
+        self.submit(ProposalKind::Command, caller, command)
+            .map(drop)
+            .map_err(ProposeError::from)
+    }
+
+    /// Queries the state machine ([`StateMachine::query`](crate::StateMachine::query)) on this node, whatever its role. Never blocks.
+    ///
+    /// # Errors
+    /// `TooLarge`, only with [`Consistency::Log`], is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and
+    /// the other errors by the [`Pending`].
+    pub fn read(
+        &self,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<Pending<ReadError>, ReadError> {
+        let token = self.submit_read(A_READ, query, consistency)?;
+        Ok(self.pending(token))
+    }
+
+    /// Queries the state machine like [`read`](Node::read); the answer goes to `queue` with `tag`.
+    ///
+    /// # Errors
+    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later errors arrive there.
+    pub fn read_to(
+        &self,
+        queue: QueueId,
+        tag: u64,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<(), ReadError> {
+        let caller = self.caller(queue, tag, true)?;
+        self.submit_read(caller, query, consistency)
+            .map(drop)
+            .map_err(ReadError::from)
+    }
+
+    /// Reads a committed entry from this node's log and verifies its checksum. Blocks while the disk reads it. Entries stay in the log
+    /// until a snapshot covers them; about [`GroupConfig::trailing_entries`](crate::GroupConfig::trailing_entries) covered
+    /// entries stay longer.
+    ///
+    /// # Errors
+    /// [`ReadCommittedError`]: the entry is compacted, damaged, or not committed as far as this node knows.
+    pub fn read_committed(&self, index: Index) -> Result<Committed, ReadCommittedError> {
+        committed::read(&self.inner.shared, index)
+    }
+
+    /// Takes a snapshot of the state that this node has applied, unless nothing was applied since the last one. The answer
+    /// arrives when the snapshot is on disk and has been read back; its index is that of the last entry in the snapshot. The time
+    /// limit applies only until the state machine begins to capture its state.
+    ///
+    /// # Errors
+    /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by the [`Pending`].
+    pub fn snapshot(&self) -> Result<Pending<SnapshotError>, SnapshotError> {
+        let shared = &self.inner.shared;
+        let token = self.take(Caller::default(), &[])?;
+        if !shared.handoff.call(token) {
+            return Ok(self.pending(self.busy(token)?));
+        }
+        self.answer_if_ended(token);
+        Ok(self.pending(token))
+    }
+
+    /// The members of the group, as this node knows them: by its log, whether they are committed or not.
+    pub fn members(&self) -> Members {
+        members_of(&self.inner.shared.report.members.get())
+    }
+
+    /// Replaces the members of the group by `members`, on the leader: adds, removes, promotes and demotes all that differ.
+    /// `expected` is the [`index`](crate::Members::index) of the members that the caller has read, so that no change of another
+    /// caller is undone. The answer arrives when the new members are committed and applied here.
+    ///
+    /// A node that is added starts with [`Config::joining`](crate::Config::joining). It has to be a learner first, and may vote once
+    /// it has caught up. Requests go on meanwhile. A leader that removes itself steps down at the end. A removed node keeps its
+    /// directory, and its id is not used again for another node. A member that has lost its directory is no member any more: remove it,
+    /// start it with an empty one in order to join, and add it again.
+    ///
+    /// If the new voters do not answer, the change is taken back. If the leader is lost before, the group may need them to elect the
+    /// next one.
+    ///
+    /// ```no_run
+    /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// use ringraft::{Member, NodeId};
+    /// let mut members = node.members();
+    /// members.list.push(Member::learner(NodeId(4), "10.0.0.4:7100"));
+    /// node.change_members(&members.list, members.index)?.wait()?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `Invalid`, `Busy` and `Stopped` at once, the other errors by the [`Pending`].
+    pub fn change_members(
+        &self,
+        members: &[Member],
+        expected: Index,
+    ) -> Result<Pending<ChangeError>, ChangeError> {
+        if let Some(problem) = problem_of_members(members) {
+            return Err(ChangeError::Invalid(problem));
+        }
+        let target = stored(members, 0, expected);
+        let target = target.map_err(|error| ChangeError::Invalid(error.to_string()))?;
+        let caller = Caller::default();
+        let token = self.submit(ProposalKind::Members, caller, &target.encode())?;
+        Ok(self.pending(token))
+    }
+
+    /// Takes back the change of the voters that this leader has begun, without waiting to see whether the new ones answer. The answer
+    /// arrives when the members from before are committed and applied here; the call of [`change_members`](Node::change_members) ends
+    /// with `TakenBack`. Nodes that were to be added are learners then.
+    ///
+    /// # Errors
+    /// `Busy` and `Stopped` at once or by the [`Pending`]; by the [`Pending`] `NotLeader`, `Unknown`, and `NothingToTakeBack` once the
+    /// change is committed.
+    pub fn take_back_change(&self) -> Result<Pending<ChangeError>, ChangeError> {
+        let token = self.submit(ProposalKind::TakeBack, Caller::default(), &[])?;
+        Ok(self.pending(token))
+    }
+
+    /// Makes this node the only member of its group, after **most voters are gone for good**. Without a majority nothing else helps: no
+    /// leader can be elected, so no member can be added or removed. The answer arrives when this node leads and its log is applied.
+    ///
+    /// **What may be lost:** commands that the others acknowledged and this node does not have. **What may happen:** commands in its log
+    /// that were never acknowledged are committed now. So do this on **one** node, the one with the most recent log: that whose last
+    /// entry has the highest term, and among those the highest index (`ringraft log info`).
+    ///
+    /// The other members are refused from then on, should they return: they can neither vote nor lead in this group. But if a majority
+    /// of them is alive somewhere, it goes on as a group of its own, and there are two. So make sure that they are stopped. To grow
+    /// again, start nodes with empty directories ([`Config::joining`](crate::Config::joining)), and add them with
+    /// [`change_members`](Node::change_members).
+    ///
+    /// `ringraft repair --unsafe-reset-members` does the same to the directory of a node that is stopped.
+    ///
+    /// # Errors
+    /// `Busy` and `Stopped` at once, the other errors by the [`Pending`].
+    pub fn unsafe_reset_members(&self) -> Result<Pending<ResetError>, ResetError> {
+        let shared = &self.inner.shared;
+        let founding = founding_after_reset(shared.origin, shared.clock.unix_us());
+        let kind = ProposalKind::Reset { founding };
+        let token = self.submit(kind, Caller::default(), &[])?;
+        Ok(self.pending(token))
+    }
+
+    /// Lets another node lead, without an election timeout in between: `to`, or with `None` the voter that is ready first. The answer
+    /// names the new leader.
+    ///
+    /// Requests go on, on every node: those that arrive meanwhile wait for the new leader, for an election timeout at most. If no
+    /// other node is elected by then, this one leads on. A leader that shuts down transfers its leadership by itself.
+    ///
+    /// ```no_run
+    /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let leader = node.transfer_leadership(None)?.wait()?;
+    /// println!("node {} leads in term {}", leader.id, leader.term);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `Busy` and `Stopped` at once, the other errors by the [`Pending`].
+    pub fn transfer_leadership(
+        &self,
+        to: Option<NodeId>,
+    ) -> Result<Pending<TransferError, NewLeader>, TransferError> {
+        let to = to.map_or(0, |to| u64::from(to.0));
+        let caller = Caller::default();
+        let token = self.submit(ProposalKind::Leadership, caller, &to.to_le_bytes())?;
+        Ok(self.pending(token))
+    }
+
+    /// Completes when this node has applied `index`. With the index of a [`Reply`](crate::Reply) from another node, a client
+    /// reads its own writes here with [`Consistency::Stale`]. Never blocks. The reply is empty; its index is that of the last
+    /// applied entry.
+    ///
+    /// # Errors
+    /// `Busy` and `Stopped`, at once or by the [`Pending`]. `TimedOut` by the [`Pending`] if the index is not applied within the
+    /// time limit.
+    pub fn until_applied(&self, index: Index) -> Result<Pending<ReadError>, ReadError> {
+        let level = ReadLevel::Applied { index };
+        let token = self.request_read(A_READ, &[], level)?;
+        Ok(self.pending(token))
+    }
+
+    /// Completes when this node has applied everything that any node had acknowledged before the call: it has caught up, and reads
+    /// with [`Consistency::Stale`] see at least that. Costs a round like a linearizable read, and asks the state machine nothing. The
+    /// reply is like that of [`until_applied`](Node::until_applied).
+    ///
+    /// # Errors
+    /// As a read with [`Consistency::Linearizable`].
+    pub fn until_caught_up(&self) -> Result<Pending<ReadError>, ReadError> {
+        let token = self.request_read(A_READ, &[], ReadLevel::CaughtUp)?;
+        Ok(self.pending(token))
+    }
+
+    /// Completes like [`until_applied`](Node::until_applied); the answer goes to `queue` with `tag`.
+    ///
+    /// # Errors
+    /// `Busy`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later errors arrive there.
+    pub fn until_applied_to(
+        &self,
+        queue: QueueId,
+        tag: u64,
+        index: Index,
+    ) -> Result<(), ReadError> {
+        let caller = self.caller(queue, tag, true)?;
+        self.request_read(caller, &[], ReadLevel::Applied { index })
+            .map(drop)
+            .map_err(ReadError::from)
+    }
+
+    /// Completes when there is room for another request, after one was refused with `Busy`. So a task can wait without trying again and
+    /// again; those that wait continue in turn. Never completes within the same millisecond: a node that is `Busy` needs a pause. Other
+    /// callers may take the room first, so call it in a loop. Also completes when the node stops.
+    ///
+    /// Take the answers of earlier requests: a [`Pending`] that nobody polls keeps its place.
+    ///
+    /// ```no_run
+    /// # async fn f(node: ringraft::Node, command: &[u8]) -> Result<(), ringraft::ProposeError> {
+    /// use ringraft::ProposeError;
+    /// let reply = loop {
+    ///     let result = match node.propose(command) {
+    ///         Ok(pending) => pending.await,
+    ///         Err(refused) => Err(refused),
+    ///     };
+    ///     match result {
+    ///         Err(ProposeError::Busy) => node.until_room().await,
+    ///         other => break other?,
+    ///     }
+    /// };
+    /// # Ok(()) }
+    /// ```
+    pub fn until_room(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.wait(Duration::from_millis(1), true)
+    }
+
+    /// Completes after `pause`, or when the node stops.
+    pub(crate) fn pause(&self, pause: Duration) -> Wait {
+        self.wait(pause, false)
+    }
+
+    fn wait(&self, pause: Duration, needs_room: bool) -> Wait {
+        let shared = &self.inner.shared;
+        let from_us = shared.clock.now_us().saturating_add(micros(pause));
+        shared.table.waiting().clone().wait(from_us, needs_room)
+    }
+
+    /// A handle whose requests have the time limit `limit`, unless that of this handle is shorter.
+    pub(crate) fn with_timeout_within(&self, limit: Duration) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            timeout_us: self.timeout_us.min(micros(limit)),
+        }
+    }
+
+    fn pending<E: From<Failure>, T: FromReply>(&self, token: Token) -> Pending<E, T> {
+        Pending::new(self.inner.shared.table.clone(), token)
+    }
+
+    /// Opens a queue for the answers to many requests, for one thread that handles them. `notify` is called when an answer
+    /// arrives while the reader sleeps (see [`CompletionQueue::sleep`]), on the apply or the reply stage; a panic in it is caught
+    /// and logged.
+    ///
+    /// `None` while the node has 15 open queues; dropping one makes room.
+    pub fn completion_queue(&self, notify: impl Notify + 'static) -> Option<CompletionQueue> {
+        CompletionQueue::open(self.inner.shared.table.clone(), notify)
+    }
+
+    /// Sends a message to the leader of the group, which may be this node: it takes it with [`next_message`](Node::next_message).
+    /// The message is not replicated and does not wait for a disk, and it is lost if the leader changes or has no room. For what is
+    /// soon repeated, such as which clients are alive.
+    ///
+    /// # Errors
+    /// `TooLarge`, `Busy` and `Stopped`: the message was not sent.
+    pub fn message_leader(&self, message: &[u8]) -> Result<(), ProposeError> {
+        let max = self.inner.max_entry_bytes;
+        if message.len() > max {
+            return Err(ProposeError::TooLarge { max });
+        }
+        if self.inner.shared.stop() != Stop::No {
+            return Err(ProposeError::Stopped);
+        }
+        match self.send(ProposalKind::Message, Token(0), message) {
+            true => Ok(()),
+            false => Err(ProposeError::Busy),
+        }
+    }
+
+    /// Takes the next message of [`message_leader`](Node::message_leader), and the node that has sent it; `None` if there is none. Up to
+    /// 1,024 wait, and then the oldest are lost.
+    pub fn next_message(&self) -> Option<(NodeId, Box<[u8]>)> {
+        let (from, message) = self.inner.shared.messages.next()?;
+        Some((NodeId(from), message))
+    }
+
+    /// Attaches `bytes`, at most 64, to every acknowledgement that this node sends to its leader from now on. On the leader they
+    /// appear in [`PeerStatus::ack_metadata`](crate::PeerStatus::ack_metadata). They are not replicated, and a message that
+    /// carries them may be lost.
+    ///
+    /// # Errors
+    /// More than 64 bytes: the metadata stays as it was.
+    pub fn set_ack_metadata(&self, bytes: &[u8]) -> Result<(), AckMetadataTooLong> {
+        let (len, max) = (bytes.len(), MAX_ATTACHED);
+        if len > max {
+            return Err(AckMetadataTooLong { len, max });
+        }
+        self.inner.shared.set_ack_metadata(bytes);
+        Ok(())
+    }
+
+    /// Returns the node's status: role, indexes, peers, snapshots, faults. Takes a few locks; use [`watch`](Node::watch) to follow the
+    /// role and the leader, and [`leader`](Node::leader) on a fast path.
+    pub fn status(&self) -> Status {
+        self.inner.shared.status()
+    }
+
+    /// Returns the leader, as far as this node knows. Takes no lock.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.inner.shared.leader()
+    }
+
+    /// Whether this node, with its directory, is a member of the group as far as it knows. False while it waits to join, and once it is
+    /// removed or excluded: its state says nothing about the group's then, and a server should answer no client. Costs one load.
+    pub fn is_member(&self) -> bool {
+        self.inner.shared.life_cycle.is_member.get()
+    }
+
+    /// Subscribes to changes of role, term, leader, health and shutdown.
+    ///
+    /// ```no_run
+    /// # async fn f(node: ringraft::Node) {
+    /// let mut watch = node.watch();
+    /// while let Some(state) = watch.changed().await {
+    ///     println!("{} in term {}, leader {:?}", state.role, state.term, state.leader);
+    /// }
+    /// # }
+    /// ```
+    pub fn watch(&self) -> Watch {
+        Watch::new(self.inner.shared.clone(), self.inner.ending.clone())
+    }
+
+    /// Subscribes to what happens to the group on this node: leadership, members, peers, a fault. Use it to react to each event in
+    /// order, or to record them; [`watch`](Node::watch) tells what holds now, and skips what lies in between.
+    ///
+    /// Each group has events of its own, so that one whose leader changes all the time pushes none of another out.
+    /// [`Events::merge`] lets one thread or task follow the groups of a [`Host`](crate::Host).
+    ///
+    /// ```no_run
+    /// # async fn f(node: ringraft::Node) {
+    /// use ringraft::EventKind;
+    /// let mut events = node.events();
+    /// while let Some(event) = events.next_event().await {
+    ///     match event.kind {
+    ///         EventKind::Leads { term } => println!("group {} is led here in term {term}", event.group),
+    ///         EventKind::Missed { .. } => println!("now: {}", node.status()),
+    ///         other => println!("{other}"),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn events(&self) -> Events {
+        Events::new(self.inner.shared.clone(), self.inner.ending.clone())
+    }
+
+    /// Blocks until this node knows the leader, itself included, for `limit` at most.
+    ///
+    /// # Errors
+    /// [`WaitError`]: the limit has passed, the node has stopped, or the calling thread belongs to the node and would wait for
+    /// itself.
+    pub fn wait_for_leader(&self, limit: Duration) -> Result<NodeId, WaitError> {
+        let deadline = deadline(limit);
+        let mut watch = self.watch();
+        loop {
+            let state = watch.wait(time_left(deadline))?;
+            if let Some(leader) = state.leader {
+                return Ok(leader);
+            }
+            if state.stopping {
+                return Err(WaitError::Stopped);
+            }
+        }
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.inner.shared
+    }
+
+    /// Whether this thread runs user code of the node: its state machine, a callback, a waker or a `notify`.
+    pub(crate) fn is_own_thread(&self) -> bool {
+        self.inner.shared.table.is_own_thread()
+    }
+
+    /// Shuts the node down gracefully, and blocks until it has ended: accepts no new requests, lets another node lead if this one does
+    /// ([`transfer_leadership`](Node::transfer_leadership)), finishes the requests under way, flushes the log, and waits for the node's
+    /// threads. What is not finished within [`GroupConfig::proposal_timeout`](crate::GroupConfig::proposal_timeout) ends with an
+    /// error. A snapshot that is being written or restored is abandoned.
+    ///
+    /// After `Ok` or [`ShutdownError::Fault`] the node is gone: its directory and address are free, and a new node can start on
+    /// them at once. May be called more than once, also concurrently; each call waits. A call waits for at most twice the
+    /// proposal timeout, or for the proposal timeout plus two seconds if that is longer.
+    ///
+    /// A driven node ([`start_driven`](Node::start_driven)) shuts down while its driver is polled.
+    ///
+    /// # Errors
+    /// [`ShutdownError`]: a fault stopped the node, earlier or during the shutdown; user code or the disk does not return; or the
+    /// calling thread belongs to the node and cannot wait for it.
+    pub fn shutdown(&self) -> Result<(), ShutdownError> {
+        self.inner.stop(Stop::Drain)
+    }
+
+    /// Stops the node like a crash of its process: requests under way are not finished, entries are not flushed. Blocks until the
+    /// threads have ended, like [`shutdown`](Node::shutdown). For tests and demonstrations of failures.
+    pub fn abort(&self) {
+        let _ = self.inner.stop(Stop::Now);
+    }
+}
+
+/// A handle that does not keep a node running.
+#[derive(Debug)]
+pub(crate) struct WeakNode {
+    inner: Weak<Inner>,
+    timeout_us: u64,
+}
+
+impl WeakNode {
+    /// Whether there is still a handle that keeps the node running.
+    pub(crate) fn is_alive(&self) -> bool {
+        self.inner.strong_count() > 0
+    }
+
+    /// `None` once the last handle was dropped.
+    pub(crate) fn upgrade(&self) -> Option<Node> {
+        let inner = self.inner.upgrade()?;
+        let timeout_us = self.timeout_us;
+        Some(Node { inner, timeout_us })
+    }
+}
+
+/// How requests reach the stages. Nothing here blocks.
+impl Node {
+    /// The caller of a request whose answer goes to a completion queue of this node; refuses a closed queue.
+    fn caller(&self, queue: QueueId, tag: u64, is_read: bool) -> Result<Caller, Failure> {
+        let table = &self.inner.shared.table;
+        if queue.table != table.id() || !table.sinks().is_open(queue.sink) {
+            return Err(Failure::QueueClosed);
+        }
+        Ok(Caller {
+            sink: queue.sink,
+            tag,
+            is_read,
+        })
+    }
+
+    fn submit(&self, kind: ProposalKind, caller: Caller, command: &[u8]) -> Result<Token, Failure> {
+        self.try_submit(kind, caller, command)
+            .inspect_err(|failure| self.count_failure(failure, caller))
+    }
+
+    /// Counts a request that is refused at once; the table counts the others.
+    #[cold]
+    fn count_failure(&self, failure: &Failure, caller: Caller) {
+        let failures = self.inner.shared.table.failures();
+        failures.count(failure, caller.is_read);
+    }
+
+    fn try_submit(
+        &self,
+        kind: ProposalKind,
+        caller: Caller,
+        command: &[u8],
+    ) -> Result<Token, Failure> {
+        let is_for_machine = matches!(
+            kind,
+            ProposalKind::Command | ProposalKind::LeaderCommand | ProposalKind::Query
+        );
+        if is_for_machine && !self.inner.takes_commands {
+            return Err(Failure::ElectionOnly);
+        }
+        if command.len() > self.inner.max_entry_bytes {
+            return Err(Failure::TooLarge {
+                max: self.inner.max_entry_bytes,
+            });
+        }
+        let token = self.take(caller, &[])?;
+        if !self.send(kind, token, command) {
+            return self.busy(token);
+        }
+        self.answer_if_ended(token);
+        Ok(token)
+    }
+
+    /// Writes a proposal into the ring. `false`: there is no room.
+    fn send(&self, kind: ProposalKind, token: Token, command: &[u8]) -> bool {
+        let is_large = command.len() > self.inner.inline_bytes;
+        let mut large = None;
+        if is_large {
+            large = self.inner.shared.large_commands.take(command);
+            if large.is_none() {
+                return false;
+            }
+        }
+        let sent = self.inner.ingress.propose.try_send(|slot| {
+            slot.kind = kind;
+            slot.token = token.0;
+            slot.is_large = is_large;
+            slot.inline.clear();
+            if is_large {
+                let place = slot.large.get_mut();
+                *place.unwrap_or_else(PoisonError::into_inner) = large.take();
+            } else {
+                slot.inline.extend_from_slice(command);
+            }
+        });
+        if sent.is_err() {
+            if let Some(buffer) = large {
+                self.inner.shared.large_commands.give_back(buffer);
+            }
+            return false;
+        }
+        true
+    }
+
+    fn submit_read(
+        &self,
+        caller: Caller,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<Token, Failure> {
+        let level = match consistency {
+            Consistency::Linearizable => ReadLevel::Linearizable,
+            Consistency::Lease => ReadLevel::Lease,
+            Consistency::BoundedStaleness { max_age, max_lag } => ReadLevel::BoundedStaleness {
+                max_age_us: micros(max_age),
+                max_lag,
+            },
+            Consistency::Stale => ReadLevel::Stale,
+            Consistency::Log => return self.submit(ProposalKind::Query, caller, query),
+        };
+        self.request_read(caller, query, level)
+    }
+
+    fn request_read(
+        &self,
+        caller: Caller,
+        query: &[u8],
+        level: ReadLevel,
+    ) -> Result<Token, Failure> {
+        self.try_read(caller, query, level)
+            .inspect_err(|failure| self.count_failure(failure, caller))
+    }
+
+    fn try_read(&self, caller: Caller, query: &[u8], level: ReadLevel) -> Result<Token, Failure> {
+        let token = self.take(caller, query)?;
+        let sent = self.inner.ingress.read.try_send(|slot| {
+            slot.level = level;
+            slot.token = token.0;
+        });
+        if sent.is_err() {
+            return self.busy(token);
+        }
+        self.answer_if_ended(token);
+        Ok(token)
+    }
+
+    /// Refuses a request for which there is no room, unless it has its answer already.
+    fn busy(&self, token: Token) -> Result<Token, Failure> {
+        match self.inner.shared.table.untake(token) {
+            true => Err(Failure::Busy),
+            false => Ok(token),
+        }
+    }
+
+    /// Answers a request that arrived after the last stage had ended: no stage will.
+    fn answer_if_ended(&self, token: Token) {
+        let table = &self.inner.shared.table;
+        if table.ended() {
+            table.complete(token, Err(Failure::Stopped), &[]);
+        }
+    }
+
+    fn take(&self, caller: Caller, query: &[u8]) -> Result<Token, Failure> {
+        if self.inner.shared.stop() != Stop::No {
+            return Err(Failure::Stopped);
+        }
+        let now_us = self.inner.shared.clock.now_us();
+        self.inner
+            .shared
+            .table
+            .take(caller, now_us, self.timeout_us, query)
+            .ok_or(Failure::Busy)
+    }
+}
+
+impl Inner {
+    fn stop(&self, how: Stop) -> Result<(), ShutdownError> {
+        let begin = Instant::now();
+        self.shared.request_stop(how);
+        if self.ending.is_own_thread() {
+            return Err(ShutdownError::WouldDeadlock);
+        }
+        let left = self.ending.wait_for_end(begin);
+        if !matches!(left, Err(ShutdownError::StillRunning { .. })) {
+            self.join();
+        }
+        left
+    }
+
+    /// Waits for the threads, which have left the node and are about to end.
+    fn join(&self) {
+        if let Some(host) = &self.host {
+            host.end();
+        }
+    }
+}
+
+/// How long dropping the last handle waits for the node's threads.
+const DROP_LIMIT: Duration = Duration::from_secs(1);
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.shared.request_stop(Stop::Drain);
+        if self.ending.is_own_thread() || self.ending.may_be_driver() {
+            return;
+        }
+        let (node, group) = self.shared.ids();
+        match self.ending.wait(DROP_LIMIT) {
+            Ok(()) => {
+                self.join();
+                if let Some(fault) = self.shared.fault() {
+                    tracing::warn!(node, group, "group had been stopped by a fault: {fault}");
+                }
+            }
+            Err(stages) => tracing::warn!(
+                node,
+                group,
+                "group still shutting down after its last handle was dropped: {}",
+                stages.join(", ")
+            ),
+        }
+    }
+}

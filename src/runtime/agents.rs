@@ -1,0 +1,391 @@
+//! How each stage runs on its thread, and several stages as one.
+
+use std::sync::Arc;
+
+use storage::SharedDisk;
+
+use crate::error::Fault;
+use crate::flow::append::Append;
+use crate::flow::apply::Apply;
+use crate::flow::background::worker::BackgroundWorker;
+use crate::flow::consensus::Consensus;
+use crate::flow::network::Network;
+use crate::flow::reply::ReplyStage;
+use crate::flow::shared::{Shared, Stop};
+use crate::flow::transfer::Transfer;
+use crate::request::time_limits::Limits;
+use crate::runtime::connections::{Connections, ConsensusPulse, HasNetwork};
+use crate::runtime::flushes::Flushes;
+use crate::runtime::group::stages::Stages;
+use crate::runtime::scheduler::Agent;
+
+/// All stages on one thread, which sleeps in the network's poll.
+pub(crate) struct SharedAgent {
+    pub(super) shared: Arc<Shared>,
+    pub(super) stages: Stages,
+    /// The stage that is running.
+    pub(super) at: &'static str,
+}
+
+impl SharedAgent {
+    pub(crate) fn new(shared: Arc<Shared>, stages: Stages) -> Self {
+        Self {
+            shared,
+            stages,
+            at: "network",
+        }
+    }
+}
+
+impl HasNetwork for SharedAgent {
+    fn network(&mut self) -> &mut Network {
+        self.at = "network";
+        &mut self.stages.network
+    }
+}
+
+impl Agent for SharedAgent {
+    const RUNS_USER_CODE: bool = true;
+    type Common = Connections;
+
+    /// Polls in the order in which an entry passes the stages, so that one turn carries it as far as possible. Messages leave before
+    /// this node's own flush begins.
+    fn turn(&mut self, connections: &mut Connections, now_us: u64) -> Result<usize, Fault> {
+        let Stages {
+            consensus,
+            append,
+            network,
+            apply,
+            reply,
+        } = &mut self.stages;
+        let at = &mut self.at;
+        *at = "append";
+        let mut work = append.finish(now_us)?;
+        *at = "consensus";
+        work += consensus.poll(now_us);
+        *at = "append";
+        work += append.write(now_us)?;
+        *at = "apply";
+        work += apply.poll(now_us)?;
+        *at = "reply";
+        work += reply.poll();
+        *at = "network";
+        work += network.send(connections);
+        work += network.finish()?;
+        Ok(work)
+    }
+
+    fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
+        self.at = "append";
+        self.stages.append.flush(now_us)
+    }
+
+    fn has_work(&mut self) -> bool {
+        self.stages.has_work()
+    }
+
+    fn deadline_us(&self) -> u64 {
+        self.stages.deadline_us()
+    }
+
+    fn drained(&mut self) -> bool {
+        self.stages.drained()
+    }
+
+    fn release_memory(&mut self) {
+        self.stages.release_memory();
+    }
+
+    fn close(&mut self) {
+        let settle = self.shared.stop() == Stop::Drain;
+        self.at = "closing";
+        if let Err(fault) = self.stages.close(settle) {
+            self.shared.fail(fault);
+        }
+    }
+
+    fn stage(&self) -> &'static str {
+        self.at
+    }
+}
+
+/// The stages that run no user code, on one thread, which sleeps in the network's poll.
+pub(super) struct CoreAgent {
+    pub(super) consensus: Consensus,
+    pub(super) append: Append<SharedDisk>,
+    pub(super) network: Network,
+    /// The stage that is running.
+    pub(super) at: &'static str,
+}
+
+impl HasNetwork for CoreAgent {
+    fn network(&mut self) -> &mut Network {
+        self.at = "network";
+        &mut self.network
+    }
+}
+
+impl Agent for CoreAgent {
+    const KNOWS_ITS_WORK: bool = true;
+    type Common = Connections;
+
+    /// Polls in the same order as [`SharedAgent`].
+    fn turn(&mut self, connections: &mut Connections, now_us: u64) -> Result<usize, Fault> {
+        let Self {
+            consensus,
+            append,
+            network,
+            at,
+        } = self;
+        *at = "append";
+        let mut work = append.finish(now_us)?;
+        *at = "consensus";
+        work += consensus.poll(now_us);
+        *at = "append";
+        work += append.write(now_us)?;
+        *at = "network";
+        work += network.send(connections);
+        work += network.finish()?;
+        Ok(work)
+    }
+
+    fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
+        self.at = "append";
+        self.append.flush(now_us)
+    }
+
+    fn has_work(&mut self) -> bool {
+        self.consensus.has_work() || self.append.has_work() || self.network.has_work()
+    }
+
+    fn deadline_us(&self) -> u64 {
+        self.consensus.deadline_us().min(self.append.deadline_us())
+    }
+
+    fn drained(&mut self) -> bool {
+        !self.has_work() && !self.append.flushing() && !self.consensus.is_leaving()
+    }
+
+    fn release_memory(&mut self) {
+        self.consensus.release_memory();
+        self.append.release_memory();
+        self.network.release_memory();
+    }
+
+    fn close(&mut self) {
+        self.at = "closing";
+        self.consensus.close();
+        self.append.close_or_fail();
+    }
+
+    fn stage(&self) -> &'static str {
+        self.at
+    }
+}
+
+impl Agent for Consensus {
+    const KNOWS_ITS_WORK: bool = true;
+    type Common = ConsensusPulse;
+
+    fn turn(&mut self, _: &mut ConsensusPulse, now_us: u64) -> Result<usize, Fault> {
+        Ok(self.poll(now_us))
+    }
+    fn has_work(&mut self) -> bool {
+        Consensus::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        Consensus::deadline_us(self)
+    }
+    fn drained(&mut self) -> bool {
+        !Consensus::has_work(self) && !self.is_leaving()
+    }
+    fn release_memory(&mut self) {
+        Consensus::release_memory(self);
+    }
+    fn close(&mut self) {
+        Consensus::close(self);
+    }
+    fn stage(&self) -> &'static str {
+        "consensus"
+    }
+}
+
+impl Agent for Append<SharedDisk> {
+    const KNOWS_ITS_WORK: bool = true;
+    type Common = Flushes;
+
+    fn turn(&mut self, _: &mut Flushes, now_us: u64) -> Result<usize, Fault> {
+        Ok(self.finish(now_us)? + self.write(now_us)?)
+    }
+    fn flush(&mut self, now_us: u64) -> Result<usize, Fault> {
+        Append::flush(self, now_us)
+    }
+    fn has_work(&mut self) -> bool {
+        Append::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        Append::deadline_us(self)
+    }
+    fn drained(&mut self) -> bool {
+        self.consensus_has_ended() && !Append::has_work(self) && !self.flushing()
+    }
+    fn release_memory(&mut self) {
+        Append::release_memory(self);
+    }
+    fn close(&mut self) {
+        self.close_or_fail();
+    }
+    fn stage(&self) -> &'static str {
+        "append"
+    }
+}
+
+impl HasNetwork for Network {
+    fn network(&mut self) -> &mut Network {
+        self
+    }
+}
+
+impl Agent for Network {
+    const KNOWS_ITS_WORK: bool = true;
+    type Common = Connections;
+
+    fn turn(&mut self, connections: &mut Connections, _: u64) -> Result<usize, Fault> {
+        Ok(self.send(connections) + self.finish()?)
+    }
+    fn has_work(&mut self) -> bool {
+        Network::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        u64::MAX // The poll of the connections keeps their timers.
+    }
+    fn drained(&mut self) -> bool {
+        self.consensus_has_ended() && !Network::has_work(self)
+    }
+    fn release_memory(&mut self) {
+        Network::release_memory(self);
+    }
+    fn close(&mut self) {}
+    fn stage(&self) -> &'static str {
+        "network"
+    }
+}
+
+impl Agent for Apply {
+    const RUNS_USER_CODE: bool = true;
+    type Common = ();
+
+    fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
+        self.poll(now_us)
+    }
+    fn has_work(&mut self) -> bool {
+        Apply::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        Apply::deadline_us(self)
+    }
+    fn drained(&mut self) -> bool {
+        self.caught_up() && !Apply::has_work(self)
+    }
+    fn close(&mut self) {
+        Apply::close(self);
+    }
+    fn stage(&self) -> &'static str {
+        "apply"
+    }
+}
+
+impl Agent for ReplyStage {
+    const RUNS_USER_CODE: bool = true;
+    type Common = ();
+
+    fn turn(&mut self, (): &mut (), _: u64) -> Result<usize, Fault> {
+        Ok(self.poll())
+    }
+    fn has_work(&mut self) -> bool {
+        ReplyStage::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        u64::MAX
+    }
+    fn drained(&mut self) -> bool {
+        !ReplyStage::has_work(self)
+    }
+    fn release_memory(&mut self) {
+        ReplyStage::release_memory(self);
+    }
+    fn close(&mut self) {
+        while self.poll() > 0 {}
+    }
+    fn stage(&self) -> &'static str {
+        "reply"
+    }
+}
+
+impl Agent for Limits {
+    type Common = ();
+
+    fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
+        Ok(self.poll(now_us))
+    }
+    fn has_work(&mut self) -> bool {
+        Limits::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        Limits::deadline_us(self)
+    }
+    fn drained(&mut self) -> bool {
+        true // The thread also waits until every request is answered.
+    }
+    fn close(&mut self) {}
+    fn stage(&self) -> &'static str {
+        "limits"
+    }
+}
+
+impl Agent for BackgroundWorker<SharedDisk> {
+    const RUNS_USER_CODE: bool = true;
+    type Common = ();
+
+    fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
+        Ok(self.poll(now_us))
+    }
+    fn has_work(&mut self) -> bool {
+        BackgroundWorker::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        BackgroundWorker::deadline_us(self)
+    }
+    fn drained(&mut self) -> bool {
+        // A snapshot that is being written is given up. The apply stage waits until a machine that is being restored is back.
+        !BackgroundWorker::has_work(self)
+    }
+    fn close(&mut self) {}
+    fn stage(&self) -> &'static str {
+        "background"
+    }
+}
+
+impl Agent for Transfer<SharedDisk> {
+    type Common = ();
+
+    fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
+        Ok(self.poll(now_us))
+    }
+    fn has_work(&mut self) -> bool {
+        Transfer::has_work(self)
+    }
+    fn deadline_us(&self) -> u64 {
+        Transfer::deadline_us(self)
+    }
+    fn drained(&mut self) -> bool {
+        true
+    }
+    fn release_memory(&mut self) {
+        Transfer::release_memory(self);
+    }
+    fn close(&mut self) {}
+    fn stage(&self) -> &'static str {
+        "transfer"
+    }
+}

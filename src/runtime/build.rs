@@ -1,0 +1,291 @@
+//! Starts a host, and opens its groups.
+
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use net::Net;
+use storage::{Disk, Env, FlushBackend, HostDirectory};
+
+use crate::config::Config;
+use crate::config::group::LONGEST_ENTRY;
+use crate::config::host::{Flush, HostConfig, Threads};
+use crate::config::start::StartOptions;
+use crate::error::StartError;
+use crate::flow::network::body::Body;
+use crate::flow::shared::Stop;
+use crate::runtime::connections::OnClient;
+use crate::runtime::driver::Driver;
+use crate::runtime::group::migration::migrate;
+use crate::runtime::group::origin::{Beginning, HostCluster};
+use crate::runtime::group::restore::restore_state;
+use crate::runtime::group::rings::RingSizes;
+use crate::runtime::group::service;
+use crate::runtime::group::stored;
+use crate::runtime::group::{
+    self, Group, Handles, Parts, connect, replaces_lost_directory, with_stored_members,
+};
+use crate::runtime::layout::{self, Layout};
+use crate::runtime::threads::{self, HostParts, HostThreads};
+use crate::state_machine::{StateMachine, format_of};
+
+/// The only group of a node that has its host for itself.
+const ONLY: usize = 1;
+
+/// Bytes and frames that may wait for one peer. Entries stay in the mapped log, so they cost no memory here.
+const BULK_QUEUE_BYTES: usize = 256 << 20;
+const BULK_QUEUE_FRAMES: usize = 4096;
+/// The longest request of an administration client.
+const MAX_REQUEST_BYTES: usize = 64 << 10;
+
+/// What a host needs to know besides its configuration.
+pub(crate) struct Surroundings {
+    /// The id of a new cluster without a name.
+    pub(crate) unnamed_cluster_id: u64,
+    /// The most connections of others than members.
+    pub(crate) strangers: usize,
+    /// `None`: the host accepts no clients.
+    pub(crate) on_client: Option<OnClient>,
+}
+
+impl Surroundings {
+    /// Those of a node with a host of its own.
+    fn of(config: &Config, on_client: Option<OnClient>) -> Self {
+        Self {
+            unnamed_cluster_id: config.unnamed_cluster_id(),
+            strangers: config.max_strangers(storage::descriptor_limit()),
+            on_client,
+        }
+    }
+}
+
+/// Starts a host with one group, and ends with it.
+pub(crate) fn start(
+    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    (config, options): (&Config, &StartOptions),
+    machine: Box<dyn StateMachine>,
+    on_client: Option<OnClient>,
+) -> Result<(Handles, HostThreads), StartError> {
+    prepare(config, options)?;
+    let host = start_host(listener, &config.host, Surroundings::of(config, on_client))?;
+    let opened = open_group(&host, None, (config, options), machine);
+    host.end_with_last_group();
+    let handles = opened.inspect_err(|_| host.end())?;
+    Ok((handles, host))
+}
+
+/// Like [`start`], for a host whose stages the embedder polls.
+pub(crate) fn start_driven(
+    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    (config, options): (&Config, &StartOptions),
+    machine: Box<dyn StateMachine>,
+    on_client: Option<OnClient>,
+) -> Result<(Handles, HostThreads, Driver), StartError> {
+    prepare(config, options)?;
+    let parts = open_host(listener, &config.host, Surroundings::of(config, on_client))?;
+    let (host, worker) = HostThreads::start_driven(parts, &config.host)?;
+    let opened = open_group(&host, None, (config, options), machine);
+    host.end_with_last_group();
+    match opened {
+        Ok(handles) => {
+            let driver = Driver::new(worker, handles.clone());
+            Ok((handles, host, driver))
+        }
+        Err(error) => {
+            drop(worker);
+            host.end();
+            Err(error)
+        }
+    }
+}
+
+/// What a node with a host of its own does before that opens.
+fn prepare(config: &Config, options: &StartOptions) -> Result<(), StartError> {
+    config.check_descriptors(storage::descriptor_limit())?;
+    match options.renumber {
+        true => stored::renumber(config),
+        false => Ok(()),
+    }
+}
+
+/// Starts a host without groups.
+pub(crate) fn start_host(
+    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    config: &HostConfig,
+    surroundings: Surroundings,
+) -> Result<HostThreads, StartError> {
+    let layout = Layout::of(&config.threads, layout::cores());
+    let parts = open_host(listener, config, surroundings)?;
+    let host = HostThreads::start(parts, layout, config)?;
+    let threads = match (layout, &config.threads) {
+        (Layout::PerStage, Threads::PerStage { cores }) if !cores.is_empty() => {
+            format!("consensus append network apply reply, on cores {cores:?}")
+        }
+        (Layout::PerStage, _) => "consensus append network apply reply".to_owned(),
+        (Layout::SeparateApply, _) => "node (consensus, append, network) apply reply".to_owned(),
+        (Layout::Shared, _) => "one for all stages".to_owned(),
+    };
+    tracing::info!(
+        node = config.id.0,
+        cluster = format_args!("{:#x}", host.cluster_id()),
+        threads,
+        cores = layout::cores(),
+        idle = ?config.idle,
+        flush = host.env().flush_backend(),
+        "host started"
+    );
+    threads::warn_of_misconfiguration(config, layout);
+    Ok(host)
+}
+
+/// Opens what a process has once. The directory before the port: "in use by another process" is the more helpful error for the
+/// directory.
+fn open_host(
+    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    config: &HostConfig,
+    surroundings: Surroundings,
+) -> Result<HostParts, StartError> {
+    let certified = config.guard.check_for_node(config.id.0.into());
+    certified.map_err(|error| StartError::Config {
+        option: "guard",
+        problem: error.to_string(),
+    })?;
+    let identity = config.identity(surroundings.unnamed_cluster_id);
+    let sync = config.flush != Flush::Never;
+    let directory = HostDirectory::open(Disk::new(&config.data_dir), &identity, sync)?;
+    if !sync {
+        tracing::warn!(
+            node = config.id.0,
+            "flushes are off: a power failure may lose acknowledged entries"
+        );
+    }
+    let flush = match config.flush {
+        Flush::Auto | Flush::Never => FlushBackend::Auto,
+        Flush::IoUring => FlushBackend::Uring,
+        Flush::Thread => FlushBackend::Thread,
+    };
+    let env = Env::start(&config.data_dir, flush);
+    let env = env.map_err(io_error("starting the flusher"))?;
+    let cluster_id = directory.identity().cluster_id;
+    let mut net = open_net(listener()?, config, cluster_id, &surroundings)?;
+    if let Some(fd) = env.completion_fd() {
+        net.watch(fd)
+            .map_err(io_error("watching io_uring completions"))?;
+    }
+    Ok(HostParts {
+        directory,
+        env,
+        net,
+        on_client: surroundings.on_client,
+    })
+}
+
+fn open_net(
+    listener: TcpListener,
+    config: &HostConfig,
+    cluster_id: u64,
+    surroundings: &Surroundings,
+) -> Result<Net<Body>, StartError> {
+    let nonce = random()?;
+    let mut settings = net::Config::new(cluster_id, config.id.0.into(), nonce);
+    settings.address = config.addr.clone();
+    settings.guard = config.guard.clone();
+    let longest_record = storage::record::encoded_len(LONGEST_ENTRY);
+    let longest = config.max_message_bytes.max(longest_record);
+    settings.max_frame_bytes = longest + net::HEADER_BYTES + net::MAX_HEAD_BYTES;
+    settings.bulk_queue_bytes = BULK_QUEUE_BYTES.max(2 * settings.max_frame_bytes);
+    settings.bulk_queue_frames = BULK_QUEUE_FRAMES;
+    settings.stall_timeout = config.connection_timeout;
+    settings.keepalive = config.connection_timeout / 6;
+    settings.backoff_max = (config.connection_timeout / 6).max(settings.backoff_min);
+    settings.seed = nonce;
+    settings.max_unlisted = surroundings.strangers / 2;
+    settings.max_unidentified = surroundings.strangers - settings.max_unlisted;
+    if surroundings.on_client.is_some() {
+        settings.max_client_message_bytes = MAX_REQUEST_BYTES;
+    }
+    Net::new(settings, listener).map_err(io_error("setting up the network"))
+}
+
+/// Opens the log and the state of a group, and hands the group to the threads under this number. `None`: it is the only
+/// group of the host.
+pub(crate) fn open_group(
+    host: &HostThreads,
+    number: Option<usize>,
+    (config, options): (&Config, &StartOptions),
+    mut machine: Box<dyn StateMachine>,
+) -> Result<Handles, StartError> {
+    service::check_name(machine.as_ref())?;
+    let place = host.place(number.unwrap_or(ONLY), config)?;
+    let wakers = place.wakers();
+    let (format, disk) = (format_of(machine.as_ref()), host.disk(config.group.id));
+    migrate(config, format, (host.cluster_id(), &disk))?;
+    let cluster = HostCluster {
+        id: host.cluster_id(),
+        is_named: host.is_cluster_named(),
+        is_own: number.is_none(),
+    };
+    let (log, recovered) = group::open_log(
+        (config, options),
+        format,
+        (cluster, disk),
+        (wakers.append.clone(), &host.clock()),
+    )?;
+    let beginning = Beginning::read((config, options), cluster, &log, &recovered)?;
+    let config = &with_stored_members(config, &recovered);
+    let state = restore_state(machine.as_mut(), &log, &recovered, config)?;
+    host.check()?;
+    let group = connect(
+        config,
+        Parts {
+            replaces: Arc::new(AtomicBool::new(replaces_lost_directory(&recovered))),
+            log,
+            recovered,
+            beginning,
+            machine,
+            state,
+            clock: host.clock(),
+            rejected: host.rejected(),
+            nonce: random()?,
+            host: host.number(),
+            wakers,
+            rings: RingSizes::of(&config.group),
+        },
+    );
+    report(&group, config);
+    let handles = group.handles.clone();
+    place.add(group, config);
+    // Threads that have ended meanwhile run no part of it, and the others are to end theirs.
+    let checked = host.check();
+    checked.inspect_err(|_| handles.shared.request_stop(Stop::Now))?;
+    Ok(handles)
+}
+
+fn random() -> Result<u64, StartError> {
+    getrandom::u64().map_err(|error| StartError::Io {
+        what: "taking a random number".into(),
+        source: std::io::Error::other(error.to_string()),
+    })
+}
+
+fn io_error(what: &str) -> impl FnOnce(std::io::Error) -> StartError {
+    let what = what.to_owned();
+    move |source| StartError::Io { what, source }
+}
+
+/// Logs the sizes of a group's rings.
+fn report(group: &Group, config: &Config) {
+    let rings = group.handles.shared.rings.iter();
+    let rings: Vec<String> = rings
+        .map(|ring| format!("{}:{}", ring.name(), ring.capacity()))
+        .collect();
+    let (node, group) = (config.host.id.0, config.group.id);
+    tracing::info!(node, group, rings = rings.join(" "), "group open");
+    if config.group.members.is_empty() {
+        tracing::info!(
+            node,
+            group,
+            "waiting to join: a leader of this group has to add this node"
+        );
+    }
+}

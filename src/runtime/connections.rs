@@ -1,0 +1,257 @@
+//! The connections of a host, which all its groups share: dials their members, and waits for everything that wakes the thread.
+//! `flow/network/multiplexer.rs` passes what arrives to the groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use net::{Lane, Net, SendError};
+use ringbuf::Waker;
+use storage::{Env, Membership};
+
+use crate::error::Fault;
+use crate::flow::consensus::Consensus;
+use crate::flow::network::Network;
+use crate::flow::network::body::Body;
+use crate::flow::network::link::{Link, Outgoing};
+use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
+use crate::runtime::scheduler::{Agent, Common, Groups};
+use crate::wire::presence::Announcement;
+
+/// An agent with its group's part of the network stage.
+pub(crate) trait HasNetwork {
+    fn network(&mut self) -> &mut Network;
+}
+
+/// Shows the thread of the connections that the one of the consensus stages is running, if these are two.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConsensusPulse(Arc<AtomicBool>);
+
+/// What the thread of the consensus stages has.
+impl Common<Consensus> for ConsensusPulse {
+    fn reap(&mut self) {
+        if !self.0.load(Ordering::Relaxed) {
+            self.0.store(true, Ordering::Release);
+        }
+    }
+
+    fn receive(&mut self, _: &mut Groups<Consensus>, timeout: Duration) -> Result<usize, Fault> {
+        if !timeout.is_zero() {
+            std::thread::park_timeout(timeout);
+        }
+        Ok(0)
+    }
+}
+
+/// Takes over a connection that is not a peer's. Must not block.
+pub(crate) type OnClient = Box<dyn Fn(net::Client) + Send>;
+
+pub(crate) struct Connections {
+    net: Net<Body>,
+    /// `None`: there are no clients.
+    on_client: Option<OnClient>,
+    /// The flushes of all logs, if their ends wake this thread.
+    flushes: Option<Env>,
+    multiplexer: Multiplexer,
+    /// The thread of the consensus stages, if it is another one.
+    consensus: Option<(ConsensusPulse, Waker)>,
+    /// The members and the listed nodes of each group.
+    members: BTreeMap<u32, Arc<Membership>>,
+}
+
+impl Connections {
+    pub(super) fn new(
+        node: u32,
+        net: Net<Body>,
+        on_client: Option<OnClient>,
+        flushes: Option<Env>,
+    ) -> Self {
+        Self {
+            net,
+            on_client,
+            flushes,
+            multiplexer: Multiplexer::new(node),
+            consensus: None,
+            members: BTreeMap::new(),
+        }
+    }
+
+    /// The consensus stages run on another thread. Without its pulse, no heartbeats are sent to other hosts.
+    pub(super) fn with_consensus(mut self, pulse: ConsensusPulse, thread: Waker) -> Self {
+        self.consensus = Some((pulse, thread));
+        self
+    }
+
+    /// Dials every node that is a member of an open group, or on its list. Its address is that of the group that was opened last.
+    fn dial_members(&mut self) {
+        let groups = self.members.values();
+        let members = groups.flat_map(|membership| membership.members());
+        let peers: BTreeMap<u64, &str> = members.map(|one| (one.id, &*one.address)).collect();
+        let peers = peers.into_iter().map(|(id, address)| (id, address.into()));
+        let peers: Vec<(u64, String)> = peers.collect();
+        self.net.set_named_peers(&peers);
+    }
+
+    fn hand_over_clients(&mut self) {
+        while let Some(client) = self.net.next_client() {
+            if let Some(on_client) = &self.on_client {
+                on_client(client);
+            }
+        }
+    }
+
+    /// Tells the peers which groups were opened, closed or refused.
+    fn announce(&mut self) {
+        let Self {
+            net, multiplexer, ..
+        } = self;
+        let mut has_sent = false;
+        multiplexer.announce(|peer, kind, head| {
+            let sent = net.send(peer, Lane::Small, kind, 0, head, None).is_ok();
+            has_sent |= sent;
+            sent
+        });
+        if has_sent {
+            net.flush();
+        }
+    }
+}
+
+impl Link for Connections {
+    fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
+        let Outgoing {
+            to,
+            group,
+            lane,
+            kind,
+            head,
+            body,
+        } = frame;
+        if !self.multiplexer.passes(to, group, kind) {
+            return Err(SendError::Down);
+        }
+        match body {
+            Some(body @ Body::Pooled(_)) => {
+                self.net.send_covered(to, lane, kind, group, head, body)
+            }
+            body => self.net.send(to, lane, kind, group, head, body),
+        }
+    }
+
+    fn set_members(&mut self, group: u32, members: Arc<Membership>) {
+        self.members.insert(group, members);
+        self.dial_members();
+    }
+
+    fn introduce(&mut self, cluster: u64, note: Vec<u8>) {
+        self.net.set_note(note);
+        self.net.set_cluster(cluster);
+    }
+
+    fn announce_anew(&mut self, announcement: Announcement) {
+        self.multiplexer.reopen(announcement);
+        self.announce();
+    }
+}
+
+impl<A: Agent + HasNetwork> Common<A> for Connections {
+    fn opened(&mut self, agent: &mut A) {
+        let network = agent.network();
+        let (announcement, members) = (network.announcement(), network.members());
+        let timeout_us = network.election_timeout_us();
+        self.multiplexer.open(announcement, timeout_us);
+        self.set_members(announcement.group, members);
+        network.tell_standing(self);
+    }
+
+    fn closed(&mut self, group: u32) {
+        self.multiplexer.close(group);
+        self.members.remove(&group);
+        self.dial_members();
+        self.announce();
+    }
+
+    fn reap(&mut self) {
+        if let Some(flushes) = &self.flushes {
+            flushes.reap();
+        }
+    }
+
+    fn deadline_us(&self) -> u64 {
+        self.multiplexer.deadline_us()
+    }
+
+    fn tick(&mut self, groups: &mut Groups<A>, now_us: u64) -> usize {
+        let Self {
+            net,
+            multiplexer,
+            consensus,
+            ..
+        } = self;
+        let is_running = || {
+            consensus.as_ref().is_none_or(|(pulse, thread)| {
+                let has_run = pulse.0.swap(false, Ordering::Acquire);
+                thread.wake(); // An idle thread runs for the next heartbeat.
+                has_run
+            })
+        };
+        let was_due =
+            multiplexer.exchange_heartbeats(now_us, is_running, groups, |to, kind, head| {
+                // Without room, the peer does not even take small messages.
+                let _ = net.send(to, Lane::Small, kind, 0, head, None);
+            });
+        if was_due {
+            net.flush();
+        }
+        was_due.into()
+    }
+
+    fn submit(&mut self) {
+        if let Some(flushes) = &self.flushes {
+            flushes.submit();
+        }
+    }
+
+    /// Waits for the sockets, and for everything that wakes this thread.
+    fn receive(&mut self, groups: &mut Groups<A>, timeout: Duration) -> Result<usize, Fault> {
+        let Self {
+            net, multiplexer, ..
+        } = self;
+        // Of groups that were opened, and of refusals.
+        let taken = multiplexer.deliver_events(groups);
+        let timeout = if taken > 0 { Duration::ZERO } else { timeout };
+        let received = net.poll(Instant::now(), Some(timeout), &mut |event| {
+            multiplexer.on(event, groups);
+        });
+        let received = received.map_err(|error| Fault::Network(error.into()))?;
+        while let Some(foreign) = net.next_foreign() {
+            let from = (foreign.peer, foreign.cluster, foreign.was_dialed);
+            Multiplexer::foreign(from, &foreign.note, groups);
+        }
+        self.hand_over_clients();
+        self.announce();
+        Ok(taken + received + self.multiplexer.deliver_events(groups))
+    }
+
+    fn send(&mut self) {
+        self.net.flush();
+    }
+}
+
+impl<A: Agent + HasNetwork> OpenGroups for Groups<A> {
+    fn ids(&self) -> Vec<u32> {
+        self.ids().collect()
+    }
+
+    fn with<T>(&mut self, group: u32, run: impl FnOnce(&mut Network) -> T) -> Option<T> {
+        let number = self.number(group)?;
+        Groups::with(self, number, |agent| run(agent.network()))
+    }
+
+    fn poll_next(&mut self, group: u32) {
+        if let Some(number) = self.number(group) {
+            Groups::poll_next(self, number);
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Makes the rings of one group and hands each stage its ends. The numbers are those of ARCHITECTURE.md.
+
+use ringbuf::{Gauge, Receiver, Sender, Waker};
+
+use crate::config::Config;
+use crate::config::group::GroupConfig;
+use crate::flow::consensus;
+use crate::flow::network;
+use crate::flow::rings::{
+    ApplyEvent, InBulk, InSmall, InTransfer, Ingress, LogWrite, Proposal, ReadRequest, SendBulk,
+    SendSmall, SendTransfer, SnapshotRequest, TransferEvent,
+};
+use crate::flow::transfer::{self, CHUNK_BYTES};
+use crate::runtime::group::wakers::Wakers;
+
+/// Slots of the rings that have no option of their own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RingSizes {
+    pub(crate) small: usize,
+    pub(crate) bulk: usize,
+    pub(crate) inbound_bulk: usize,
+}
+
+impl RingSizes {
+    /// The sizes follow from how many messages with entries are on their way, so that a group with low limits is small.
+    pub(crate) fn of(config: &GroupConfig) -> Self {
+        let messages = config.max_inflight_messages.next_power_of_two();
+        Self {
+            small: (4 * messages).clamp(128, 1024),
+            bulk: (2 * messages).clamp(64, 512),
+            inbound_bulk: (messages / 4).clamp(16, 64),
+        }
+    }
+}
+
+/// Slots of each ring of the transfer stage, at least.
+pub(crate) const TRANSFER_SLOTS: usize = 64;
+
+/// First capacity of the buffers in slots: 16 KiB with the default limits, and nothing where batches are small. Each grows to the
+/// largest batch that it has carried.
+pub(crate) fn first_buffer(config: &GroupConfig) -> usize {
+    match config.max_batch_bytes / 16 {
+        ..4096 => 0,
+        bytes => bytes.min(16 << 10),
+    }
+}
+
+/// Likewise for the buffers of single commands.
+fn first_inline(config: &GroupConfig) -> usize {
+    match first_buffer(config) {
+        0 => 0,
+        _ => config.inline_bytes,
+    }
+}
+
+/// The ends of all rings of a group but `replied`, by the stage that holds them.
+pub(in crate::runtime) struct Ends {
+    pub(in crate::runtime) ingress: Ingress,
+    pub(in crate::runtime) consensus: (consensus::Inputs, consensus::Outputs),
+    pub(in crate::runtime) append: Receiver<LogWrite>,
+    pub(in crate::runtime) network: (network::Inputs, network::Outputs),
+    pub(in crate::runtime) apply: Receiver<ApplyEvent>,
+    pub(in crate::runtime) transfer: (transfer::Inputs, transfer::Outputs),
+}
+
+/// Makes rings 1 to 8 and 10 to 13; ring 9, `replied`, belongs to the table of requests.
+pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Wakers) -> Ends {
+    let (ingress, propose, read) = ingress(config, wakers);
+    let first_buffer = first_buffer(&config.group);
+
+    // Ring 3, `entry`: consensus → append, one batch per slot.
+    // Full: consensus takes no proposals and no appends; heartbeats and votes go on.
+    let (entry, append) = ring_with_room(
+        "entry",
+        config.group.entry_ring,
+        move || LogWrite::slot(first_buffer),
+        (&wakers.consensus, &wakers.append),
+    );
+
+    // Rings 4 and 5, `send_small` and `send_bulk`: consensus → network.
+    // Full: consensus takes no input.
+    let to_network = (&wakers.consensus, &wakers.network);
+    let (send_small, small) =
+        ring_with_room("send_small", sizes.small, SendSmall::slot, to_network);
+    let (send_bulk, bulk) = ring_with_room("send_bulk", sizes.bulk, SendBulk::slot, to_network);
+
+    // Rings 6 and 7, `in_small` and `in_bulk`: network → consensus.
+    // Full: messages wait in the network stage, up to a limit (`flow/network/backlog.rs`).
+    let from_network = (&wakers.network, &wakers.consensus);
+    let (in_small, received_small) =
+        ring_with_room("in_small", sizes.small, InSmall::slot, from_network);
+    let (in_bulk, received_bulk) = ring_with_room(
+        "in_bulk",
+        sizes.inbound_bulk,
+        move || InBulk::slot(first_buffer),
+        from_network,
+    );
+
+    // Ring 8, `apply`: consensus → apply, events at an index. Full: reads get `Busy`.
+    let (apply, events) = ring_with_room(
+        "apply",
+        config.group.max_pending.max(sizes.small),
+        || ApplyEvent::LeaderStop { term: 0 },
+        (&wakers.consensus, &wakers.apply),
+    );
+
+    let transfer = transfer_rings(config, wakers);
+    Ends {
+        ingress,
+        consensus: (
+            consensus::Inputs {
+                small: received_small,
+                bulk: received_bulk,
+                propose,
+                read,
+                transfer: transfer.events,
+            },
+            consensus::Outputs {
+                entry,
+                send_small,
+                send_bulk,
+                apply,
+                snapshot_request: transfer.request,
+            },
+        ),
+        append,
+        network: (
+            network::Inputs {
+                small,
+                bulk,
+                transfer: transfer.to_network,
+            },
+            network::Outputs {
+                small: in_small,
+                bulk: in_bulk,
+                transfer: transfer.from_network,
+            },
+        ),
+        apply: events,
+        transfer: transfer.stage,
+    }
+}
+
+/// Rings 1 and 2: any thread → consensus. Full: the caller gets `Busy` at once.
+fn ingress(
+    config: &Config,
+    wakers: &Wakers,
+) -> (Ingress, Receiver<Proposal>, Receiver<ReadRequest>) {
+    let first_inline = first_inline(&config.group);
+    let (propose, proposals) = ringbuf::ring_many(
+        "propose",
+        config.group.propose_ring,
+        move || Proposal::slot(first_inline),
+        wakers.consensus.clone(),
+    );
+    // As many slots as there can be requests, so it is hardly ever full.
+    let (read, reads) = ringbuf::ring_many(
+        "read",
+        config.group.max_pending,
+        ReadRequest::slot,
+        wakers.consensus.clone(),
+    );
+    (Ingress { propose, read }, proposals, reads)
+}
+
+struct TransferRings {
+    stage: (transfer::Inputs, transfer::Outputs),
+    request: Sender<SnapshotRequest>,
+    to_network: Receiver<SendTransfer>,
+    from_network: Sender<InTransfer>,
+    events: Receiver<TransferEvent>,
+}
+
+/// Rings 10 to 13, around the transfer stage. None of them ever holds up an entry.
+fn transfer_rings(config: &Config, wakers: &Wakers) -> TransferRings {
+    // Ring 10, `snapshot_request`: consensus → transfer. Full: the core asks again.
+    let (request, requests) = ringbuf::ring(
+        "snapshot_request",
+        TRANSFER_SLOTS,
+        || SnapshotRequest { to: 0, term: 0 },
+        wakers.transfer.clone(),
+    );
+    // Ring 11, `send_transfer`: transfer → network. Full: the transfer waits.
+    let (send, to_network) = ring_with_room(
+        "send_transfer",
+        TRANSFER_SLOTS,
+        SendTransfer::slot,
+        (&wakers.transfer, &wakers.network),
+    );
+    // Ring 12, `in_transfer`: network → transfer. Full: the message is lost, and its sender repeats it.
+    let chunks = config.group.snapshot_window_bytes.div_ceil(CHUNK_BYTES);
+    let (from_network, messages) = ringbuf::ring(
+        "in_transfer",
+        (2 * chunks).next_power_of_two().max(TRANSFER_SLOTS),
+        InTransfer::slot,
+        wakers.transfer.clone(),
+    );
+    // Ring 13, `transfer_event`: transfer → consensus. Full: the transfer waits.
+    let (event, events) = ring_with_room(
+        "transfer_event",
+        TRANSFER_SLOTS,
+        || TransferEvent::Failed { to: 0 },
+        (&wakers.transfer, &wakers.consensus),
+    );
+    TransferRings {
+        stage: (
+            transfer::Inputs { requests, messages },
+            transfer::Outputs { send, event },
+        ),
+        request,
+        to_network,
+        from_network,
+        events,
+    }
+}
+
+/// A ring whose writer sleeps while it is full, and is woken when there is room again.
+fn ring_with_room<T: Send + Sync + 'static>(
+    name: &'static str,
+    slots: usize,
+    slot: impl FnMut() -> T + Send + 'static,
+    (writer, reader): (&Waker, &Waker),
+) -> (Sender<T>, Receiver<T>) {
+    let (sender, mut receiver) = ringbuf::ring(name, slots, slot, reader.clone());
+    receiver.wake_on_release(writer.clone());
+    (sender, receiver)
+}
+
+impl Ends {
+    /// One gauge per ring, by number.
+    pub(in crate::runtime) fn gauges(&self, replied: Gauge) -> Vec<Gauge> {
+        let (consensus, transfer) = (&self.consensus, &self.transfer);
+        vec![
+            self.ingress.propose.gauge(),
+            self.ingress.read.gauge(),
+            self.append.gauge(),
+            self.network.0.small.gauge(),
+            self.network.0.bulk.gauge(),
+            consensus.0.small.gauge(),
+            consensus.0.bulk.gauge(),
+            self.apply.gauge(),
+            replied,
+            transfer.0.requests.gauge(),
+            self.network.0.transfer.gauge(),
+            transfer.0.messages.gauge(),
+            consensus.0.transfer.gauge(),
+        ]
+    }
+}

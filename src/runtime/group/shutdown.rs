@@ -1,0 +1,151 @@
+//! The end of a group: which threads still run a part of it, and how a caller waits for the last one.
+//!
+//! A thread leaves in three steps: it drops what it holds of the group (log, state machine); the last thread on the path of an entry
+//! answers every request that is left; then the thread leaves the list, which wakes those that wait for the end. No request waits
+//! for the background threads (limits, background, transfer). `lifetime.rs` has the end of the threads themselves.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::error::ShutdownError;
+use crate::flow::shared::Shared;
+use crate::request::own_thread;
+use crate::util::clock::{deadline, time_left};
+
+/// The longest single wait on the condition variable; a later deadline is checked again after it.
+const LONGEST_WAIT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug)]
+pub(crate) struct Ending {
+    shared: Arc<Shared>,
+    /// How long a caller waits for the end.
+    limit: Duration,
+    running: Mutex<Running>,
+    changed: Condvar,
+    /// The thread that last drove a node without threads, or made its driver; 0 for a node with threads, or once the driver is gone.
+    driver: AtomicUsize,
+    is_driven: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Running {
+    /// Names of the threads that have not left the group.
+    names: Vec<&'static str>,
+    /// Threads on the path of an entry that still hold something.
+    holding: usize,
+}
+
+impl Ending {
+    /// `drain_limit`: how long a drain may take.
+    pub(crate) fn new(shared: Arc<Shared>, drain_limit: Duration) -> Self {
+        Self {
+            shared,
+            limit: ShutdownError::limit(drain_limit),
+            running: Mutex::default(),
+            changed: Condvar::new(),
+            driver: AtomicUsize::new(0),
+            is_driven: AtomicBool::new(false),
+        }
+    }
+
+    fn running(&self) -> MutexGuard<'_, Running> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers a thread. Called before the thread starts, so that no other thread is mistaken for the last one.
+    pub(crate) fn enter(&self, name: &'static str, is_background: bool) {
+        let mut running = self.running();
+        running.names.reserve_exact(1); // There are few.
+        running.names.push(name);
+        running.holding += usize::from(!is_background);
+    }
+
+    /// A thread ends and has dropped what it held. The last one on the path of an entry answers the requests that are left.
+    pub(crate) fn leave(&self, name: &'static str, is_background: bool) {
+        self.shared.exports.end();
+        if !is_background && self.is_last() {
+            self.shared.end();
+        } else if self.shared.table.ended() {
+            self.shared.clear_handoff();
+        }
+        let mut running = self.running();
+        if let Some(at) = running.names.iter().position(|of| *of == name) {
+            running.names.swap_remove(at);
+        }
+        drop(running);
+        self.changed.notify_all();
+    }
+
+    fn is_last(&self) -> bool {
+        let mut running = self.running();
+        running.holding -= 1;
+        running.holding == 0
+    }
+
+    /// Waits until no thread runs, for `limit` at most. `Err`: the threads that still run.
+    pub(crate) fn wait(&self, limit: Duration) -> Result<(), Vec<&'static str>> {
+        let deadline = deadline(limit);
+        let mut running = self.running();
+        while !running.names.is_empty() {
+            let left = time_left(deadline);
+            if left.is_zero() {
+                return Err(running.names.clone());
+            }
+            running = self
+                .changed
+                .wait_timeout(running, left.min(LONGEST_WAIT))
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
+        }
+        Ok(())
+    }
+
+    /// Whether nothing of it runs any more.
+    pub(crate) fn is_over(&self) -> bool {
+        self.running().names.is_empty()
+    }
+
+    /// Waits for the end of a group that was asked to stop at `begin`. Every request has its answer afterwards, also on an error.
+    pub(crate) fn wait_for_end(&self, begin: Instant) -> Result<(), ShutdownError> {
+        let limit = self.limit;
+        if let Err(stages) = self.wait(limit.saturating_sub(begin.elapsed())) {
+            self.shared.table.abandon_all(true);
+            return Err(ShutdownError::StillRunning { stages, limit });
+        }
+        match self.shared.fault() {
+            None => Ok(()),
+            Some(fault) => Err(ShutdownError::Fault(fault)),
+        }
+    }
+
+    /// Whether this thread belongs to the node and so cannot wait for its end.
+    pub(crate) fn is_own_thread(&self) -> bool {
+        self.shared.table.is_own_thread() || self.is_driver()
+    }
+
+    /// This thread made a driver. It counts as the driving thread until another one drives the node.
+    pub(crate) fn made_driver(&self) {
+        self.driver.store(own_thread::thread(), Ordering::Relaxed);
+    }
+
+    /// This thread drives the node.
+    pub(crate) fn drives(&self) {
+        self.driver.store(own_thread::thread(), Ordering::Relaxed);
+        self.is_driven.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn driver_left(&self) {
+        self.driver.store(0, Ordering::Relaxed);
+    }
+
+    /// Whether this thread drives the node: it would wait for itself.
+    fn is_driver(&self) -> bool {
+        self.may_be_driver() && self.is_driven.load(Ordering::Relaxed)
+    }
+
+    /// Whether this thread drives the node, or made a driver that was never polled.
+    pub(crate) fn may_be_driver(&self) -> bool {
+        self.driver.load(Ordering::Relaxed) == own_thread::thread()
+    }
+}

@@ -1,0 +1,237 @@
+//! The ways to the threads of a host: hands each thread its part of a group.
+
+use std::sync::Arc;
+
+use storage::SharedDisk;
+
+use crate::config::Config;
+use crate::flow::append::Append;
+use crate::flow::apply::Apply;
+use crate::flow::background::worker::BackgroundWorker;
+use crate::flow::consensus::Consensus;
+use crate::flow::network::Network;
+use crate::flow::reply::ReplyStage;
+use crate::flow::shared::Shared;
+use crate::flow::transfer::Transfer;
+use crate::request::time_limits::Limits;
+use crate::runtime::agents::{CoreAgent, SharedAgent};
+use crate::runtime::group::Group;
+use crate::runtime::group::shutdown::Ending;
+use crate::runtime::group::stages::{BackgroundStages, Stages};
+use crate::runtime::group::wakers::Wakers;
+use crate::runtime::lifetime::Lifetime;
+use crate::runtime::scheduler::{Agent, Part};
+use crate::runtime::worker::Inbox;
+use crate::util::clock::micros;
+
+/// The ways to the threads that run the stages on the path of an entry.
+pub(super) enum StageInboxes {
+    Shared(Inbox<SharedAgent>),
+    SeparateApply {
+        core: Inbox<CoreAgent>,
+        apply: Inbox<Apply>,
+        reply: Inbox<ReplyStage>,
+    },
+    PerStage {
+        consensus: Inbox<Consensus>,
+        append: Inbox<Append<SharedDisk>>,
+        network: Inbox<Network>,
+        apply: Inbox<Apply>,
+        reply: Inbox<ReplyStage>,
+    },
+}
+
+/// The ways to all threads of a host.
+pub(super) struct Inboxes {
+    pub(super) stages: StageInboxes,
+    pub(super) limits: Inbox<Limits>,
+    pub(super) background: Inbox<BackgroundWorker<SharedDisk>>,
+    pub(super) transfer: Inbox<Transfer<SharedDisk>>,
+}
+
+/// A thread that runs a single group, and ends with it.
+pub(super) struct OwnThread<A: Agent> {
+    pub(super) inbox: Inbox<A>,
+    pub(super) lifetime: Arc<Lifetime>,
+}
+
+impl<A: Agent> OwnThread<A> {
+    fn add(&self, number: usize, part: Part<A>) {
+        self.inbox.add(number, part);
+        self.lifetime.end_when_empty();
+        self.inbox.thread().wake();
+    }
+}
+
+impl<A: Agent> Drop for OwnThread<A> {
+    fn drop(&mut self) {
+        // If the group could not be opened, the thread ends without one.
+        self.lifetime.end_when_empty();
+        self.inbox.thread().wake();
+    }
+}
+
+/// The threads on which a group runs, by its number there.
+pub(super) struct Place<'a> {
+    pub(super) number: usize,
+    pub(super) inboxes: &'a Inboxes,
+    /// The state machine has a thread of its own.
+    pub(super) own_apply: Option<OwnThread<Apply>>,
+}
+
+impl Place<'_> {
+    /// The wakers of the group. Stages that share a thread have the same one.
+    pub(super) fn wakers(&self) -> Wakers {
+        let (number, inboxes) = (self.number, self.inboxes);
+        let (limits, background, transfer) = (
+            inboxes.limits.waker(number),
+            inboxes.background.waker(number),
+            inboxes.transfer.waker(number),
+        );
+        let (consensus, append, network, apply, reply) = match &inboxes.stages {
+            StageInboxes::Shared(node) => {
+                let node = node.waker(number);
+                (node.clone(), node.clone(), node.clone(), node.clone(), node)
+            }
+            StageInboxes::SeparateApply { core, apply, reply } => {
+                let core = core.waker(number);
+                let (apply, reply) = (apply.waker(number), reply.waker(number));
+                (core.clone(), core.clone(), core, apply, reply)
+            }
+            StageInboxes::PerStage {
+                consensus,
+                append,
+                network,
+                apply,
+                reply,
+            } => (
+                consensus.waker(number),
+                append.waker(number),
+                network.waker(number),
+                apply.waker(number),
+                reply.waker(number),
+            ),
+        };
+        let own_apply = self.own_apply.as_ref().map(|own| own.inbox.waker(number));
+        Wakers {
+            consensus,
+            append,
+            network,
+            apply: own_apply.unwrap_or(apply),
+            reply,
+            limits,
+            background,
+            transfer,
+        }
+    }
+
+    /// Hands each thread its part of a group.
+    pub(super) fn add(&self, group: Group, config: &Config) {
+        let (number, inboxes) = (self.number, self.inboxes);
+        let Group {
+            handles,
+            stages,
+            background,
+        } = group;
+        let parts = Parts {
+            shared: handles.shared.clone(),
+            ending: handles.ending,
+            drain_limit_us: micros(config.group.proposal_timeout),
+        };
+        let BackgroundStages {
+            limits,
+            worker,
+            transfer,
+        } = background;
+        let Stages {
+            consensus,
+            append,
+            network,
+            apply,
+            reply,
+        } = stages;
+        // All parts are registered before the first one runs, so that none is mistaken for the last.
+        let limits = parts.register("limits", true, limits);
+        let worker = parts.register("background", true, worker);
+        let transfer = parts.register("transfer", true, transfer);
+        match &inboxes.stages {
+            StageInboxes::Shared(node) => {
+                let stages = Stages {
+                    consensus,
+                    append,
+                    network,
+                    apply,
+                    reply,
+                };
+                let agent = SharedAgent::new(handles.shared, stages);
+                node.add(number, parts.register("node", false, agent));
+            }
+            StageInboxes::SeparateApply {
+                core,
+                apply: to_apply,
+                reply: to_reply,
+            } => {
+                let agent = CoreAgent {
+                    consensus,
+                    append,
+                    network,
+                    at: "network",
+                };
+                let agent = parts.register("node", false, agent);
+                let apply = parts.register("apply", false, apply);
+                to_reply.add(number, parts.register("reply", false, reply));
+                self.add_apply(to_apply, apply);
+                core.add(number, agent);
+            }
+            StageInboxes::PerStage {
+                consensus: to_consensus,
+                append: to_append,
+                network: to_network,
+                apply: to_apply,
+                reply: to_reply,
+            } => {
+                let consensus = parts.register("consensus", false, consensus);
+                let append = parts.register("append", false, append);
+                let network = parts.register("network", false, network);
+                let apply = parts.register("apply", false, apply);
+                to_reply.add(number, parts.register("reply", false, reply));
+                self.add_apply(to_apply, apply);
+                to_network.add(number, network);
+                to_append.add(number, append);
+                to_consensus.add(number, consensus);
+            }
+        }
+        inboxes.limits.add(number, limits);
+        inboxes.background.add(number, worker);
+        inboxes.transfer.add(number, transfer);
+    }
+
+    fn add_apply(&self, shared: &Inbox<Apply>, apply: Part<Apply>) {
+        match &self.own_apply {
+            Some(own) => own.add(self.number, apply),
+            None => shared.add(self.number, apply),
+        }
+    }
+}
+
+/// What the parts of one group have in common.
+struct Parts {
+    shared: Arc<Shared>,
+    ending: Arc<Ending>,
+    drain_limit_us: u64,
+}
+
+impl Parts {
+    fn register<A>(&self, name: &'static str, is_background: bool, agent: A) -> Part<A> {
+        self.ending.enter(name, is_background);
+        Part {
+            agent,
+            shared: self.shared.clone(),
+            ending: self.ending.clone(),
+            name,
+            is_background,
+            host: self.shared.table.host(),
+            drain_limit_us: self.drain_limit_us,
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! When the threads of a host end, and what they hold until then.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use storage::{Env, HostDirectory};
+
+use crate::error::Fault;
+use crate::util::panic;
+
+/// Shared by all threads of a host.
+#[derive(Debug)]
+pub(crate) struct Lifetime {
+    /// Each thread ends when it has no group.
+    ends_when_empty: AtomicBool,
+    /// Something that all groups need has failed: no group can be added.
+    fault: OnceLock<Fault>,
+    /// Stays locked while a thread runs. With what the logs in it share.
+    directory: Mutex<Option<(HostDirectory, Env)>>,
+    /// For the thread of a single group: that of its host, whose directory has to stay locked as well.
+    _host: Option<Arc<Lifetime>>,
+}
+
+impl Lifetime {
+    pub(super) fn new(directory: HostDirectory, env: Env) -> Self {
+        Self {
+            ends_when_empty: AtomicBool::new(false),
+            fault: OnceLock::new(),
+            directory: Mutex::new(Some((directory, env))),
+            _host: None,
+        }
+    }
+
+    /// For a thread of a single group.
+    pub(super) fn of_one_group(host: Arc<Lifetime>) -> Self {
+        Self {
+            ends_when_empty: AtomicBool::new(false),
+            fault: OnceLock::new(),
+            directory: Mutex::new(None),
+            _host: Some(host),
+        }
+    }
+
+    pub(super) fn end_when_empty(&self) {
+        self.ends_when_empty.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.ends_when_empty.load(Ordering::Acquire)
+    }
+
+    /// The first fault is kept. The threads end with the groups that it has ended.
+    pub(super) fn fail(&self, fault: Fault) {
+        let _ = self.fault.set(fault);
+        self.end_when_empty();
+    }
+
+    /// Why no group can be added any more.
+    pub(super) fn fault(&self) -> Option<&Fault> {
+        self.fault.get()
+    }
+
+    /// Reads from the directory. It is released only after the last group.
+    pub(super) fn directory<T>(&self, read: impl FnOnce(&HostDirectory) -> T) -> T {
+        let directory = self.directory.lock();
+        let directory = directory.unwrap_or_else(PoisonError::into_inner);
+        read(&directory.as_ref().expect("the host runs").0)
+    }
+
+    /// Writes back what is only in the journal, and unlocks the directory. All threads have ended.
+    pub(super) fn release_directory(&self) {
+        let directory = self.directory.lock();
+        if let Some((locked, env)) = directory.unwrap_or_else(PoisonError::into_inner).take()
+            && let Err(error) = env.close()
+        {
+            let node = locked.identity().node_id;
+            panic::log(|| {
+                tracing::warn!(node, %error, "the journal was not written back; the next start does that");
+            });
+        }
+    }
+}
+
+impl Drop for Lifetime {
+    fn drop(&mut self) {
+        self.release_directory();
+    }
+}

@@ -1,0 +1,21 @@
+//! Runs groups on threads.
+//!
+//! What a process has once: the listener and the connections, the threads, what the logs share, and the end of it all (`build`,
+//! `listen`, `connections`, `flushes`, `threads`, `worker`, `driver`, `lifetime`). What a group has: its log, stages and rings
+//! (`group`). In between, each thread has its part of every group (`agents`, `scheduler`, `inboxes`). `resources` computes the
+//! descriptors and the memory for all that.
+
+pub(crate) mod agents;
+pub(crate) mod build;
+pub(crate) mod connections;
+pub(crate) mod driver;
+pub(crate) mod flushes;
+pub(crate) mod group;
+pub(crate) mod inboxes;
+pub(crate) mod layout;
+pub(crate) mod lifetime;
+pub(crate) mod listen;
+pub(crate) mod resources;
+pub(crate) mod scheduler;
+pub(crate) mod threads;
+pub(crate) mod worker;

@@ -1,0 +1,424 @@
+//! The groups of one thread: what it runs of each, and which of them to poll next.
+//!
+//! A group has the same number on every thread of its host. Its wakers mark that number, so a thread polls only the groups that
+//! have news, whose time has come, or that have not finished their work. The others cost nothing.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::Fault;
+use crate::flow::shared::{Shared, Stop};
+use crate::request::own_thread::{Current, HostNumber};
+use crate::runtime::group::shutdown::Ending;
+use crate::util::panic;
+
+/// From so many groups on in one turn, each is done with before the next one begins: what belongs to a group has left the
+/// processor's cache when its thread comes back to it.
+const MANY: usize = 4;
+
+/// A group that is draining is polled this often, whatever it waits for.
+const DRAIN_POLL_US: u64 = 1_000;
+
+/// One stage of a group, or several, as their thread sees them.
+pub(crate) trait Agent: Sized + Send + 'static {
+    /// Whether user code may run on its thread.
+    const RUNS_USER_CODE: bool = false;
+    /// Whether [`Agent::has_work`] knows of everything that another turn would do. Then a group is not polled again only because it
+    /// has worked, or because its stages have woken each other: they have mostly done that work by the end of the turn.
+    const KNOWS_ITS_WORK: bool = false;
+    /// The longest sleep of its thread.
+    const LONGEST_SLEEP: Duration = Duration::from_secs(10);
+    /// What the thread has once for all groups.
+    type Common: Common<Self>;
+
+    /// One turn. Returns how much was done.
+    fn turn(&mut self, common: &mut Self::Common, now_us: u64) -> Result<usize, Fault>;
+    /// Starts the flush of what the turn has written, after the messages of all groups have left.
+    fn flush(&mut self, _now_us: u64) -> Result<usize, Fault> {
+        Ok(0)
+    }
+    /// Whether another turn would do something.
+    fn has_work(&mut self) -> bool;
+    /// When there is work without any input.
+    fn deadline_us(&self) -> u64;
+    /// Whether all accepted work is done, so that a draining group may end.
+    fn drained(&mut self) -> bool;
+    /// Gives back memory that is only needed for messages and requests: the group rests.
+    fn release_memory(&mut self) {}
+    /// Ends the stages in order. Never called after a panic.
+    fn close(&mut self);
+    /// The stage that is running, for the text of a fault.
+    fn stage(&self) -> &'static str;
+}
+
+/// What a thread has once for all groups: the connections, or nothing.
+pub(crate) trait Common<A>: Send + 'static {
+    /// A group begins to run on this thread.
+    fn opened(&mut self, _agent: &mut A) {}
+    /// The group with this id no longer runs here.
+    fn closed(&mut self, _group: u32) {}
+    /// Wakes the groups whose flushes have ended.
+    fn reap(&mut self) {}
+    /// Starts the flushes that the groups have asked for in this turn.
+    fn submit(&mut self) {}
+    /// When [`Common::tick`] has something to do.
+    fn deadline_us(&self) -> u64 {
+        u64::MAX
+    }
+    /// Does what is due. Returns how much that is.
+    fn tick(&mut self, _groups: &mut Groups<A>, _now_us: u64) -> usize {
+        0
+    }
+    /// Passes to the groups what has arrived for them. Waits for it, and for wake-ups, for `timeout` at most.
+    fn receive(&mut self, groups: &mut Groups<A>, timeout: Duration) -> Result<usize, Fault>;
+    /// Sends what the groups have queued in this turn.
+    fn send(&mut self) {}
+}
+
+impl<A: Agent> Common<A> for () {
+    fn receive(&mut self, _: &mut Groups<A>, timeout: Duration) -> Result<usize, Fault> {
+        if !timeout.is_zero() {
+            std::thread::park_timeout(timeout);
+        }
+        Ok(0)
+    }
+}
+
+/// What a thread runs of one group, and what it needs to end it.
+pub(crate) struct Part<A> {
+    pub(crate) agent: A,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) ending: Arc<Ending>,
+    /// The name under which the part is registered in `ending`.
+    pub(crate) name: &'static str,
+    /// It is a background stage: no request waits for it.
+    pub(crate) is_background: bool,
+    /// A copy of the request table's, which a turn would otherwise not touch.
+    pub(crate) host: HostNumber,
+    /// How long a drain may take.
+    pub(crate) drain_limit_us: u64,
+}
+
+struct Entry<A> {
+    part: Part<A>,
+    /// It stands in `Groups::next`.
+    is_next: bool,
+    /// What its last turn did.
+    work: usize,
+    /// Its entry in `Groups::timers`; `u64::MAX` for none.
+    timer_us: u64,
+    /// When draining gives up; set when it begins.
+    drain_until_us: Option<u64>,
+}
+
+pub(crate) struct Groups<A> {
+    entries: Vec<Option<Box<Entry<A>>>>,
+    /// The number of each group, by the id in its frames.
+    numbers: BTreeMap<u32, u32>,
+    /// The groups to poll in the next turn.
+    next: Vec<usize>,
+    /// Those of the current turn.
+    current: Vec<usize>,
+    /// Ids of the groups that have ended since [`Groups::take_ended`].
+    ended: Vec<u32>,
+    /// The earliest deadline of each group. An entry that is not its group's `timer_us` any more has no meaning.
+    timers: BinaryHeap<Reverse<(u64, usize)>>,
+}
+
+impl<A: Agent> Groups<A> {
+    pub(crate) fn new() -> Self {
+        Self {
+            entries: Vec::new(),
+            numbers: BTreeMap::new(),
+            next: Vec::new(),
+            current: Vec::new(),
+            ended: Vec::new(),
+            timers: BinaryHeap::new(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.numbers.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, number: usize, part: Part<A>) {
+        if self.entries.len() <= number {
+            self.entries.resize_with(number + 1, || None);
+        }
+        let before = self.numbers.insert(part.shared.group, number as u32);
+        assert!(before.is_none(), "group {} runs twice", part.shared.group);
+        self.entries[number] = Some(Box::new(Entry {
+            part,
+            is_next: false,
+            work: 0,
+            timer_us: u64::MAX,
+            drain_until_us: None,
+        }));
+        self.poll_next(number);
+    }
+
+    /// The number of the group with this id.
+    pub(super) fn number(&self, group: u32) -> Option<usize> {
+        self.numbers.get(&group).map(|&number| number as usize)
+    }
+
+    /// The ids of all groups.
+    pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
+        self.numbers.keys().copied()
+    }
+
+    pub(super) fn numbers(&self) -> impl Iterator<Item = usize> {
+        self.numbers.values().map(|&number| number as usize)
+    }
+
+    /// Runs something on what the thread has of a group, outside of its turn. `None`: the group is not here, or has panicked.
+    pub(crate) fn with<T>(&mut self, number: usize, run: impl FnOnce(&mut A) -> T) -> Option<T> {
+        let entry = self.entries.get_mut(number)?.as_mut()?;
+        let done = entry.part.guarded(run);
+        if done.is_none() {
+            self.remove(number);
+        }
+        done
+    }
+
+    /// Adds a group to the next turn. A group that has ended is ignored.
+    pub(crate) fn poll_next(&mut self, number: usize) {
+        if let Some(Some(entry)) = self.entries.get_mut(number)
+            && !std::mem::replace(&mut entry.is_next, true)
+        {
+            self.next.push(number);
+        }
+    }
+
+    /// Adds the groups whose time has come.
+    pub(crate) fn poll_due(&mut self, now_us: u64) {
+        while let Some(&Reverse((due_us, number))) = self.timers.peek()
+            && due_us <= now_us
+        {
+            self.timers.pop();
+            if let Some(Some(entry)) = self.entries.get_mut(number)
+                && entry.timer_us == due_us
+            {
+                entry.timer_us = u64::MAX;
+                // The deadline may have moved, as that of an election does with each heartbeat.
+                match entry.part.agent.deadline_us() {
+                    later if later > now_us && entry.drain_until_us.is_none() => {
+                        self.set_timer(number, later);
+                    }
+                    _ => self.poll_next(number),
+                }
+            }
+        }
+    }
+
+    fn set_timer(&mut self, number: usize, due_us: u64) {
+        let entry = self.entries[number].as_mut().expect("it runs");
+        if due_us < entry.timer_us {
+            entry.timer_us = due_us;
+            self.timers.push(Reverse((due_us, number)));
+        }
+    }
+
+    /// When the next group is due; it may be early.
+    pub(super) fn deadline_us(&self) -> u64 {
+        self.timers.peek().map_or(u64::MAX, |timer| timer.0.0)
+    }
+
+    pub(super) fn has_next(&self) -> bool {
+        !self.next.is_empty()
+    }
+
+    /// The id of a group that has ended.
+    pub(crate) fn take_ended(&mut self) -> Option<u32> {
+        self.ended.pop()
+    }
+
+    /// Gives a turn to each group that is to be polled. Returns how much they did. Many of them also end it here: then `unmark` is
+    /// called for each, to forget that its stages have woken each other.
+    pub(crate) fn turn(
+        &mut self,
+        common: &mut A::Common,
+        now_us: u64,
+        mut unmark: impl FnMut(usize),
+    ) -> usize {
+        std::mem::swap(&mut self.next, &mut self.current);
+        let mut work = 0;
+        if self.current.len() < MANY {
+            for at in 0..self.current.len() {
+                work += self.run(self.current[at], |agent| agent.turn(common, now_us));
+            }
+            return work;
+        }
+        let mut current = std::mem::take(&mut self.current);
+        for number in current.drain(..) {
+            work += self.run(number, |agent| agent.turn(common, now_us));
+            work += self.run(number, |agent| agent.flush(now_us));
+            if A::KNOWS_ITS_WORK {
+                unmark(number);
+            }
+            self.settle(number, now_us);
+        }
+        self.current = current;
+        work
+    }
+
+    /// Asks for the flushes of the turn, after the messages of its groups have left. Returns how much was done.
+    pub(crate) fn flush(&mut self, now_us: u64) -> usize {
+        let mut work = 0;
+        for at in 0..self.current.len() {
+            work += self.run(self.current[at], |agent| agent.flush(now_us));
+        }
+        work
+    }
+
+    /// Ends the turn, and decides which groups are polled again.
+    pub(crate) fn end_turn(&mut self, now_us: u64) {
+        let mut current = std::mem::take(&mut self.current);
+        for number in current.drain(..) {
+            self.settle(number, now_us);
+        }
+        self.current = current;
+    }
+
+    /// Runs a piece of a group's work. A fault or a panic ends the group, and no other.
+    fn run(&mut self, number: usize, run: impl FnOnce(&mut A) -> Result<usize, Fault>) -> usize {
+        let Some(entry) = &mut self.entries[number] else {
+            return 0;
+        };
+        let done = entry.part.guarded(run);
+        match done {
+            Some(Ok(work)) => {
+                entry.work += work;
+                return work;
+            }
+            Some(Err(fault)) => {
+                entry.part.shared.fail(fault);
+                self.end(number);
+            }
+            None => self.remove(number),
+        }
+        0
+    }
+
+    /// Decides after a turn when the group is polled again, or ends it.
+    fn settle(&mut self, number: usize, now_us: u64) {
+        let Some(entry) = &mut self.entries[number] else {
+            return;
+        };
+        entry.is_next = false;
+        let has_worked = std::mem::take(&mut entry.work) > 0;
+        if !entry.continues(now_us, has_worked) {
+            return self.end(number);
+        }
+        let agent = &mut entry.part.agent;
+        if has_worked && !A::KNOWS_ITS_WORK || agent.has_work() {
+            return self.poll_next(number);
+        }
+        if entry.part.shared.is_resting() {
+            agent.release_memory();
+        }
+        let due_us = entry.deadline_us(now_us);
+        self.set_timer(number, due_us);
+    }
+
+    /// What all groups of the thread need has failed, and they with it. They end in order at their next turn.
+    pub(super) fn fail_all(&mut self, fault: &Fault) {
+        for entry in self.entries.iter().flatten() {
+            entry.part.shared.fail(fault.clone());
+        }
+    }
+
+    /// Drops all groups without another turn.
+    pub(crate) fn remove_all(&mut self) {
+        for number in 0..self.entries.len() {
+            self.remove(number);
+        }
+    }
+
+    /// Ends a group in order.
+    pub(crate) fn end(&mut self, number: usize) {
+        if let Some(Some(entry)) = self.entries.get_mut(number) {
+            entry.part.guarded(A::close);
+            self.remove(number);
+        }
+    }
+
+    /// Drops what the thread holds of a group. None of its code runs any more.
+    fn remove(&mut self, number: usize) {
+        if let Some(entry) = self.entries[number].take() {
+            let group = entry.part.shared.group;
+            self.numbers.remove(&group);
+            self.ended.push(group);
+            entry.part.leave();
+        }
+    }
+}
+
+impl<A: Agent> Entry<A> {
+    /// When it is to be polled without any input, if it was last polled at `now_us`.
+    fn deadline_us(&self, now_us: u64) -> u64 {
+        let due_us = self.part.agent.deadline_us();
+        match self.drain_until_us {
+            Some(_) => due_us.min(now_us + DRAIN_POLL_US),
+            None => due_us,
+        }
+    }
+
+    /// False when the group is to end: a draining one ends once everything is done, or its time is up.
+    fn continues(&mut self, now_us: u64, has_worked: bool) -> bool {
+        let part = &mut self.part;
+        match part.shared.stop() {
+            Stop::No => true,
+            Stop::Now => false,
+            Stop::Drain => {
+                let until = *self
+                    .drain_until_us
+                    .get_or_insert(now_us.saturating_add(part.drain_limit_us));
+                let mut is_done = || part.agent.drained() && part.shared.table.all_answered();
+                now_us < until && (has_worked || !is_done())
+            }
+        }
+    }
+}
+
+impl<A: Agent> Part<A> {
+    /// Runs a part of the agent. `None` after a panic: the group has failed, and nothing of the agent may run again.
+    fn guarded<T>(&mut self, run: impl FnOnce(&mut A) -> T) -> Option<T> {
+        let _entered = self.current().enter();
+        match catch_unwind(AssertUnwindSafe(|| run(&mut self.agent))) {
+            Ok(done) => Some(done),
+            Err(panic) => {
+                self.shared.fail(panic::fault(self.agent.stage(), &*panic));
+                None
+            }
+        }
+    }
+
+    /// The thread has ended before it took this part: the group has to end everywhere.
+    pub(super) fn refuse(self) {
+        self.shared.request_stop(Stop::Now);
+        self.leave();
+    }
+
+    /// Drops what the stages hold, and then leaves the list of what still runs.
+    fn leave(self) {
+        let _entered = self.current().enter();
+        let Self {
+            agent,
+            ending,
+            name,
+            is_background,
+            ..
+        } = self;
+        // This may drop the state machine, which is user code.
+        panic::contain("dropping a stage", || drop(agent));
+        ending.leave(name, is_background);
+    }
+
+    fn current(&self) -> Current {
+        Current::of(self.host, A::RUNS_USER_CODE)
+    }
+}

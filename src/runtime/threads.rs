@@ -1,0 +1,448 @@
+//! The threads of a host: which thread runs which stage of all groups, on which core, at which priority. The stages know nothing of
+//! threads.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use net::Net;
+use ringbuf::{Backoff, Idle, Sleeper, Waker};
+use storage::{Env, HostDirectory, SharedDisk};
+
+use crate::config::Config;
+use crate::config::host::{HostConfig, IdleStrategy, Threads};
+use crate::error::StartError;
+use crate::flow::apply::Apply;
+use crate::flow::network::body::Body;
+use crate::request::own_thread::HostNumber;
+use crate::runtime::agents::SharedAgent;
+use crate::runtime::connections::{Connections, ConsensusPulse, OnClient};
+use crate::runtime::flushes::Flushes;
+use crate::runtime::inboxes::{Inboxes, OwnThread, Place, StageInboxes};
+use crate::runtime::layout::{Layout, cores};
+use crate::runtime::lifetime::Lifetime;
+use crate::runtime::scheduler::Agent;
+use crate::runtime::worker::{Inbox, Worker};
+use crate::util::clock::Clock;
+use crate::util::panic;
+
+pub(super) fn warn_of_misconfiguration(config: &HostConfig, layout: Layout) {
+    let threads = match layout {
+        Layout::Shared => 1,
+        Layout::SeparateApply => 3,
+        Layout::PerStage => 5,
+    };
+    if matches!(config.idle, IdleStrategy::Spin) && threads > cores() {
+        tracing::warn!(
+            node = config.id.0,
+            "too many threads spin: {threads} on {} cores delay each other; use IdleStrategy::Park",
+            cores()
+        );
+    }
+    if let Threads::PerStage { cores: pins } = &config.threads
+        && let Some(core) = pins.iter().find(|core| **core >= cores())
+    {
+        tracing::warn!(
+            node = config.id.0,
+            "thread not pinned: there is no core {core}; correct Threads::PerStage"
+        );
+    }
+}
+
+/// What a process runs once for all its groups.
+pub(crate) struct HostThreads {
+    number: HostNumber,
+    inboxes: Inboxes,
+    running: Mutex<Running>,
+    lifetime: Arc<Lifetime>,
+    clock: Clock,
+    /// What the logs share.
+    env: Env,
+    /// Connections that were rejected.
+    rejected: Arc<AtomicU64>,
+}
+
+/// What the threads of a host are made of.
+pub(super) struct HostParts {
+    /// The locked directory.
+    pub(super) directory: HostDirectory,
+    pub(super) env: Env,
+    pub(super) net: Net<Body>,
+    pub(super) on_client: Option<OnClient>,
+}
+
+impl HostThreads {
+    pub(super) fn start(
+        parts: HostParts,
+        layout: Layout,
+        config: &HostConfig,
+    ) -> Result<Self, StartError> {
+        let HostParts {
+            directory,
+            env,
+            net,
+            on_client,
+        } = parts;
+        let (mut starter, rejected) = (Starter::new(config, directory, env), net.rejected());
+        let started = starter.start(net, on_client, layout);
+        let inboxes = started.inspect_err(|_| starter.running.end())?;
+        Ok(Self::new(inboxes, starter, rejected))
+    }
+
+    /// A host whose stages run in the returned worker, on a thread of the embedder.
+    pub(super) fn start_driven(
+        parts: HostParts,
+        config: &HostConfig,
+    ) -> Result<(Self, Worker<SharedAgent>), StartError> {
+        let HostParts {
+            directory,
+            env,
+            net,
+            on_client,
+        } = parts;
+        let (mut starter, rejected) = (Starter::new(config, directory, env), net.rejected());
+        let started = starter.start_driven(net, on_client);
+        let (inboxes, worker) = started.inspect_err(|_| starter.running.end())?;
+        Ok((Self::new(inboxes, starter, rejected), worker))
+    }
+
+    fn new(inboxes: Inboxes, starter: Starter<'_>, rejected: Arc<AtomicU64>) -> Self {
+        let Starter {
+            running,
+            clock,
+            env,
+            ..
+        } = starter;
+        Self {
+            number: HostNumber::next(),
+            inboxes,
+            lifetime: running.lifetime.clone(),
+            running: Mutex::new(running),
+            clock,
+            env,
+            rejected,
+        }
+    }
+
+    fn running(&self) -> MutexGuard<'_, Running> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn number(&self) -> HostNumber {
+        self.number
+    }
+
+    pub(super) fn clock(&self) -> Clock {
+        self.clock.clone()
+    }
+
+    pub(super) fn rejected(&self) -> Arc<AtomicU64> {
+        self.rejected.clone()
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        &self.env
+    }
+
+    /// The directory of a group.
+    pub(super) fn disk(&self, group: u32) -> SharedDisk {
+        let path = self
+            .lifetime
+            .directory(|directory| directory.group_path(group));
+        self.env.disk(path)
+    }
+
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.lifetime
+            .directory(|directory| directory.identity().cluster_id)
+    }
+
+    pub(super) fn is_cluster_named(&self) -> bool {
+        self.lifetime
+            .directory(|directory| !directory.identity().cluster_name.is_empty())
+    }
+
+    /// Refuses a further group after a fault that has ended the threads.
+    pub(super) fn check(&self) -> Result<(), StartError> {
+        match self.lifetime.fault() {
+            None => Ok(()),
+            Some(fault) => Err(StartError::Io {
+                what: "adding a group to this host".into(),
+                source: std::io::Error::other(fault.to_string()),
+            }),
+        }
+    }
+
+    /// Finds the threads for a group.
+    pub(super) fn place(&self, number: usize, config: &Config) -> Result<Place<'_>, StartError> {
+        let is_shared = matches!(self.inboxes.stages, StageInboxes::Shared(_));
+        let own_apply = match config.group.own_apply_thread && !is_shared {
+            true => Some(self.start_apply_thread(config)?),
+            false => None,
+        };
+        Ok(Place {
+            number,
+            inboxes: &self.inboxes,
+            own_apply,
+        })
+    }
+
+    /// Starts a thread for the state machine of one group. It ends with the group.
+    fn start_apply_thread(&self, config: &Config) -> Result<OwnThread<Apply>, StartError> {
+        let lifetime = Arc::new(Lifetime::of_one_group(self.lifetime.clone()));
+        let backoff = Backoff::new(idle(&config.host));
+        let (clock, sleeper) = (self.clock.clone(), Sleeper::parking());
+        let (worker, inbox) = Worker::new((), sleeper, backoff, clock, lifetime.clone());
+        let name = format!("rr{}-apply-{}", config.host.id, config.group.id);
+        spawn(name, CpuShare::Full, worker)?;
+        Ok(OwnThread { inbox, lifetime })
+    }
+
+    /// Makes the threads end with their last group.
+    pub(crate) fn end_with_last_group(&self) {
+        self.running().end_when_empty();
+    }
+
+    /// Ends the threads, and waits for them. All groups have ended.
+    pub(crate) fn end(&self) {
+        self.running().end();
+    }
+}
+
+/// A thread's share of the processor.
+enum CpuShare {
+    Full,
+    /// Likewise, on one core.
+    Pinned(usize),
+    /// Low priority, for background stages that no request waits for.
+    Low,
+}
+
+/// Starts the threads of a host.
+pub(super) struct Starter<'a> {
+    config: &'a HostConfig,
+    clock: Clock,
+    env: Env,
+    running: Running,
+}
+
+/// The threads that were started.
+struct Running {
+    lifetime: Arc<Lifetime>,
+    threads: Vec<JoinHandle<()>>,
+    wakers: Vec<Waker>,
+}
+
+impl Running {
+    /// Each thread ends when it has no group.
+    fn end_when_empty(&self) {
+        self.lifetime.end_when_empty();
+        self.wakers.iter().for_each(Waker::wake);
+    }
+
+    /// Ends the threads, which have no group any more, and waits for them.
+    fn end(&mut self) {
+        self.end_when_empty();
+        for thread in self.threads.drain(..) {
+            let _ = thread.join(); // A worker catches every panic.
+        }
+        self.lifetime.release_directory();
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.end_when_empty();
+    }
+}
+
+impl<'a> Starter<'a> {
+    fn new(config: &'a HostConfig, directory: HostDirectory, env: Env) -> Self {
+        Self {
+            config,
+            clock: Clock::system(),
+            env: env.clone(),
+            running: Running {
+                lifetime: Arc::new(Lifetime::new(directory, env)),
+                threads: Vec::new(),
+                wakers: Vec::new(),
+            },
+        }
+    }
+
+    /// Starts all threads.
+    fn start(
+        &mut self,
+        net: Net<Body>,
+        on_client: Option<OnClient>,
+        layout: Layout,
+    ) -> Result<Inboxes, StartError> {
+        let sleeper = network_sleeper(&net);
+        let flushes = (layout != Layout::PerStage).then(|| self.env.clone());
+        let connections = Connections::new(self.config.id.0, net, on_client, flushes);
+        let stages = match layout {
+            Layout::Shared => {
+                StageInboxes::Shared(self.start_stage("node", 0, connections, sleeper)?)
+            }
+            Layout::SeparateApply => StageInboxes::SeparateApply {
+                core: self.start_stage("node", 0, connections, sleeper)?,
+                apply: self.start_stage("apply", 3, (), Sleeper::parking())?,
+                reply: self.start_stage("reply", 4, (), Sleeper::parking())?,
+            },
+            Layout::PerStage => {
+                let pulse = ConsensusPulse::default();
+                let consensus =
+                    self.start_stage("consensus", 0, pulse.clone(), Sleeper::parking())?;
+                let connections = connections.with_consensus(pulse, consensus.thread());
+                StageInboxes::PerStage {
+                    consensus,
+                    append: self.start_stage(
+                        "append",
+                        1,
+                        Flushes(self.env.clone()),
+                        Sleeper::parking(),
+                    )?,
+                    network: self.start_stage("network", 2, connections, sleeper)?,
+                    apply: self.start_stage("apply", 3, (), Sleeper::parking())?,
+                    reply: self.start_stage("reply", 4, (), Sleeper::parking())?,
+                }
+            }
+        };
+        self.start_background(stages)
+    }
+
+    /// Starts the threads that a host has even when the embedder drives its stages. Returns the worker to drive.
+    fn start_driven(
+        &mut self,
+        net: Net<Body>,
+        on_client: Option<OnClient>,
+    ) -> Result<(Inboxes, Worker<SharedAgent>), StartError> {
+        let sleeper = network_sleeper(&net);
+        let connections =
+            Connections::new(self.config.id.0, net, on_client, Some(self.env.clone()));
+        let (worker, inbox) = self.worker(connections, sleeper, idle(self.config));
+        let inboxes = self.start_background(StageInboxes::Shared(inbox))?;
+        Ok((inboxes, worker))
+    }
+
+    /// Each background stage has a thread of its own: worker and transfer wait for disks, and `limits` must wait for nothing. They
+    /// are not pinned, and sleep whenever they have no work.
+    fn start_background(&mut self, stages: StageInboxes) -> Result<Inboxes, StartError> {
+        Ok(Inboxes {
+            stages,
+            limits: self.start_sleepy("limits", CpuShare::Full)?,
+            background: self.start_sleepy("background", CpuShare::Low)?,
+            transfer: self.start_sleepy("transfer", CpuShare::Low)?,
+        })
+    }
+
+    fn start_sleepy<A: Agent<Common = ()>>(
+        &mut self,
+        name: &'static str,
+        share: CpuShare,
+    ) -> Result<Inbox<A>, StartError> {
+        let idle = Idle::Park {
+            grace: Duration::ZERO,
+        };
+        let (worker, inbox) = self.worker((), Sleeper::parking(), idle);
+        self.spawn(name, share, worker)?;
+        self.running.wakers.push(inbox.thread());
+        Ok(inbox)
+    }
+
+    fn start_stage<A: Agent>(
+        &mut self,
+        name: &'static str,
+        at: usize,
+        common: A::Common,
+        sleeper: Sleeper,
+    ) -> Result<Inbox<A>, StartError> {
+        let share = match &self.config.threads {
+            Threads::PerStage { cores } if !cores.is_empty() => {
+                CpuShare::Pinned(cores[at % cores.len()])
+            }
+            _ => CpuShare::Full,
+        };
+        let (worker, inbox) = self.worker(common, sleeper, idle(self.config));
+        self.spawn(name, share, worker)?;
+        self.running.wakers.push(inbox.thread());
+        Ok(inbox)
+    }
+
+    fn worker<A: Agent>(
+        &self,
+        common: A::Common,
+        sleeper: Sleeper,
+        idle: Idle,
+    ) -> (Worker<A>, Inbox<A>) {
+        let (clock, lifetime) = (self.clock.clone(), self.running.lifetime.clone());
+        Worker::new(common, sleeper, Backoff::new(idle), clock, lifetime)
+    }
+
+    fn spawn<A: Agent>(
+        &mut self,
+        name: &'static str,
+        share: CpuShare,
+        worker: Worker<A>,
+    ) -> Result<(), StartError> {
+        let name = format!("rr{}-{name}", self.config.id);
+        self.running.threads.push(spawn(name, share, worker)?);
+        Ok(())
+    }
+}
+
+fn spawn<A: Agent>(
+    name: String,
+    share: CpuShare,
+    worker: Worker<A>,
+) -> Result<JoinHandle<()>, StartError> {
+    let builder = std::thread::Builder::new().name(name.clone());
+    let thread = name.clone();
+    let spawned = builder.spawn(move || {
+        match share {
+            CpuShare::Full => {}
+            CpuShare::Pinned(id) => {
+                if !core_affinity::set_for_current(core_affinity::CoreId { id }) {
+                    panic::log(|| {
+                        tracing::warn!(thread, "thread not pinned: the system refuses core {id}")
+                    });
+                }
+            }
+            CpuShare::Low => storage::at_low_priority(),
+        }
+        worker.run();
+    });
+    spawned.map_err(|source| StartError::Io {
+        what: format!("starting the thread {name}"),
+        source,
+    })
+}
+
+fn idle(config: &HostConfig) -> Idle {
+    match config.idle {
+        IdleStrategy::Spin => Idle::Spin,
+        IdleStrategy::Yield => Idle::Yield,
+        IdleStrategy::Park { grace } => Idle::Park { grace },
+    }
+}
+
+/// The thread of the connections sleeps in their poll.
+fn network_sleeper(net: &Net<Body>) -> Sleeper {
+    let waker = net.waker();
+    Sleeper::new(move || waker.wake())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_code_shares_the_consensus_thread_only_on_request() {
+        for cores in [1, 2, 4, 7, 8, 64] {
+            let layout = Layout::of(&Threads::Auto, cores);
+            assert_ne!(layout, Layout::Shared, "{cores} cores");
+            assert_eq!(Layout::of(&Threads::Shared, cores), Layout::Shared);
+        }
+    }
+}

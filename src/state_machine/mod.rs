@@ -1,0 +1,530 @@
+//! The state machine, which the embedder implements, and the batches in which it gets committed commands.
+
+pub(crate) mod election;
+pub(crate) mod test_log;
+
+use std::io;
+
+use storage::record::{self, Header};
+use storage::{MachineFormat, ServiceName};
+
+use crate::entry::KIND_COMMAND;
+use crate::request::table::Table;
+use crate::request::token::Token;
+use crate::types::{Index, NodeId, StateDigest, Term};
+
+/// The replicated state: a deterministic function of the commands and their order.
+///
+/// The node calls one method at a time, on its apply thread; only [`open`](StateMachine::open) and
+/// [`restore`](StateMachine::restore) run on other threads. `apply` may depend on the commands, their [`Entry`] and the state
+/// only: not on the node, the clock, random numbers or the order of a hash map.
+///
+/// A slow method delays the commands, reads and snapshots of this node, and of other groups of the same [`Host`](crate::Host)
+/// unless it has a thread of its own ([`GroupConfig::own_apply_thread`](crate::GroupConfig::own_apply_thread)). Those that exceed
+/// their time limit are answered `Unknown` or `TimedOut`. Heartbeats and votes continue, except with
+/// [`Threads::Shared`](crate::Threads::Shared) and in a driven node. No method can wait for its own node: see
+/// [`ProposeError::WouldDeadlock`](crate::ProposeError::WouldDeadlock).
+///
+/// # Commands that fail
+///
+/// | what is wrong | what `apply` does | what follows |
+/// |---|---|---|
+/// | the command: it is unreadable, or the state does not allow it | changes nothing, writes an error of its own into the reply, and goes on with the next command | the caller gets the reply. Nothing stops |
+/// | the state machine: its disk fails, or its state contradicts itself | returns an error, or panics | the node stops with [`Fault::StateMachine`](crate::Fault::StateMachine) |
+///
+/// The second is for what no reply can express. The command stays in the log: each node that applies it stops, also after a restart,
+/// until the code is corrected or an operator skips the command on all nodes (`ringraft repair --unsafe-skip-command`, see
+/// `docs/operating.md`). Which command fails, and what its reply says, has to be the same on every node, like all that `apply` does.
+pub trait StateMachine: Send + 'static {
+    /// Applies committed commands, in log order, each at most once after a start; those that a restored snapshot covers are
+    /// skipped. Take every command of the batch with [`Batch::next`].
+    ///
+    /// # Errors
+    /// Stops the node, as does returning before the batch is empty. To refuse a single command, write that into its reply.
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()>;
+
+    /// Answers a read, after everything that its [`Consistency`](crate::Consistency) requires has been applied.
+    ///
+    /// A panic ends this read with [`ReadError::QueryPanicked`](crate::ReadError::QueryPanicked), and the node goes on with the same
+    /// state machine. So what a query changes through `&self`, such as a cache, must be usable after a panic; a poisoned
+    /// [`Mutex`](std::sync::Mutex) that `apply` unwraps stops the node.
+    fn query(&self, query: &[u8], reply: &mut Vec<u8>);
+
+    /// Captures the state after the last applied command. Nothing is applied meanwhile, so this should be quick. The returned
+    /// [`CapturedState`] is written on another thread, while further commands are applied.
+    ///
+    /// The bytes written should depend on the state only (not on the order of a hash map). Then all nodes write the same bytes at
+    /// the same index, and a follower can continue a transfer from another node.
+    ///
+    /// # Errors
+    /// Never stops the node. [`io::ErrorKind::Unsupported`], the default: no snapshots are taken, and the log grows. After any other
+    /// error the snapshot is retried later; [`Status::snapshot`](crate::Status::snapshot) has the text.
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Replaces the whole state by a [`snapshot`](StateMachine::snapshot) of this node or another one. Called at the start, and when
+    /// this node lags so far behind that the other nodes have compacted the entries it needs.
+    ///
+    /// All checksums were verified before. May run on another thread than `apply`, but never concurrently with another method. If the
+    /// node is shut down meanwhile, reading fails: return the error; the state machine is not used again.
+    ///
+    /// # Errors
+    /// Stops the node, or prevents its start.
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        let _ = from;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Opens a state that is stored on disk by the state machine itself, and returns the index of the last entry that is durable
+    /// in it. The node applies the log from the next entry on, or restores a snapshot if the log begins later. The state may
+    /// already contain some of the entries after that index, so use [`Entry::index`] to recognise them. Default: 0, a state in
+    /// memory.
+    ///
+    /// After a power failure the log may end before that index, because an entry is applied once it is committed, whether or not this
+    /// node has flushed it. A node with peers fetches the missing entries and does not apply them again; until then it takes no
+    /// snapshots, and its status shows no more as applied than the log contains. A node without peers refuses to start: its log has
+    /// lost acknowledged entries.
+    ///
+    /// The state has to come from this node's log. A data directory that is new, or was just restored from a backup, refuses a state
+    /// that is not empty ([`StartError::ForeignState`](crate::StartError::ForeignState)), unless
+    /// [`rejoin_with_empty_dir`](crate::GroupConfig::rejoin_with_empty_dir) says that the node has lost its log. An index does not
+    /// tell more: implement [`opened_entry`](StateMachine::opened_entry) too.
+    ///
+    /// # Errors
+    /// Prevents the start of the node.
+    fn open(&mut self) -> io::Result<Index> {
+        Ok(0)
+    }
+
+    /// Term and log time of the entry whose index [`open`](StateMachine::open) has just returned: store [`Entry::stamp`] with the
+    /// index. The node compares it with that entry of its log, and refuses a state that comes from another history. If the log ends
+    /// before the entry, the node answers no read until it has fetched and compared it. Default: `None`, unknown.
+    fn opened_entry(&self) -> Option<EntryStamp> {
+        None
+    }
+
+    /// A hash of the state after the last applied entry. The nodes compare theirs at the same index: about once a second under load
+    /// (every 1,024 entries at most), and whenever the group has become idle. A node whose digest differs from that of a majority of
+    /// the voters stops with [`Fault::Diverged`](crate::Fault::Diverged). Without such a majority the nodes warn.
+    ///
+    /// The digest has to depend on the state only, whether that came from the log or from a snapshot, and on no seed or address. Nothing
+    /// is applied during the call, so keep it up to date in `apply`: for example as the wrapping sum of the hashes of all items.
+    ///
+    /// # Errors
+    /// Never stops the node. [`io::ErrorKind::Unsupported`], the default: it is not called again. Any other error skips one comparison;
+    /// return one while a state on disk contains entries after the index that [`open`](StateMachine::open) has returned.
+    fn digest(&self) -> io::Result<StateDigest> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// The configuration of this node that decides the results of commands, such as a limit: one command for each setting, which puts
+    /// it in force. The node takes care that all nodes apply the same ones at the same index:
+    ///
+    /// | what happens | which settings are in force |
+    /// |---|---|
+    /// | a group is founded | those of its first leader: every node gets them in [`apply`](StateMachine::apply), all with index 1 |
+    /// | a node joins, or becomes the leader; a backup is restored | the same as before, whatever the node is configured with |
+    /// | a node is started with another command in this list than the last time | the node proposes that command, until it is applied |
+    ///
+    /// So settings are part of the state: begin with the configured ones, change them in `apply` only, and write them into snapshots.
+    /// Called when the group opens. At most 4 KiB together. Default: none.
+    fn settings(&self) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
+
+    /// The name of the service, and the version of the snapshots that this code writes. Both are recorded in the directory and in
+    /// each snapshot, so that no other state machine reads them:
+    ///
+    /// - A node does not start on the directory of another service, or of a later version. Both are named in the error.
+    /// - Nodes that run different services refuse each other.
+    /// - A snapshot of an earlier version is passed to [`migrate`](StateMachine::migrate), in place of `restore`.
+    /// - A node that gets a snapshot of a later version from its leader refuses it, and stays as it is until it runs that version, or
+    ///   one that can read it. This happens in a rolling upgrade, to a node that has been away for long. So upgrade all nodes before
+    ///   the log is compacted ([`GroupConfig::trailing_entries`](crate::GroupConfig::trailing_entries)).
+    ///
+    /// The commands in the log have no version of their own: a new version has to understand those of the one before. Default: no
+    /// name, and version 0. A service may get its name later; then begin with version 0.
+    ///
+    /// ```
+    /// # use ringraft::{Batch, Service, StateMachine};
+    /// # struct Orders;
+    /// # impl StateMachine for Orders {
+    /// #     fn apply(&mut self, _: &mut Batch<'_>) -> std::io::Result<()> { Ok(()) }
+    /// #     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+    /// fn service(&self) -> Service {
+    ///     Service { name: "orders", version: 1 }
+    /// }
+    /// # }
+    /// ```
+    fn service(&self) -> Service {
+        Service::default()
+    }
+
+    /// Replaces the whole state by a snapshot of an earlier `version` ([`service`](StateMachine::service)). Otherwise like
+    /// [`restore`](StateMachine::restore).
+    ///
+    /// # Errors
+    /// Stops the node, or prevents its start. The default: no earlier version can be read.
+    fn migrate(&mut self, version: u16, from: &mut dyn io::Read) -> io::Result<()> {
+        let _ = from;
+        let now = self.service().version;
+        Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!(
+                "the snapshot has version {version}, and StateMachine::migrate does not convert it to version {now}: run the \
+                 version before"
+            ),
+        ))
+    }
+
+    /// Which wrapper of this crate it is.
+    #[doc(hidden)]
+    fn kind(&self) -> Kind {
+        Kind::Plain
+    }
+
+    /// The first entry of a new term was applied, at index `at` and log time `time_us`. Commands that earlier leaders had
+    /// accepted and that are not applied by now never will be.
+    fn new_term(&mut self, term: Term, at: Index, time_us: u64) {
+        let _ = (term, at, time_us);
+    }
+
+    /// A session was closed, or evicted because it was idle for too long or the table was full: release what it holds, such as locks.
+    /// Only called inside [`Sessions`](crate::Sessions), at the same entry on every node (index `at`, log time `time_us`), before that
+    /// entry's own command is applied. No later command has this [`Entry::session`].
+    fn session_ended(&mut self, session: u64, at: Index, time_us: u64) {
+        let _ = (session, at, time_us);
+    }
+
+    /// This node became leader in `term`, and has applied everything up to its first entry of that term.
+    fn leader_start(&mut self, term: Term) {
+        let _ = term;
+    }
+
+    /// This node's leadership in `term` has ended. Follows every `leader_start`, at shutdown at the latest, unless the state
+    /// machine has failed or a thread of the node has panicked.
+    fn leader_stop(&mut self, term: Term) {
+        let _ = term;
+    }
+}
+
+/// The format of commands and snapshots: whether a wrapper of this crate surrounds the state machine. Recorded in the directory and
+/// sent to the peers, so that a state machine of one kind never reads the commands of the other.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u16)]
+pub enum Kind {
+    Plain = 1,
+    Sessions = 2,
+    /// Without commands.
+    Election = 3,
+}
+
+impl Kind {
+    /// The kind that a directory records.
+    pub(crate) fn recorded(number: u16) -> Option<Self> {
+        let all = [Self::Plain, Self::Sessions, Self::Election];
+        all.into_iter().find(|kind| *kind as u16 == number)
+    }
+}
+
+/// Which service a state machine belongs to ([`StateMachine::service`]).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Service {
+    /// The name, at most 32 bytes; empty: none. Never changes.
+    pub name: &'static str,
+    /// The version of the snapshots. Raise it when their form changes.
+    pub version: u16,
+}
+
+/// What directories and snapshots record of a state machine.
+pub(crate) fn format_of(machine: &dyn StateMachine) -> MachineFormat {
+    let service = machine.service();
+    MachineFormat {
+        kind: machine.kind() as u16,
+        version: service.version,
+        // A start refuses a name that is too long.
+        service: ServiceName::new(service.name).unwrap_or_default(),
+    }
+}
+
+impl std::fmt::Display for Kind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Plain => "a state machine that is not wrapped",
+            Self::Sessions => "a state machine wrapped in Sessions",
+            Self::Election => "Election, which has no commands",
+        })
+    }
+}
+
+/// Writes a captured state to the snapshot file that it is given. Called once. Return the errors of the file unchanged.
+pub type CapturedState = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
+
+/// A committed command.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Entry<'a> {
+    /// Its position in the log.
+    pub index: Index,
+    /// The term in which a leader appended it.
+    pub term: Term,
+    /// Log time: when the leader appended it, in microseconds since the Unix epoch. The same on every node, and never less than
+    /// that of an earlier entry. Follows the leader's wall clock, but advances by at least half and at most one and a half times
+    /// the elapsed time while a cluster is running: it approaches a clock that was set, or that of a new leader, slowly.
+    pub time_us: u64,
+    /// The node on which it was proposed.
+    pub origin: NodeId,
+    /// Whether this process proposed it, so that a caller in this process may be waiting for the reply. See also
+    /// [`Sessions`](crate::Sessions).
+    pub local: bool,
+    /// The session that the command belongs to, if the state machine runs inside [`Sessions`](crate::Sessions).
+    /// [`StateMachine::session_ended`] tells when it ends.
+    pub session: Option<u64>,
+    /// A random number that the node of [`origin`](Self::origin) has drawn when it opened the group.
+    pub(crate) opening: u32,
+    /// The proposed bytes.
+    pub command: &'a [u8],
+}
+
+impl Entry<'_> {
+    /// What tells this entry from one of another history with the same index.
+    pub fn stamp(&self) -> EntryStamp {
+        EntryStamp {
+            term: self.term,
+            time_us: self.time_us,
+        }
+    }
+}
+
+/// Tells an entry from those with the same index in other histories; see [`StateMachine::opened_entry`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EntryStamp {
+    /// [`Entry::term`].
+    pub term: Term,
+    /// [`Entry::time_us`].
+    pub time_us: u64,
+}
+
+/// Consecutive committed commands, to be taken one by one.
+///
+/// ```
+/// # use ringraft::Batch;
+/// # struct Counter { total: u64 }
+/// # impl Counter {
+/// fn apply(&mut self, batch: &mut Batch<'_>) -> std::io::Result<()> {
+///     while let Some((entry, reply)) = batch.next() {
+///         self.total += entry.command.len() as u64;
+///         reply.extend_from_slice(&self.total.to_le_bytes());
+///     }
+///     Ok(())
+/// }
+/// # }
+/// ```
+pub struct Batch<'a>(Source<'a>);
+
+enum Source<'a> {
+    Log(Records<'a>),
+    /// Entries passed on by a state machine that wraps another.
+    Lent(&'a mut dyn Lend),
+}
+
+/// Committed commands, one at a time. Between two calls of `advance` the current one can be read more than once.
+pub(crate) trait Lend {
+    /// Answers the current command and moves to the next one; false at the end.
+    fn advance(&mut self) -> bool;
+
+    /// The current command, and the buffer for its reply.
+    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>);
+
+    /// Ends the batch after the current command, for a snapshot.
+    fn snapshot_here(&mut self);
+}
+
+/// Records in the log, which were encoded on this node or verified when they were received.
+struct Records<'a> {
+    records: &'a [u8],
+    /// Offset of the next record.
+    at: usize,
+    /// Index, term and time of the last command taken.
+    last: Index,
+    term: Term,
+    time_us: u64,
+    present: Option<(Header, &'a [u8])>,
+    reply: &'a mut Vec<u8>,
+    table: &'a Table,
+    own_origin: u64,
+    /// A snapshot was requested at this point.
+    snapshot: bool,
+}
+
+impl std::fmt::Debug for Batch<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Source::Log(log) => write!(
+                f,
+                "Batch {{ taken to {}, {} bytes left }}",
+                log.last,
+                log.records.len() - log.at
+            ),
+            Source::Lent(_) => f.write_str("Batch { lent by a state machine }"),
+        }
+    }
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(
+        records: &'a [u8],
+        reply: &'a mut Vec<u8>,
+        table: &'a Table,
+        own_origin: u64,
+    ) -> Self {
+        Self(Source::Log(Records {
+            records,
+            at: 0,
+            last: 0,
+            term: 0,
+            time_us: 0,
+            present: None,
+            reply,
+            table,
+            own_origin,
+            snapshot: false,
+        }))
+    }
+
+    /// A batch for a wrapped state machine.
+    pub(crate) fn lent(by: &'a mut dyn Lend) -> Self {
+        Self(Source::Lent(by))
+    }
+
+    /// Takes the next command, and the buffer for its reply; `None` at the end of the batch. The reply goes to the caller if
+    /// [`Entry::local`] is set, and is dropped otherwise, so it need not be written then.
+    #[allow(clippy::should_implement_trait)] // It lends: an `Iterator` could not.
+    #[inline]
+    pub fn next(&mut self) -> Option<(Entry<'_>, &mut Vec<u8>)> {
+        self.advance().then(|| self.current())
+    }
+
+    /// Requests a snapshot of exactly the state after the last command taken. The batch ends there; the following commands come in
+    /// another one. So every node takes a snapshot at the same index, except one that is still writing an earlier snapshot.
+    pub fn snapshot_here(&mut self) {
+        Lend::snapshot_here(self);
+    }
+
+    /// The index of the last command taken; 0 before the first.
+    pub(crate) fn taken(&self) -> Index {
+        match &self.0 {
+            Source::Log(log) => log.last,
+            Source::Lent(_) => 0,
+        }
+    }
+
+    /// Ends a batch that came from the log.
+    pub(crate) fn finish(self) -> Taken {
+        match self.0 {
+            Source::Log(mut log) => {
+                log.answer();
+                Taken {
+                    bytes: log.at,
+                    last: log.last,
+                    term: log.term,
+                    time_us: log.time_us,
+                    snapshot: log.snapshot,
+                }
+            }
+            Source::Lent(_) => unreachable!("the wrapping state machine ends its own batch"),
+        }
+    }
+}
+
+impl Lend for Batch<'_> {
+    #[inline]
+    fn advance(&mut self) -> bool {
+        match &mut self.0 {
+            Source::Log(log) => log.advance(),
+            Source::Lent(lender) => lender.advance(),
+        }
+    }
+
+    #[inline]
+    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
+        match &mut self.0 {
+            Source::Log(log) => log.current(),
+            Source::Lent(lender) => lender.current(),
+        }
+    }
+
+    fn snapshot_here(&mut self) {
+        match &mut self.0 {
+            Source::Log(log) => log.snapshot = log.last > 0,
+            Source::Lent(lender) => lender.snapshot_here(),
+        }
+    }
+}
+
+impl Records<'_> {
+    #[inline]
+    fn is_local(&self, header: &Header) -> bool {
+        header.origin == self.own_origin
+    }
+
+    #[inline]
+    fn answer(&mut self) {
+        if let Some((header, _)) = self.present.take()
+            && self.is_local(&header)
+        {
+            self.table
+                .complete(Token(header.token), Ok(header.index), self.reply);
+        }
+        self.reply.clear();
+    }
+
+    #[inline]
+    fn advance(&mut self) -> bool {
+        self.answer();
+        if self.snapshot {
+            return false;
+        }
+        let Ok(record) = record::peek(&self.records[self.at..]) else {
+            return false;
+        };
+        let header = record.header;
+        if header.kind != KIND_COMMAND {
+            return false;
+        }
+        self.at += record.bytes.len();
+        (self.last, self.term, self.time_us) = (header.index, header.term, header.time_us);
+        self.present = Some((header, record.payload));
+        true
+    }
+
+    #[inline]
+    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
+        let (header, command) = self.present.expect("advance found a command");
+        let entry = Entry {
+            index: header.index,
+            term: header.term,
+            time_us: header.time_us,
+            origin: NodeId((header.origin >> 32) as u32),
+            local: self.is_local(&header),
+            session: None,
+            opening: header.origin as u32,
+            command,
+        };
+        (entry, self.reply)
+    }
+}
+
+/// The part of a batch that was taken.
+pub(crate) struct Taken {
+    /// Its length in bytes of records.
+    pub(crate) bytes: usize,
+    /// Index, term and time of the last command; 0 if none was taken.
+    pub(crate) last: Index,
+    pub(crate) term: Term,
+    pub(crate) time_us: u64,
+    /// A snapshot of exactly this state was requested.
+    pub(crate) snapshot: bool,
+}

@@ -1,0 +1,9 @@
+//! Small tools that know nothing of Raft or of the stages.
+
+pub(crate) mod clock;
+pub(crate) mod lazy_queue;
+pub(crate) mod log_limiter;
+pub(crate) mod memory_limit;
+pub(crate) mod panic;
+pub(crate) mod rate_limit;
+pub(crate) mod sparse;
