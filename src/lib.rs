@@ -97,7 +97,7 @@
 //! - [`Election`]: a group that only elects a leader.
 //! - [`StateMachine`]: requirements on user code, snapshots, and state that the user code stores on disk itself.
 //! - [`Status`]: role, indexes, peers, snapshots and faults of a node, and the latency of commands by part of their path.
-//! - In the repository: `examples/counter`, a server that speaks the Redis protocol; `docs/operating.md`; `ARCHITECTURE.md`.
+//! - In the repository: `services/counter`, a server that speaks the Redis protocol; `docs/operating.md`; `ARCHITECTURE.md`.
 
 #![warn(unreachable_pub)]
 

@@ -3,19 +3,9 @@
 //! Checked: how a request is split changes nothing; its arguments lie within it, in order; encoded
 //! commands decode to themselves; a number is parsed as Rust parses it, or refused.
 
+use counter::fuzzing::{MAX_ARGS, Parser, ProtocolError, number};
+
 use super::input::Input;
-
-#[allow(
-    dead_code,
-    unused_imports,
-    missing_docs,
-    missing_debug_implementations,
-    reason = "this target uses only the decoding half of the example's module"
-)]
-#[path = "../../examples/counter/resp.rs"]
-mod product;
-
-use product::{MAX_ARGS, Parser, ProtocolError, number};
 
 type Request = Vec<Vec<u8>>;
 

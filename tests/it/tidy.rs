@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::Value;
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -57,13 +59,14 @@ fn dependencies(manifest: &str) -> Vec<(String, String)> {
     found
 }
 
-const MANIFESTS: [&str; 9] = [
+const MANIFESTS: [&str; 10] = [
     "Cargo.toml",
     "ringbuf/Cargo.toml",
     "storage/Cargo.toml",
     "net/Cargo.toml",
     "session/Cargo.toml",
     "services/monitoring/Cargo.toml",
+    "services/counter/Cargo.toml",
     "services/zookeeper/Cargo.toml",
     "services/nacos/Cargo.toml",
     "cli/Cargo.toml",
@@ -72,21 +75,21 @@ const MANIFESTS: [&str; 9] = [
 /// Each of these libraries is wrapped by one crate; no other crate may use it directly.
 #[test]
 fn libraries_are_used_only_by_the_crate_that_wraps_them() {
-    let allowed = |library: &str, manifest: &str, section: &str| match library {
+    let allowed = |library: &str, manifest: &str| match library {
         "disruptor" => manifest == "ringbuf/Cargo.toml",
         "io-uring" | "memmap2" => manifest == "storage/Cargo.toml",
-        // The servers have event loops of their own for their clients; the root crate has one only as an example.
+        // The servers have event loops of their own for their clients.
         "mio" => {
             manifest == "net/Cargo.toml"
                 || manifest == "services/zookeeper/Cargo.toml"
-                || (manifest == "Cargo.toml" && section == "dev-dependencies")
+                || manifest == "services/counter/Cargo.toml"
         }
         _ => true,
     };
     for manifest in MANIFESTS {
         for (section, library) in dependencies(manifest) {
             assert!(
-                allowed(&library, manifest, &section),
+                allowed(&library, manifest),
                 "{manifest} names {library} in [{section}]; only another crate may depend on it"
             );
         }
@@ -116,6 +119,7 @@ fn every_source_file_starts_with_a_doc_comment() {
         "storage/src",
         "net/src",
         "services/monitoring/src",
+        "services/counter/src",
         "services/zookeeper/src",
         "services/nacos/src",
         "cli/src",
@@ -153,6 +157,39 @@ fn published_crates_carry_licences_and_a_readme_and_no_tests() {
         };
         assert_eq!(list.lines().find(is_test), None, "{manifest}");
     }
+}
+
+/// Cargo runs no test of an example, a benchmark or a target with `test = false`, unless `tests/it` includes its file.
+#[test]
+fn no_test_is_in_a_target_that_is_never_tested() {
+    let read = |file: &PathBuf| fs::read_to_string(file).expect("a source file");
+    let tests = files(&root().join("tests/it"), "rs");
+    let tests: String = tests.iter().map(read).collect();
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
+    let output = cargo.current_dir(root()).output().expect("cargo runs");
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo's metadata");
+    let list = |value: &Value| value.as_array().expect("a list").clone();
+    let packages = list(&metadata["packages"]);
+    let targets = packages.iter().flat_map(|it| list(&it["targets"]));
+    let mut seen = 0;
+    for target in targets.filter(|target| target["test"] == false) {
+        let main = PathBuf::from(target["src_path"].as_str().expect("a path"));
+        let folder = main.parent().expect("a file is in a directory");
+        // Examples of a single file share their folder with other targets.
+        let sources = match folder.ends_with("examples") {
+            true => vec![main.clone()],
+            false => files(folder, "rs"),
+        };
+        for file in sources {
+            let name = file.strip_prefix(root()).expect("below the root").display();
+            let is_included = tests.contains(&format!("#[path = \"../../{name}\"]"));
+            let has_tests = read(&file).contains("#[test]");
+            assert!(is_included || !has_tests, "the tests in {name} never run");
+            seen += 1;
+        }
+    }
+    assert!(seen > 30, "found only {seen} source files");
 }
 
 #[test]

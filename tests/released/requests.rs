@@ -83,7 +83,14 @@ fn record() {
             add(format!("zookeeper {word}"));
         }
     }
-    let words = quoted("examples/counter").into_iter();
+    // The first releases have the server among the examples.
+    let source = from_script("RELEASED_SOURCE");
+    let is_example = Path::new(&source).join("examples/counter").is_dir();
+    let folder = match is_example {
+        true => "examples/counter",
+        false => "services/counter/src",
+    };
+    let words = quoted(folder).into_iter();
     let words: BTreeSet<String> = words.map(|word| word.to_lowercase()).collect();
     for word in words
         .iter()

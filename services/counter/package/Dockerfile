@@ -1,5 +1,5 @@
 # The counter server as a static binary in an empty image. Build it in the root of the repository:
-#   docker build -f examples/counter/package/Dockerfile -t counter .
+#   docker build -f services/counter/package/Dockerfile -t counter .
 FROM rust:1-alpine AS build
 RUN apk add --no-cache build-base cmake perl
 WORKDIR /source

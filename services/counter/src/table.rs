@@ -1,7 +1,7 @@
 //! The names of all commands, the errors for other ones, and what `COMMAND` says about them.
 
-use crate::machine::MAX_KEY_BYTES;
 use crate::resp::Writer;
+use crate::store::MAX_KEY_BYTES;
 
 pub const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
 

@@ -17,8 +17,8 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::machine::MAX_KEY_BYTES;
-
+/// Maximum length of a key in bytes; the encoding stores it in two bytes.
+pub const MAX_KEY_BYTES: usize = u16::MAX as usize;
 pub const MAGIC: &[u8; 8] = b"COUNTERS";
 /// With a million keys, a shard has about 250, which bounds what a write has to copy.
 const SHARDS: usize = 4096;

@@ -1,7 +1,7 @@
 //! Replicated 64-bit counters: a server for any Redis client.
 //!
-//! `counter serve` runs one node of a cluster; see `--help`. Without arguments the program runs a demonstration:
-//! three nodes in this process under load, whose leader is killed halfway.
+//! [`run`] is the whole program. `ringraft-counter serve` runs one node of a cluster; see `--help`. Without arguments
+//! the program runs a demonstration: three nodes in this process under load, whose leader is killed halfway.
 //!
 //! Read `machine` first (the replicated state), then `server` (the event loop), `connection` and `commands`.
 //! `members` and `administration` change the members of the cluster.
@@ -31,6 +31,13 @@ mod store;
 mod table;
 mod transaction;
 
+/// The parser of requests, for the fuzz target. Not part of the interface.
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use crate::resp::{MAX_ARGS, Parser, ProtocolError, number};
+}
+
 use std::io::{IsTerminal, Write};
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
@@ -38,7 +45,7 @@ use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use monitoring::Endpoint;
 use ringraft::session::{SessionLimits, SessionMetrics, Sessions};
 use ringraft::{Config, Flush, Lease, Member, Node, NodeId, StartError, StartOptions, Threads};
@@ -49,11 +56,7 @@ use crate::log::Log;
 use crate::server::{Exit, Server};
 
 #[derive(Parser)]
-#[command(
-    name = "counter",
-    about = "Replicated 64-bit counters for any Redis client",
-    version
-)]
+#[command(about = "Replicated 64-bit counters for any Redis client", version)]
 struct Cli {
     #[command(subcommand)]
     command: Option<Action>,
@@ -310,8 +313,15 @@ fn log_filter(text: &str) -> Result<EnvFilter, Box<dyn std::error::Error>> {
     Ok(EnvFilter::try_new(text)?)
 }
 
-fn main() -> ExitCode {
-    let cli = Cli::parse();
+/// Runs the program with the arguments of this process, and returns its exit code. `program` is its name in
+/// `--version` and in error messages.
+///
+/// Call it once, from `main`: it installs signal handlers and the global `tracing` subscriber, and it exits the
+/// process after `--help` or an invalid argument.
+pub fn run(program: &'static str) -> ExitCode {
+    let mut command = Cli::command().name(program);
+    let cli = Cli::from_arg_matches(&command.get_matches_mut())
+        .unwrap_or_else(|error| error.format(&mut command).exit());
     let filter = match log_filter(&cli.demo.log) {
         Ok(filter) => filter,
         Err(error) => {
@@ -325,7 +335,7 @@ fn main() -> ExitCode {
         Err(error) => {
             let _ = writeln!(
                 std::io::stderr(),
-                "counter: cannot start the log thread: {error}"
+                "{program}: cannot start the log thread: {error}"
             );
             return ExitCode::FAILURE;
         }
@@ -346,7 +356,7 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log.line(&format!("counter: {error}"));
+            log.line(&format!("{program}: {error}"));
             ExitCode::FAILURE
         }
     }

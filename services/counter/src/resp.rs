@@ -20,11 +20,17 @@ const KEEP_ARGS: usize = 32;
 /// Why a request is invalid. The text is sent to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
+    /// The number of arguments is malformed or too large.
     InvalidArgCount,
+    /// The length of an argument is malformed or too large.
     InvalidBulkLength,
+    /// An argument starts with this byte instead of `$`.
     ExpectedBulk(u8),
+    /// The whole request is too large.
     TooBigRequest,
+    /// A line is too long.
     TooBigLine,
+    /// The quotes of an inline request do not match.
     UnbalancedQuotes,
     /// Escape sequences in quotes. Redis would interpret them; this parser does not.
     Escape,

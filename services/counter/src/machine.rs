@@ -9,10 +9,7 @@ use ringraft::{Batch, CapturedState, Service, StateDigest, StateMachine};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::servers::Servers;
-use crate::store::{MAGIC, Store};
-
-/// Maximum length of a key in bytes; the encoding stores it in two bytes.
-pub const MAX_KEY_BYTES: usize = u16::MAX as usize;
+use crate::store::{MAGIC, MAX_KEY_BYTES, Store};
 
 const SET: u8 = 1;
 const ADD: u8 = 2;
