@@ -5,16 +5,16 @@
 
 use ringraft::{NodeId, StateMachine};
 
-use crate::acl;
-use crate::admin;
-use crate::command::{Command, Policy, Reply, Request};
-use crate::jute::Input;
-use crate::machine::{Machine, Place};
-use crate::news::Shared;
-use crate::query::Query;
-use crate::records::{Ids, OwnedIds, op};
-use crate::state::State;
-use crate::update::Update;
+use crate::admin::http;
+use crate::protocol::jute::Input;
+use crate::protocol::records::{Ids, OwnedIds, op};
+use crate::protocol::update::Update;
+use crate::store::acl;
+use crate::store::command::{Command, Policy, Reply, Request};
+use crate::store::machine::{Machine, Place};
+use crate::store::notifications::Shared;
+use crate::store::query::Query;
+use crate::store::state::State;
 
 /// The session that the first command opens.
 const SESSION: i64 = (1 << 56) | 1;
@@ -93,7 +93,7 @@ fn check_packets(mut packets: &[u8]) {
 
 /// Panics if something does not hold.
 pub fn check(data: &[u8]) {
-    let _ = admin::path(data).map(|path| path.map(admin::word)); // Any answer is right.
+    let _ = http::path(data).map(|path| path.map(http::word)); // Any answer is right.
     let mut client = Client {
         machine: Machine::new(Shared::default()),
         index: 0,
@@ -144,7 +144,7 @@ mod replay;
 mod tests {
     use super::replay::replay;
     use super::*;
-    use crate::jute::Output;
+    use crate::protocol::jute::Output;
 
     /// Requests that a client sends, to begin with.
     fn seeds() -> Vec<Vec<u8>> {

@@ -1,60 +1,44 @@
 //! A server for ZooKeeper's clients, on ringraft: a tree of nodes with sessions, watches and ephemeral nodes, replicated and durable.
 //!
-//! A client's request is a command in the log, and every server decides on it when it applies it (`machine.rs`, `tree.rs`). Queries are
-//! answered from the state of the server that the client is connected to (`query.rs`).
+//! A client's request is a command in the log, and every server decides on it when it applies it (`store/machine.rs`). Queries are
+//! answered from the state of the server that the client is connected to (`store/query.rs`).
+//!
+//! The layers are `protocol`, `store`, `clients`, `admin` and `server`. Each imports only those before it.
 
 #![warn(unreachable_pub)]
 
-mod acl;
 mod admin;
 mod clients;
-mod command;
 mod config;
-mod connection;
-mod dump;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod jute;
-mod latency;
-mod leases;
 mod listener;
-mod machine;
 mod migration;
-mod news;
-mod node;
-mod path;
-mod query;
-mod reconfiguration;
-mod records;
-mod report;
+mod protocol;
 mod server;
-#[cfg(test)]
-mod simulation;
-mod state;
+mod start;
+mod store;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod tree;
-mod update;
-mod watches;
-mod words;
 
 use std::io;
-use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
 
 use monitoring::{Endpoint, Metrics, Registry, readiness};
-use ringraft::{Guard, Member, Node, NodeId, StartOptions, StateMachine, TlsFiles};
+use ringraft::Node;
 
-pub use config::{Config, PeerTls, ServerLine, Setup};
+pub use config::{Config, PeerTls, Setup};
 pub use migration::{Moved, export, find_log_dir, import};
+pub use protocol::server_line::ServerLine;
 pub use tls::{KeyStore, Tls};
 
 use crate::listener::Listener;
-use crate::machine::Machine;
-use crate::news::Shared;
 use crate::server::{Exit, Server};
+use crate::start::start_node;
+use crate::store::machine::Machine;
+use crate::store::notifications::Shared;
 
 /// Runs a server until `stop` is set.
 ///
@@ -128,48 +112,4 @@ fn metrics(addr: &str, node: &Node) -> io::Result<Endpoint> {
     registry.register_collector(Box::new(Metrics::new(move || vec![monitored.status()])));
     endpoint.report(registry, move || readiness(&ready));
     Ok(endpoint)
-}
-
-/// Starts the node of this server.
-fn start_node(setup: &Setup, machine: impl StateMachine) -> Result<Node, String> {
-    let mut node = node_config(&setup.config)?;
-    // An existing directory knows its cluster.
-    if setup.cluster_name != config::DEFAULT_NAME || !node.host.data_dir.exists() {
-        node.host.cluster.clone_from(&setup.cluster_name);
-    }
-    // A server that was alone has had the id 1, whatever `myid` says.
-    let options = StartOptions::new().renumber(true);
-    let options = options.follow_list(setup.follows_list);
-    let node = match setup.config.servers.is_empty() {
-        // Nobody connects to a server that is alone, and there may be several on a machine.
-        true => {
-            let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| error.to_string())?;
-            options.start_on(listener, node, machine)
-        }
-        false => options.start(node, machine),
-    };
-    node.map_err(|error| error.to_string())
-}
-
-fn node_config(config: &Config) -> Result<ringraft::Config, String> {
-    let id = NodeId(config.id);
-    let mut members: Vec<Member> = config.servers.iter().map(ServerLine::member).collect();
-    if members.is_empty() {
-        members.push(Member::voter(id, "127.0.0.1:2888"));
-    }
-    let mut node = ringraft::Config::new(id, config.node_dir(), members);
-    node.group.max_entry_bytes = node
-        .group
-        .max_entry_bytes
-        .max(config.max_request + (64 << 10));
-    if let Some(PeerTls { keys, authorities }) = &config.peer_tls {
-        let guard = Guard::tls(TlsFiles {
-            certificate: keys.clone(),
-            key: keys.clone(),
-            authorities: authorities.clone(),
-            cluster: None,
-        });
-        node.host.guard = guard.map_err(|error| error.to_string())?;
-    }
-    Ok(node)
 }

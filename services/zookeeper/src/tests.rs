@@ -12,15 +12,17 @@ use std::time::Duration;
 use ports::Ports;
 use ringraft::{Batch, Service, StateMachine};
 
-use crate::acl;
-use crate::command::Policy;
-use crate::config::{Config, ServerLine};
-use crate::jute::{Output, frame};
-use crate::machine::Machine;
-use crate::news::Shared;
-use crate::records::{Ids, op};
-use crate::tree::Change;
-use crate::update::Update;
+use crate::config::Config;
+use crate::protocol::jute::{Output, frame};
+use crate::protocol::records::{Ids, op};
+use crate::protocol::server_line::ServerLine;
+use crate::protocol::update::Update;
+use crate::start::start_node;
+use crate::store::acl;
+use crate::store::command::Policy;
+use crate::store::machine::Machine;
+use crate::store::notifications::Shared;
+use crate::store::tree::Change;
 
 /// Changes a node 100 times on a new connection. Fails while there is no leader.
 fn change(port: u16) -> std::io::Result<()> {
@@ -117,7 +119,7 @@ fn servers_without_others_run_beside_each_other() {
     let dir = tempfile::tempdir().expect("a directory");
     let start = |name| {
         let config = Config::alone(dir.path().join(name), "127.0.0.1:0");
-        crate::start_node(&config.clone().into(), Other("")).expect("it starts")
+        start_node(&config.clone().into(), Other("")).expect("it starts")
     };
     for node in [start("one"), start("other")] {
         node.shutdown().expect("an orderly end");
@@ -157,7 +159,7 @@ fn a_server_opens_its_own_directory_or_one_without_a_name_and_no_other() {
     let begin = |name| {
         let dir = tempfile::tempdir().expect("a directory");
         let config = Config::alone(dir.path(), "127.0.0.1:0");
-        let node = crate::start_node(&config.clone().into(), Other(name)).expect("a new directory");
+        let node = start_node(&config.clone().into(), Other(name)).expect("a new directory");
         node.shutdown().expect("an orderly end");
         let again = || crate::serve(config.clone(), &AtomicBool::new(true));
         (again(), again())

@@ -4,16 +4,16 @@
 use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
 
-use crate::acl;
-use crate::jute::{Input, Malformed, Output};
 use crate::migration::checksum::{Adler32, Summed};
 use crate::migration::transactions::{Data, VERSION};
-use crate::node::{Data as Bytes, Node, Rules};
-use crate::path;
-use crate::records::Acl;
-use crate::state::State;
-use crate::tree::CONFIG;
-use crate::update::{Lifetime, MAX_TTL};
+use crate::protocol::jute::{Input, Malformed, Output};
+use crate::protocol::path;
+use crate::protocol::records::Acl;
+use crate::protocol::update::{Lifetime, MAX_TTL};
+use crate::store::acl;
+use crate::store::state::State;
+use crate::store::tree::CONFIG;
+use crate::store::znode::{Data as Bytes, Node, Rules};
 
 const MAGIC: i32 = i32::from_be_bytes(*b"ZKSN");
 /// The list that lets everybody do everything.

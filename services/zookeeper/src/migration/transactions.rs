@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::Password;
-use crate::jute::{Input, Malformed};
 use crate::migration::checksum::Adler32;
-use crate::node::{Data as Bytes, Node, Rules};
-use crate::path;
-use crate::records::{Acl, op};
-use crate::tree::{CONFIG, Tree};
-use crate::update::Lifetime;
+use crate::protocol::jute::{Input, Malformed};
+use crate::protocol::path;
+use crate::protocol::records::{Acl, op};
+use crate::protocol::update::Lifetime;
+use crate::store::command::Password;
+use crate::store::tree::{CONFIG, Tree};
+use crate::store::znode::{Data as Bytes, Node, Rules};
 
 /// Of the format of logs and snapshots.
 pub(super) const VERSION: i32 = 2;

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use ringraft::Consistency;
 
 use super::{CHECK, EXPIRED_NODES, IGNORED, Server};
-use crate::command::{Command, Policy, Request};
-use crate::connection::Phase;
-use crate::jute::{Input, Malformed, Output};
-use crate::query::{EXPIRED, FORGET, Query};
-use crate::records::{Ids, op};
+use crate::clients::connection::Phase;
+use crate::protocol::jute::{Input, Malformed, Output};
+use crate::protocol::records::{Ids, op};
+use crate::store::command::{Command, Policy, Request};
+use crate::store::query::{EXPIRED, FORGET, Query};
 
 /// Sessions in one message to the leader.
 const SESSIONS_IN_MESSAGE: usize = 4096;

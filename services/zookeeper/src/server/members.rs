@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use ringraft::{ChangeError, Index, Member, MemberChange, Members};
 
 use super::Server;
-use crate::jute::Output;
-use crate::reconfiguration::{self, Configured};
-use crate::records::{Id, Ids, OwnedIds, op};
-use crate::tree::CONFIG;
+use crate::protocol::jute::Output;
+use crate::protocol::reconfiguration::{self, Configured};
+use crate::protocol::records::{Id, Ids, OwnedIds, op};
+use crate::store::tree::CONFIG;
 
 /// What the leader of a term knows.
 #[derive(Debug, Default)]

@@ -3,13 +3,13 @@
 use ringraft::{Consistency, Index, ReadError};
 
 use super::{Server, Taken};
-use crate::admin;
-use crate::connection::{Connection, Pending};
-use crate::dump;
-use crate::jute::Malformed;
-use crate::query::Query;
-use crate::report;
-use crate::words::{self, Context};
+use crate::admin::dump;
+use crate::admin::four_letter::{self, Context};
+use crate::admin::http;
+use crate::clients::connection::{Connection, Pending};
+use crate::protocol::jute::Malformed;
+use crate::store::query::Query;
+use crate::store::report;
 
 impl Server {
     pub(super) fn answer_word(
@@ -19,7 +19,7 @@ impl Server {
         first: &[u8],
     ) -> Result<Option<Taken>, Malformed> {
         let context = self.context();
-        let Some(text) = words::answer(first, &context) else {
+        let Some(text) = four_letter::answer(first, &context) else {
             return Ok(None);
         };
         let word = std::str::from_utf8(first).unwrap_or_default();
@@ -47,17 +47,17 @@ impl Server {
         at: usize,
         input: &[u8],
     ) -> Result<(usize, Taken), Malformed> {
-        let Some(path) = admin::path(input)? else {
+        let Some(path) = http::path(input)? else {
             return Ok((0, Taken::Yes));
         };
-        let (context, word) = (self.context(), admin::word(path));
+        let (context, word) = (self.context(), http::word(path));
         let operation = word.and_then(report::operation);
         let taken = match operation.filter(|_| context.is_serving()) {
             Some(operation) => {
-                self.report(connection, at, operation, true, admin::HEADER.to_owned())?
+                self.report(connection, at, operation, true, http::HEADER.to_owned())?
             }
             None => {
-                let answer = admin::answer(path, &context);
+                let answer = http::answer(path, &context);
                 self.reset(word.unwrap_or_default());
                 end_with(connection, answer)
             }

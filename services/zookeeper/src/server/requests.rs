@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering;
 use ringraft::{Consistency, ProposeError, ReadError};
 
 use super::{Server, Taken};
-use crate::acl;
 use crate::clients;
-use crate::command::{Command, Policy, Request};
-use crate::connection::{Asked, Attached, Connection, Pending, Phase, address};
-use crate::jute::{Input, Malformed, Output};
-use crate::query::Query;
-use crate::records::{Code, Id, Ids, op, reply_header, xid};
-use crate::update::Update;
-use crate::watches::ConnectionId;
+use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase, address};
+use crate::protocol::jute::{Input, Malformed, Output};
+use crate::protocol::records::{Code, Id, Ids, op, reply_header, xid};
+use crate::protocol::update::Update;
+use crate::store::acl;
+use crate::store::command::{Command, Policy, Request};
+use crate::store::query::Query;
+use crate::store::watches::ConnectionId;
 
 impl Server {
     /// Takes all complete packets.

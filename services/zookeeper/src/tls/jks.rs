@@ -4,7 +4,7 @@ use sha1::{Digest, Sha1};
 
 use super::Content;
 use super::der;
-use crate::jute::{Input, Malformed};
+use crate::protocol::jute::{Input, Malformed};
 
 const MAGIC: i32 = 0xfeed_feed_u32 as i32;
 const KEY: i32 = 1;

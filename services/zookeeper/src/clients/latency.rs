@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::records::op;
+use crate::protocol::records::op;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Latency {

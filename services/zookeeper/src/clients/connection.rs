@@ -8,9 +8,9 @@ use std::time::Instant;
 use net::Stream;
 use ringraft::Index;
 
-use crate::jute::frame;
-use crate::latency::{Answered, Latency};
-use crate::records::{Id, Ids, OwnedIds};
+use crate::clients::latency::{Answered, Latency};
+use crate::protocol::jute::frame;
+use crate::protocol::records::{Id, Ids, OwnedIds};
 use crate::tls::subject;
 
 /// Requests under way, at most; then the connection is not read.

@@ -7,17 +7,17 @@ use std::sync::atomic::Ordering;
 
 use ringraft::{Batch, CapturedState, Index, NodeId, Service, StateDigest, StateMachine, Term};
 
-use crate::command::{Command, Reply, Request};
-use crate::jute::{Input, Output, frame};
-use crate::news::{News, Shared};
-use crate::query::{EXPIRED, EXPORT, FORGET, Query};
-use crate::reconfiguration::Configured;
-use crate::records::{Code, op, reply_header};
-use crate::report;
-use crate::state::{Session, State};
-use crate::tree::{CONFIG, Change, Done, Event};
-use crate::update::Update;
-use crate::watches::Watches;
+use crate::protocol::jute::{Input, Output, frame};
+use crate::protocol::reconfiguration::Configured;
+use crate::protocol::records::{Code, op, reply_header};
+use crate::protocol::update::Update;
+use crate::store::command::{Command, Reply, Request};
+use crate::store::notifications::{News, Shared};
+use crate::store::query::{EXPIRED, EXPORT, FORGET, Query};
+use crate::store::report;
+use crate::store::state::{Session, State};
+use crate::store::tree::{CONFIG, Change, Done, Event};
+use crate::store::watches::Watches;
 
 /// When a command got into the log, and from which server.
 #[derive(Clone, Copy, Debug)]

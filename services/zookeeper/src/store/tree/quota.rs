@@ -2,9 +2,9 @@
 //! `/zookeeper/quota/PATH/zookeeper_limits`, and the servers keep what is used in `zookeeper_stats` beside it.
 
 use super::{Change, Tree};
-use crate::node::Node;
-use crate::path;
-use crate::records::Code;
+use crate::protocol::path;
+use crate::protocol::records::Code;
+use crate::store::znode::Node;
 
 const DIR: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";

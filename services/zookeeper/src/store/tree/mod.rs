@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use crate::acl;
-use crate::command::Policy;
-use crate::jute::{Input, Malformed, Output};
-use crate::node::{Data, Node, Rules};
-use crate::path;
-use crate::records::{Acl, Code, Ids, Stat};
-use crate::tree::entry::Entry;
-use crate::tree::quota::Usage;
-use crate::update::{Create, Lifetime, MAX_TTL, Mode, Update};
+use crate::protocol::jute::{Input, Malformed, Output};
+use crate::protocol::path;
+use crate::protocol::records::{Acl, Code, Ids, Stat};
+use crate::protocol::update::{Create, Lifetime, MAX_TTL, Mode, Update};
+use crate::store::acl;
+use crate::store::command::Policy;
+use crate::store::tree::entry::Entry;
+use crate::store::tree::quota::Usage;
+use crate::store::znode::{Data, Node, Rules};
 
 /// Nodes that the servers need, and clients cannot delete.
 const OWN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];

@@ -1,5 +1,9 @@
 //! The connections of all clients, and what reaches them: replies, events, and the ends of their sessions.
 
+pub(crate) mod connection;
+pub(crate) mod latency;
+mod session_tracker;
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::IpAddr;
@@ -7,14 +11,14 @@ use std::time::Instant;
 
 use ringraft::{Index, RequestError};
 
-use crate::command::Reply;
-use crate::connection::{Asked, Attached, Connection, MAX_UNSENT, Pending, Phase};
-use crate::jute::{Input, Output};
-use crate::latency::Latency;
-use crate::leases::Leases;
-use crate::news::News;
-use crate::reconfiguration::Configured;
-use crate::watches::ConnectionId;
+use crate::clients::connection::{Asked, Attached, Connection, MAX_UNSENT, Pending, Phase};
+use crate::clients::latency::Latency;
+use crate::clients::session_tracker::Leases;
+use crate::protocol::jute::{Input, Output};
+use crate::protocol::reconfiguration::Configured;
+use crate::store::command::Reply;
+use crate::store::notifications::News;
+use crate::store::watches::ConnectionId;
 
 /// The low bits of a [`ConnectionId`]: the place of the connection. The others tell its holders apart.
 const PLACE_BITS: u32 = 20;

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use sha1::{Digest, Sha1};
 
-use crate::records::{Acl, Code, Id, Ids};
+use crate::protocol::records::{Acl, Code, Id, Ids};
 
 pub(crate) const READ: i32 = 1;
 pub(crate) const WRITE: i32 = 2;
@@ -117,7 +117,7 @@ pub(crate) fn digest(credentials: &str) -> Option<Id> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::records::OwnedIds;
+    use crate::protocol::records::OwnedIds;
 
     #[test]
     fn a_digest_is_that_of_zookeeper() {

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use ringraft::Index;
 
-use crate::reconfiguration::Configured;
-use crate::state::State;
-use crate::watches::ConnectionId;
+use crate::protocol::reconfiguration::Configured;
+use crate::store::state::State;
+use crate::store::watches::ConnectionId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum News {

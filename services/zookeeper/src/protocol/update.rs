@@ -1,8 +1,8 @@
 //! Requests that change the tree, as records.
 
-use crate::jute::{Input, Malformed};
-use crate::reconfiguration::Reconfigure;
-use crate::records::{Acl, op};
+use crate::protocol::jute::{Input, Malformed};
+use crate::protocol::reconfiguration::Reconfigure;
+use crate::protocol::records::{Acl, op};
 
 /// Lifetime of a node, and whether its name gets a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,8 +183,8 @@ fn mode(operation: i32, flags: i32, ttl: i64) -> Option<Mode> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl;
-    use crate::jute::Output;
+    use crate::protocol::jute::Output;
+    use crate::store::acl;
 
     /// Found by comparison with ZooKeeper 3.8: `create` with these flags made a container, which vanished after its children.
     #[test]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use ringraft::Member;
 
-use crate::config::ServerLine;
-use crate::jute::{Input, Malformed};
-use crate::records::Code;
+use crate::protocol::jute::{Input, Malformed};
+use crate::protocol::records::Code;
+use crate::protocol::server_line::ServerLine;
 
 /// The node, as the servers know it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use std::cmp::Ordering;
 
 use triomphe::ThinArc;
 
-use crate::node::Node;
+use crate::store::znode::Node;
 
-/// Found and ordered by the bytes of its [`path::key`](crate::path::key). A clone shares it.
+/// Found and ordered by the bytes of its [`path::key`](crate::protocol::path::key). A clone shares it.
 #[derive(Clone, Debug)]
 pub(super) struct Entry(ThinArc<Node, u8>);
 

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use crate::acl;
-use crate::jute::{Output, frame};
-use crate::path;
-use crate::records::{Acl, Code, Ids, OwnedIds, reply_header, xid};
-use crate::tree::{Event, Happened};
+use crate::protocol::jute::{Output, frame};
+use crate::protocol::path;
+use crate::protocol::records::{Acl, Code, Ids, OwnedIds, reply_header, xid};
+use crate::store::acl;
+use crate::store::tree::{Event, Happened};
 
 /// The type of an event.
 const CREATED: i32 = 1;

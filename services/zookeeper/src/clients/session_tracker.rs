@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use crate::news::News;
+use crate::store::notifications::News;
 
 #[derive(Debug, Default)]
 pub(crate) struct Leases(HashMap<i64, Lease>);

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant, SystemTime};
 use ringraft::{NodeId, Role, Status};
 use serde_json::Value;
 
+use crate::admin::dump;
 use crate::clients::Clients;
+use crate::clients::connection::Connection;
+use crate::clients::latency::short_name;
 use crate::config::Config;
-use crate::connection::Connection;
-use crate::dump;
-use crate::latency::short_name;
-use crate::news::Figures;
+use crate::store::notifications::Figures;
 
 /// ZooKeeper's version whose behaviour this server has. Clients look at it.
 pub(crate) const VERSION: &str = "3.8.0-ringraft, built on 2026-12-20 00:00 UTC";

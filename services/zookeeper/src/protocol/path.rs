@@ -1,6 +1,6 @@
 //! The paths of nodes, and the order in which the tree keeps them.
 
-use crate::records::Code;
+use crate::protocol::records::Code;
 
 /// Checks the syntax of a path: absolute, without empty or relative parts, and without characters that ZooKeeper does not allow.
 pub(crate) fn validate(path: &str) -> Result<(), Code> {

@@ -5,9 +5,9 @@ use std::io;
 use imbl::OrdMap;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::command::{Import, Password};
-use crate::jute::{Input, Malformed, Output};
-use crate::tree::Tree;
+use crate::protocol::jute::{Input, Malformed, Output};
+use crate::store::command::{Import, Password};
+use crate::store::tree::Tree;
 
 /// What a snapshot begins with: a name and a version.
 const MAGIC: &[u8; 8] = b"rrzk\0\0\0\x02";

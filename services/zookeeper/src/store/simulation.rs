@@ -2,13 +2,13 @@
 
 use ringraft::sim::{Cluster, Rng};
 
-use crate::acl;
-use crate::command::{Command, Policy, Request};
-use crate::jute::Output;
-use crate::machine::Machine;
-use crate::news::Shared;
-use crate::query::Query;
-use crate::records::{Ids, op};
+use crate::protocol::jute::Output;
+use crate::protocol::records::{Ids, op};
+use crate::store::acl;
+use crate::store::command::{Command, Policy, Request};
+use crate::store::machine::Machine;
+use crate::store::notifications::Shared;
+use crate::store::query::Query;
 
 fn pick<T: Copy>(random: &mut Rng, from: &[T]) -> T {
     from[random.below(from.len() as u64) as usize]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use triomphe::ThinArc;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::jute::{Input, Malformed, Output};
-use crate::records::{Acl, Stat};
-use crate::update::Lifetime;
+use crate::protocol::jute::{Input, Malformed, Output};
+use crate::protocol::records::{Acl, Stat};
+use crate::protocol::update::Lifetime;
 
 /// The data of a node. A clone shares it.
 #[derive(Clone, Debug)]

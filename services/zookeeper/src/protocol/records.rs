@@ -1,6 +1,6 @@
 //! The records, operations and error codes of ZooKeeper's protocol.
 
-use crate::jute::{Input, Malformed, Output};
+use crate::protocol::jute::{Input, Malformed, Output};
 
 /// The numbers of the operations.
 pub(crate) mod op {

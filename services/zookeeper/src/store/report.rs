@@ -7,8 +7,8 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
-use crate::state::State;
-use crate::watches::Watches;
+use crate::store::state::State;
+use crate::store::watches::Watches;
 
 /// The four-letter words that are answered here, with the commands of the admin server.
 const REPORTS: [(&str, &str); 4] = [

@@ -18,12 +18,12 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use net::Stream;
 use ringraft::{CompletionQueue, Index, Node, Role, Watch};
 
+use crate::clients::connection::Connection;
 use crate::clients::{Clients, MAX_CLIENTS};
 use crate::config::Config;
-use crate::connection::Connection;
-use crate::jute::Malformed;
 use crate::listener::Listener;
-use crate::news::{News, Shared};
+use crate::protocol::jute::Malformed;
+use crate::store::notifications::{News, Shared};
 
 /// The first of the listeners.
 const LISTENERS: usize = usize::MAX - 8;

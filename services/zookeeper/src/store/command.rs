@@ -1,7 +1,7 @@
 //! The commands in the log: clients' requests, with who asks. Every server decides on them when it applies them.
 
-use crate::jute::{Input, Malformed, Output};
-use crate::records::Ids;
+use crate::protocol::jute::{Input, Malformed, Output};
+use crate::protocol::records::Ids;
 
 const OPEN: u8 = 1;
 const CONNECT: u8 = 2;

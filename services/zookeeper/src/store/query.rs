@@ -1,10 +1,10 @@
 //! Requests that change nothing, answered from the state of this server. They may set watches, at exactly the state that they read.
 
-use crate::acl;
-use crate::jute::{Input, Malformed, Output, frame};
-use crate::records::{Acl, Code, Id, Ids, op, reply_header};
-use crate::state::State;
-use crate::watches::{Client, ConnectionId, Kind, Watches, missed};
+use crate::protocol::jute::{Input, Malformed, Output, frame};
+use crate::protocol::records::{Acl, Code, Id, Ids, op, reply_header};
+use crate::store::acl;
+use crate::store::state::State;
+use crate::store::watches::{Client, ConnectionId, Kind, Watches, missed};
 
 /// For the server itself: a connection has ended, and its watches with it.
 pub(crate) const FORGET: i32 = -1000;

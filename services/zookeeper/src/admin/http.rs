@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use serde_json::{Map, Value, json};
 
-use crate::jute::Malformed;
-use crate::words::{Context, Details, TRACE_MASK, VERSION, port};
+use crate::admin::four_letter::{Context, Details, TRACE_MASK, VERSION, port};
+use crate::protocol::jute::Malformed;
 
 /// The header of a request is no longer.
 const MAX_HEADER: usize = 8 << 10;

@@ -14,13 +14,14 @@ use std::time::Duration;
 
 use ringraft::{Consistency, Node, ProposeError, ReadError};
 
-use crate::command::{Command, Import};
 use crate::config::{Config, Setup};
-use crate::jute::Output;
-use crate::machine::Machine;
 use crate::migration::files::Files;
-use crate::news::Shared;
-use crate::query::{EXPORT, Query};
+use crate::protocol::jute::Output;
+use crate::start::start_node;
+use crate::store::command::{Command, Import};
+use crate::store::machine::Machine;
+use crate::store::notifications::Shared;
+use crate::store::query::{EXPORT, Query};
 
 pub use files::find_log_dir;
 
@@ -150,7 +151,7 @@ fn with_node<T>(
 ) -> Result<T, String> {
     setup.config.check()?;
     let shared = Shared::default();
-    let node = crate::start_node(setup, Machine::new(shared.clone()))?;
+    let node = start_node(setup, Machine::new(shared.clone()))?;
     let done = work(&node, &shared);
     let stopped = node.shutdown().map_err(|error| error.to_string());
     let done = done?;

@@ -1,0 +1,52 @@
+//! Starts the node beneath a server, from the server's configuration.
+
+use std::net::TcpListener;
+
+use ringraft::{Guard, Member, Node, NodeId, StartOptions, StateMachine, TlsFiles};
+
+use crate::config::{self, Config, PeerTls, Setup};
+use crate::protocol::server_line::ServerLine;
+
+/// Starts the node of this server.
+pub(crate) fn start_node(setup: &Setup, machine: impl StateMachine) -> Result<Node, String> {
+    let mut node = node_config(&setup.config)?;
+    // An existing directory knows its cluster.
+    if setup.cluster_name != config::DEFAULT_NAME || !node.host.data_dir.exists() {
+        node.host.cluster.clone_from(&setup.cluster_name);
+    }
+    // A server that was alone has had the id 1, whatever `myid` says.
+    let options = StartOptions::new().renumber(true);
+    let options = options.follow_list(setup.follows_list);
+    let node = match setup.config.servers.is_empty() {
+        // Nobody connects to a server that is alone, and there may be several on a machine.
+        true => {
+            let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| error.to_string())?;
+            options.start_on(listener, node, machine)
+        }
+        false => options.start(node, machine),
+    };
+    node.map_err(|error| error.to_string())
+}
+
+fn node_config(config: &Config) -> Result<ringraft::Config, String> {
+    let id = NodeId(config.id);
+    let mut members: Vec<Member> = config.servers.iter().map(ServerLine::member).collect();
+    if members.is_empty() {
+        members.push(Member::voter(id, "127.0.0.1:2888"));
+    }
+    let mut node = ringraft::Config::new(id, config.node_dir(), members);
+    node.group.max_entry_bytes = node
+        .group
+        .max_entry_bytes
+        .max(config.max_request + (64 << 10));
+    if let Some(PeerTls { keys, authorities }) = &config.peer_tls {
+        let guard = Guard::tls(TlsFiles {
+            certificate: keys.clone(),
+            key: keys.clone(),
+            authorities: authorities.clone(),
+            cluster: None,
+        });
+        node.host.guard = guard.map_err(|error| error.to_string())?;
+    }
+    Ok(node)
+}

@@ -1,0 +1,14 @@
+//! The replicated state: the tree, the sessions and the watches, and the commands and queries that reach them.
+
+pub(crate) mod acl;
+pub(crate) mod command;
+pub(crate) mod machine;
+pub(crate) mod notifications;
+pub(crate) mod query;
+pub(crate) mod report;
+#[cfg(test)]
+mod simulation;
+pub(crate) mod state;
+pub(crate) mod tree;
+pub(crate) mod watches;
+pub(crate) mod znode;
