@@ -3,7 +3,8 @@
 //! Checked: nothing panics, what was accepted has one meaning wherever it is read again, and the state stays consistent. `fuzz/run nacos`
 //! makes the inputs, and a test replays those of `fuzz/corpus/nacos`.
 
-use crate::{config, naming, parameters};
+use crate::api::{config, naming};
+use crate::http::parameters;
 
 /// Panics if something does not hold. The first byte says what the others are.
 pub fn check(data: &[u8]) {

@@ -1,34 +1,25 @@
 //! A server for Nacos's clients, on ringraft: configurations and services behind Nacos's HTTP interface (version 1), replicated and
 //! durable.
 //!
-//! A change is a command in the log (`command.rs`). Every server applies it to its state (`machine.rs`), and answers reads from there.
+//! A change is a command in the log (`store/command.rs`). Every server applies it to its state (`store/machine.rs`), and answers reads
+//! from there. The folders are layers, each of which imports only those before it: `store`, `app`, `http`, `api`, `tasks`.
 
 #![warn(unreachable_pub)]
 
-mod access;
-mod answers;
+mod api;
 mod app;
-mod command;
-mod config;
-mod connection;
 mod console;
 mod digest;
+mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod http;
 mod ids;
-mod machine;
-mod named;
-mod naming;
 mod options;
-mod parameters;
-mod proposals;
-mod raft;
-mod readiness;
 mod server;
-mod servers;
-#[cfg(test)]
-mod simulation;
+mod store;
+mod tasks;
 
 pub use net::TlsServer;
 pub use options::{Address, Options, Server, TokenKey};

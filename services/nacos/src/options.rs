@@ -5,11 +5,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use net::TlsServer;
 use ringraft::{Guard, Member, NodeId};
+
+/// How long a change waits for a leader and for room. Clients give up after a few seconds more.
+pub(crate) const LIMIT: Duration = Duration::from_secs(5);
 
 /// As in Nacos, the port between the servers is that for clients, less this.
 const RAFT_PORT_OFFSET: u16 = 1_000;

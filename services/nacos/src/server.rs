@@ -18,12 +18,14 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use crate::api::{access, config, naming, raftcore};
 use crate::app::App;
-use crate::connection::{self, HEAD_LIMIT};
-use crate::machine::{Machine, Shared};
+use crate::http::connection::{self, HEAD_LIMIT};
+use crate::http::parameters::MAX_CONTENT;
 use crate::options::{Options, Server};
-use crate::parameters::MAX_CONTENT;
-use crate::{access, config, console, ids, naming, raft, readiness};
+use crate::store::machine::{Machine, Shared};
+use crate::tasks::{self, readiness};
+use crate::{console, ids};
 
 /// All connections of clients, most of which wait for a change.
 const MAX_CONNECTIONS: usize = 50_000;
@@ -133,7 +135,7 @@ fn node_config(options: &Options) -> Result<ringraft::Config, String> {
     let mut config = ringraft::Config::new(NodeId(own.id), &options.data_dir, members);
     // The longest content, with all else that describes a configuration.
     config.group.max_entry_bytes = MAX_CONTENT + (128 << 10);
-    config.group.proposal_timeout = crate::proposals::LIMIT;
+    config.group.proposal_timeout = crate::options::LIMIT;
     config.group.rejoin_with_empty_dir = options.rejoin;
     config.host.guard = options.guard.clone();
     Ok(config)
@@ -143,7 +145,7 @@ fn routes(app: Arc<App>) -> Router {
     let v1 = Router::new()
         .merge(config::routes())
         .merge(naming::routes())
-        .merge(raft::routes())
+        .merge(raftcore::routes())
         .merge(console::routes())
         .merge(access::routes());
     let v1 = match app.options.auth {
@@ -190,7 +192,7 @@ async fn accept(
     // All end with the runtime.
     tokio::spawn(reload(signal(SignalKind::hangup())?, app.clone()));
     tokio::spawn(readiness::keep(app.clone()));
-    tokio::spawn(naming::run(app.clone()));
+    tokio::spawn(tasks::run(app.clone()));
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let graceful = GracefulShutdown::new();
     let service = TowerToHyperService::new(routes(app.clone()));

@@ -10,8 +10,8 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use crate::app::App;
+use crate::error::Refusal;
 use crate::ids::{GROUP, LIMIT, ask};
-use crate::parameters::Refusal;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]

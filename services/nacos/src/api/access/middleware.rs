@@ -1,0 +1,150 @@
+//! Looks at each request before its handler does, if clients have to log in.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::extract::{FromRequest, Request, State};
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+
+use super::rights::{Need, is_open, need};
+use crate::app::App;
+use crate::app::token::{Invalid, verify};
+use crate::error::{Denied, Refusal};
+use crate::http::parameters::Parameters;
+use crate::http::responses::json_date;
+use crate::http::user::User;
+
+/// Its body is no form, so the token has to be in the head.
+const DATUM: &str = "/ns/raft/datum";
+
+/// Lets a request pass if its user may use its route, and tells the handler who the user is. Only there if clients have to log in.
+pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+    if is_open(request.method(), request.uri().path()) {
+        return next.run(request).await;
+    }
+    let path = format!("{}/v1{}", app.options.context_path, request.uri().path());
+    match check(&app, request).await {
+        Ok(request) => {
+            let answer = next.run(request).await;
+            match answer.extensions().get::<Denied>() {
+                Some(Denied) => page(&app, &Refusal::denied(), &path),
+                None => answer,
+            }
+        }
+        Err(refusal) if refusal.status == StatusCode::FORBIDDEN => page(&app, &refusal, &path),
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+/// An error page as Nacos's clients get it, because its filter for rights has no other answer.
+fn page(app: &App, refusal: &Refusal, path: &str) -> Response {
+    #[derive(Serialize)]
+    struct Page<'a> {
+        timestamp: String,
+        status: u16,
+        error: &'static str,
+        message: &'a str,
+        path: &'a str,
+    }
+
+    let page = Page {
+        timestamp: json_date(now_s() * 1_000),
+        status: refusal.status.as_u16(),
+        error: refusal.status.canonical_reason().unwrap_or_default(),
+        message: &refusal.text,
+        path,
+    };
+    (refusal.status, app.json(&page)).into_response()
+}
+
+async fn check(app: &Arc<App>, request: Request) -> Result<Request, Refusal> {
+    let (head, body) = request.into_parts();
+    let need = need(&head.method, head.uri.path());
+    if head.uri.path() == DATUM {
+        let parameters = Parameters::of_head(&mut head.clone())?;
+        admit(app, &parameters, need).await?;
+        return Ok(Request::from_parts(head, body));
+    }
+    let request = Request::from_parts(head.clone(), body);
+    let mut parameters = Parameters::from_request(request, app).await?;
+    parameters.user = Some(admit(app, &parameters, need).await?);
+    Ok(parameters.attach_to(head))
+}
+
+pub(super) fn refused(text: &str) -> Refusal {
+    Refusal::new(StatusCode::FORBIDDEN, text)
+}
+
+async fn admit(app: &App, parameters: &Parameters, need: Need) -> Result<User, Refusal> {
+    let name = user(app, parameters).await?;
+    let access = app.shared.state().access.clone();
+    let user = User { name, access };
+    match need == Need::Admin && !user.is_admin() {
+        true => Err(Refusal::denied()),
+        false => Ok(user),
+    }
+}
+
+/// The token of a request, from where Nacos's clients put it.
+fn token(parameters: &Parameters) -> Option<&str> {
+    let header = parameters.header("authorization");
+    let bearer = header.and_then(|header| header.strip_prefix("Bearer "));
+    bearer.or_else(|| parameters.first("accessToken"))
+}
+
+/// The user who has sent a request.
+async fn user(app: &App, parameters: &Parameters) -> Result<String, Refusal> {
+    let token = token(parameters).filter(|token| !token.trim().is_empty());
+    let Some(token) = token else {
+        // The client for Node.js does not log in, and sends these with each request.
+        let name = parameters.given("username");
+        let Some((name, password)) = name.zip(parameters.given("password")) else {
+            return Err(refused("user not found!"));
+        };
+        app.check_password(&name, &password).await?;
+        return Ok(name.into_owned());
+    };
+    // Without a key, nobody has logged in yet.
+    let key = app.token_key().ok_or_else(|| refused("token invalid!"))?;
+    let user = verify(&key, token, now_s()).map_err(|invalid| match invalid {
+        Invalid::Expired => refused("token expired!"),
+        Invalid::Wrong => refused("token invalid!"),
+    })?;
+    match app.shared.state().access.users.contains_key(&*user) {
+        true => Ok(user),
+        false => Err(refused("user not found!")),
+    }
+}
+
+pub(super) fn now_s() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |since| since.as_secs())
+}
+
+impl App {
+    /// # Errors
+    /// There is no such user, or it has another password.
+    pub(super) async fn check_password(&self, user: &str, password: &str) -> Result<(), Refusal> {
+        let hash = {
+            let state = self.shared.state();
+            state.access.users.get(user).map(|hash| hash.0.clone())
+        };
+        match self.passwords.is_right(password, hash).await? {
+            true => Ok(()),
+            false => Err(refused("unknown user!")),
+        }
+    }
+
+    pub(super) fn token_key(&self) -> Option<Vec<u8>> {
+        match &self.options.token_key {
+            Some(key) => Some(key.bytes().to_vec()),
+            None => {
+                let state = self.shared.state();
+                state.access.key.as_ref().map(|key| key.0.to_vec())
+            }
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Users, what they may do, and the tokens by which the servers know them. Off unless an option says otherwise, as in Nacos.
+
+mod middleware;
+mod rights;
+mod routes;
+
+pub(crate) use middleware::guard;
+pub(crate) use routes::routes;

@@ -1,0 +1,109 @@
+//! Who may do what. Requests that are not known here are for administrators.
+//!
+//! A permission is checked on the key that a handler really uses, where that key is made: in `api/config/checks.rs`, and in
+//! `api/naming/fields.rs`. Nothing here reads parameters, so no second reading of a request can differ from the handler's.
+
+use axum::http::Method;
+
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::http::user::User;
+use crate::store::access::permission::{Action, Resource};
+
+impl Parameters {
+    /// The user, if permissions limit it: clients have to log in, and it is no administrator.
+    pub(crate) fn limited_user(&self) -> Option<&User> {
+        self.user.as_ref().filter(|user| !user.is_admin())
+    }
+
+    /// Checks that the sender may do this to a resource. Without a login, the resource is not even made.
+    pub(crate) fn authorize(
+        &self,
+        action: Action,
+        resource: impl FnOnce() -> Resource,
+    ) -> Result<(), Refusal> {
+        match &self.user {
+            Some(user) if !user.access.may(&user.name, action, &resource()) => {
+                Err(Refusal::denied())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the sender may do this to anything at all: before costly work that finds out what the request names.
+    pub(crate) fn authorize_some(&self, action: Action) -> Result<(), Refusal> {
+        match self.limited_user() {
+            Some(user) if user.access.permitted(&user.name, action).next().is_none() => {
+                Err(Refusal::denied())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    AnyUser,
+    Admin,
+    /// The handler checks the permission for each thing that it reads or writes.
+    Permission,
+}
+
+/// Requests for which nobody logs in: those that log in, and those by which clients and monitors find working servers.
+pub(super) fn is_open(method: &Method, path: &str) -> bool {
+    let reads = method == Method::GET;
+    match path {
+        "/auth/login" | "/auth/users/login" | "/auth/users/admin" => method == Method::POST,
+        "/console/server/state" | "/ns/operator/metrics" | "/ns/operator/servers" => reads,
+        "/ns/raft/state" | "/ns/raft/leader" | "/ns/raft/peer" => reads,
+        "/ns/health/server" => true,
+        _ => false,
+    }
+}
+
+/// What a request needs, of those that are not open.
+pub(super) fn need(method: &Method, path: &str) -> Need {
+    match path {
+        "/cs/configs"
+        | "/cs/configs/catalog"
+        | "/cs/configs/listener"
+        | "/cs/history"
+        | "/cs/history/previous"
+        | "/ns/instance"
+        | "/ns/instance/list"
+        | "/ns/instance/beat"
+        | "/ns/instance/metadata/batch"
+        | "/ns/health"
+        | "/ns/health/instance"
+        | "/ns/service"
+        | "/ns/service/list"
+        | "/ns/service/subscribers"
+        | "/ns/service/checksum"
+        | "/ns/cluster"
+        | "/ns/catalog/service"
+        | "/ns/catalog/services"
+        | "/ns/catalog/instances" => Need::Permission,
+        "/console/namespaces" | "/console/cluster" if method == Method::GET => Need::AnyUser,
+        // The handler compares the names.
+        "/auth/users" if method == Method::PUT => Need::AnyUser,
+        _ => Need::Admin,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_not_known_is_for_administrators() {
+        for (method, path, expected) in [
+            (Method::POST, "/cs/configs", Need::Permission),
+            (Method::GET, "/console/namespaces", Need::AnyUser),
+            (Method::DELETE, "/console/namespaces", Need::Admin),
+            (Method::GET, "/auth/users", Need::Admin),
+            (Method::GET, "/something/new", Need::Admin),
+        ] {
+            assert_eq!(need(&method, path), expected, "{method} {path}");
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Nacos's requests for logins, users, roles and permissions, below `/nacos/v1/auth`.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use serde::Serialize;
+use serde_json::json;
+
+use super::middleware::{now_s, refused};
+use crate::api::config::search::Page;
+use crate::app::App;
+use crate::app::token::sign;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::http::responses::RestResult;
+use crate::store::access::state::{Answer, Change, FIRST_USER, Permission, Secret};
+use crate::store::pattern::is_like;
+
+pub(crate) fn routes() -> Router<Arc<App>> {
+    let users = get(users)
+        .post(add_user)
+        .put(set_password)
+        .delete(remove_user);
+    Router::new()
+        .route("/auth/login", post(login))
+        .route("/auth/users/login", post(login))
+        .route("/auth/users/admin", post(add_first_user))
+        .route("/auth/users", users)
+        .route("/auth/users/search", get(search_users))
+        .route("/auth/roles", get(roles).post(add_role).delete(remove_role))
+        .route("/auth/roles/search", get(search_roles))
+        .route(
+            "/auth/permissions",
+            get(permissions)
+                .post(add_permission)
+                .delete(remove_permission),
+        )
+        .route("/console/server/state", get(state))
+}
+
+impl App {
+    async fn change_access(&self, change: Change, text: &str) -> Result<Response, Refusal> {
+        match self.propose(change).await? {
+            Answer::Done => self.json(&RestResult::new(200, Some(text), None::<()>)),
+            Answer::Refused(reason) => Err(Refusal::illegal(reason)),
+        }
+    }
+}
+
+/// A name that has to be there.
+fn name(parameters: &Parameters, name: &str) -> Result<Arc<str>, Refusal> {
+    let value = parameters.required(name)?;
+    match value.trim() {
+        "" => Err(Refusal::illegal(format!("{name} is blank"))),
+        value if value.chars().count() > 255 => {
+            Err(Refusal::illegal(format!("too long {name}, over 255")))
+        }
+        value => Ok(value.into()),
+    }
+}
+
+async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    let user = parameters.required("username")?;
+    let password = parameters.required("password")?;
+    app.check_password(&user, &password).await?;
+    if app.token_key().is_none() {
+        let mut key = [0; 32];
+        getrandom::fill(&mut key).map_err(Refusal::internal)?;
+        app.propose(Change::SetKey(Secret(key))).await?;
+    }
+    let key = app.token_key().ok_or_else(Refusal::down)?;
+    let lifetime = app.options.token_seconds;
+    let token = sign(&key, &user, now_s().saturating_add(lifetime));
+    let bearer = [(header::AUTHORIZATION, format!("Bearer {token}"))];
+    let is_admin = app.shared.state().access.is_admin(&user);
+    let answer = app.json(&json!({
+        "accessToken": token,
+        "tokenTtl": lifetime,
+        "globalAdmin": is_admin,
+        "username": user,
+    }))?;
+    Ok((bearer, answer).into_response())
+}
+
+/// What a console asks before anybody has logged in.
+async fn state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    let has_users = !app.shared.state().access.users.is_empty();
+    app.json(&json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "auth_enabled": app.options.auth.to_string(),
+        "auth_admin_request": (app.options.auth && !has_users).to_string(),
+    }))
+}
+
+/// Possible once: Nacos has done so since its version 2.4, instead of a password that everybody knows.
+async fn add_first_user(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let password = parameters.required("password")?;
+    if !app.shared.state().access.users.is_empty() {
+        return Err(Refusal::new(
+            StatusCode::CONFLICT,
+            "have admin user cannot use it",
+        ));
+    }
+    let hash = Secret(app.passwords.hash(&password).await?);
+    match app.propose(Change::AddFirstUser(hash)).await? {
+        Answer::Done => app.json(&json!({ "username": FIRST_USER })),
+        Answer::Refused(reason) => Err(Refusal::new(StatusCode::CONFLICT, reason)),
+    }
+}
+
+async fn add_user(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let name = name(&parameters, "username")?;
+    let password = Secret(
+        app.passwords
+            .hash(&parameters.required("password")?)
+            .await?,
+    );
+    app.change_access(Change::AddUser { name, password }, "create user ok!")
+        .await
+}
+
+/// For administrators, and for the user.
+async fn set_password(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let name = name(&parameters, "username")?;
+    if parameters
+        .limited_user()
+        .is_some_and(|user| *user.name != *name)
+    {
+        return Err(refused("authorization failed!"));
+    }
+    let password = parameters.required("newPassword")?;
+    let password = Secret(app.passwords.hash(&password).await?);
+    app.change_access(Change::SetPassword { name, password }, "update user ok!")
+        .await
+}
+
+async fn remove_user(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let name = name(&parameters, "username")?;
+    app.change_access(Change::RemoveUser(name), "delete user ok!")
+        .await
+}
+
+async fn add_role(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let (role, user) = (name(&parameters, "role")?, name(&parameters, "username")?);
+    app.change_access(Change::AddRole { role, user }, "add role ok!")
+        .await
+}
+
+async fn remove_role(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let role = name(&parameters, "role")?;
+    let user = parameters.given("username");
+    let text = format!(
+        "delete role of user {} ok!",
+        user.as_deref().unwrap_or_default()
+    );
+    let user = user.map(|user| user.trim().into());
+    app.change_access(Change::RemoveRole { role, user }, &text)
+        .await
+}
+
+fn permission(parameters: &Parameters) -> Result<Permission, Refusal> {
+    let (role, resource, action) = (
+        name(parameters, "role")?,
+        name(parameters, "resource")?,
+        name(parameters, "action")?,
+    );
+    if !["r", "w", "rw"].contains(&&*action) {
+        return Err(Refusal::illegal("action is not r, w or rw"));
+    }
+    Ok(Permission {
+        role,
+        resource,
+        action,
+    })
+}
+
+async fn add_permission(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let permission = permission(&parameters)?;
+    app.change_access(Change::AddPermission(permission), "add permission ok!")
+        .await
+}
+
+async fn remove_permission(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let permission = permission(&parameters)?;
+    let text = "delete permission ok!";
+    app.change_access(Change::RemovePermission(permission), text)
+        .await
+}
+
+/// The number and the size of a page.
+fn page(parameters: &Parameters) -> Result<(usize, usize), Refusal> {
+    let number = |name| {
+        let missing =
+            || Refusal::internal(format!("Required int parameter '{name}' is not present"));
+        let number: usize = parameters.number(name)?.ok_or_else(missing)?;
+        match number {
+            0 => Err(Refusal::illegal(format!("{name} must be greater than 0"))),
+            number => Ok(number),
+        }
+    };
+    Ok((number("pageNo")?, number("pageSize")?))
+}
+
+async fn users(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    struct User {
+        username: Arc<str>,
+        /// Nacos has the hash here, which nobody needs to see.
+        password: Option<()>,
+    }
+    let users = app.shared.state().access.users.clone();
+    let show = |name: &Arc<str>| User {
+        username: name.clone(),
+        password: None,
+    };
+    app.json(&Page::new(users.keys(), page(&parameters)?, show))
+}
+
+async fn roles(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    let user = parameters.given("username");
+    let roles = app.shared.state().access.roles.clone();
+    let wanted = roles
+        .iter()
+        .filter(|(of, _)| user.as_ref().is_none_or(|user| *user.trim() == **of));
+    let show = |(user, role): &(Arc<str>, Arc<str>)| json!({ "role": role, "username": user });
+    app.json(&Page::new(wanted, page(&parameters)?, show))
+}
+
+async fn permissions(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let role = parameters.given("role");
+    let permissions = app.shared.state().access.permissions.clone();
+    let wanted = permissions.iter().filter(|permission| {
+        role.as_ref()
+            .is_none_or(|role| *role.trim() == *permission.role)
+    });
+    let show = |permission: &Permission| permission.clone();
+    app.json(&Page::new(wanted, page(&parameters)?, show))
+}
+
+/// The names that contain a text.
+fn containing<'a>(names: impl Iterator<Item = &'a Arc<str>>, text: &str) -> Vec<&'a Arc<str>> {
+    let pattern = format!("*{text}*");
+    names.filter(|name| is_like(&pattern, name)).collect()
+}
+
+async fn search_users(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let users = app.shared.state().access.users.clone();
+    app.json(&containing(users.keys(), &parameters.required("username")?))
+}
+
+async fn search_roles(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let roles = app.shared.state().access.roles.clone();
+    let mut names = containing(
+        roles.iter().map(|(_, role)| role),
+        &parameters.required("role")?,
+    );
+    names.sort();
+    names.dedup();
+    app.json(&names)
+}

@@ -1,0 +1,296 @@
+//! Export, import, and copies from one namespace to another.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Request};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+use tokio::task::block_in_place;
+
+use super::search::Filter;
+use super::zip::{Damage, Item, MAX_BYTES, MAX_FILES, pack, unpack};
+use super::{checks, ids, source};
+use crate::app::App;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::http::responses::{RestResult, file_date};
+use crate::store::access::permission::Action;
+use crate::store::config::content::{Content, Kind};
+use crate::store::config::key::Key;
+use crate::store::config::state::{Answer, Change, Config, Description, Policy, Publish, Target};
+
+fn item((key, config): (&Key, &Config)) -> Item {
+    Item {
+        group: key.group().into(),
+        data_id: key.data_id().into(),
+        content: config.content.text.to_string(),
+        kind: Some(config.kind.name().into()),
+        desc: config.description.desc.clone(),
+        app_name: config.description.app_name.as_deref().map(str::to_owned),
+    }
+}
+
+pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
+    let state = app.shared.state().config.clone();
+    let ids = ids(&parameters.get("ids").unwrap_or_default())?;
+    let found: Vec<_> = match ids.is_empty() {
+        true => {
+            let filter = Filter::new(parameters, true, &state)?;
+            let mut found: Vec<_> = filter.find().collect();
+            found.sort_unstable_by_key(|(key, _)| *key);
+            found
+        }
+        false => ids.iter().filter_map(|id| state.by_id(*id)).collect(),
+    };
+    for (key, _) in &found {
+        checks::authorize(parameters, Action::Read, key)?;
+    }
+    let bytes: usize = found.iter().map(|(_, it)| it.content.text.len()).sum();
+    if found.len() > MAX_FILES || bytes as u64 > MAX_BYTES {
+        return Err(Refusal::illegal(format!(
+            "an archive has at most {MAX_FILES} configurations with {MAX_BYTES} bytes: export fewer at a time"
+        )));
+    }
+    // Texts and archive, while it is made.
+    let _memory = app.bodies.take(2 * bytes)?;
+    let items: Vec<Item> = found.into_iter().map(item).collect();
+    let is_v2 = parameters.is("exportV2", "true");
+    let archive = block_in_place(|| pack(&items, is_v2)).map_err(Refusal::internal)?;
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    let now = file_date(now.map_or(0, |since| since.as_millis() as u64));
+    let name = format!("attachment;filename=nacos_config_export_{now}.zip");
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream"),
+        (header::CONTENT_DISPOSITION, &name),
+    ];
+    Ok((headers, app.body(archive)?).into_response())
+}
+
+/// The results that Nacos knows, with its texts.
+#[derive(Clone, Copy)]
+enum Failed {
+    NoNamespace,
+    Metadata,
+    Unreadable,
+    Empty,
+    NothingSelected,
+}
+
+impl Failed {
+    fn answer(self, app: &App) -> Result<Response, Refusal> {
+        let (code, message) = match self {
+            Self::NoNamespace => (100_001, "目标 namespace 不存在"),
+            Self::Metadata => (100_002, "导入的元数据非法"),
+            Self::Unreadable => (100_004, "解析数据失败"),
+            Self::Empty => (100_005, "导入的文件数据为空"),
+            Self::NothingSelected => (100_006, "没有选择任何配置"),
+        };
+        let data = serde_json::json!({ "succCount": 0 });
+        app.json(&RestResult::new(code, Some(message), Some(data)))
+    }
+}
+
+#[derive(Serialize)]
+struct Named {
+    #[serde(rename = "dataId")]
+    data_id: String,
+    group: String,
+}
+
+#[derive(Serialize)]
+struct Unrecognized {
+    #[serde(rename = "itemName")]
+    name: String,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Outcome {
+    succ_count: usize,
+    skip_count: usize,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fail_data: Vec<Named>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skip_data: Vec<Named>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unrecognized_count: Option<usize>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unrecognized_data: Vec<Unrecognized>,
+}
+
+/// The namespace for new configurations, if there is one.
+fn namespace(app: &App, parameters: &Parameters, name: &str) -> Result<Option<Arc<str>>, Refusal> {
+    let id = checks::tenant(parameters.get(name).as_deref().unwrap_or_default())?;
+    let exists = id.is_empty() || app.shared.state().config.namespaces().contains_key(&id);
+    Ok(exists.then_some(id))
+}
+
+fn policy(parameters: &Parameters) -> Result<Policy, Refusal> {
+    match parameters.given("policy").as_deref() {
+        None | Some("ABORT") => Ok(Policy::Abort),
+        Some("SKIP") => Ok(Policy::Skip),
+        Some("OVERWRITE") => Ok(Policy::Overwrite),
+        Some(other) => Err(Refusal::illegal(format!(
+            "No enum constant com.alibaba.nacos.config.server.model.SameConfigPolicy.{other}"
+        ))),
+    }
+}
+
+/// Publishes one after the other, since the first that exists may end it. Nothing is published unless the sender may write all.
+async fn publish(
+    app: &App,
+    parameters: &Parameters,
+    namespace: &str,
+    items: Vec<Item>,
+) -> Result<Outcome, Refusal> {
+    let (policy, source) = (policy(parameters)?, source(parameters));
+    let mut checked = Vec::new();
+    for item in items {
+        let key = checks::named(namespace, &item.group, &item.data_id)?;
+        checks::authorize(parameters, Action::Write, &key)?;
+        checks::lengths(&key)?;
+        checks::content(&item.content)?;
+        checked.push((key, item));
+    }
+    let mut outcome = Outcome::default();
+    let mut checked = checked.into_iter();
+    while let Some((key, item)) = checked.next() {
+        let named = Named {
+            data_id: item.data_id,
+            group: item.group,
+        };
+        let kind = item.kind.as_deref().filter(|kind| !kind.trim().is_empty());
+        let change = Publish {
+            kind: match kind {
+                Some(kind) => Kind::new(Some(kind)),
+                None => Kind::of_file(key.data_id()),
+            },
+            key,
+            target: Target::Everybody,
+            content: Content::new(item.content),
+            description: Description {
+                app_name: item.app_name.map(Arc::from),
+                desc: item.desc,
+                ..Description::default()
+            },
+            source: source.clone(),
+            policy,
+        };
+        let answer = app.propose(Change::Publish(Box::new(change))).await?;
+        match (answer, policy) {
+            (Answer::Done, _) => outcome.succ_count += 1,
+            (Answer::Refused, Policy::Abort) => {
+                outcome.fail_data.push(named);
+                let left = checked.by_ref().map(|(_, item)| Named {
+                    data_id: item.data_id,
+                    group: item.group,
+                });
+                outcome.skip_data.extend(left);
+            }
+            (Answer::Refused, _) => {
+                outcome.skip_count += 1;
+                outcome.skip_data.push(named);
+            }
+        }
+    }
+    Ok(outcome)
+}
+
+/// The file of a form with several parts. Its other fields become parameters.
+async fn file(parameters: &mut Parameters) -> Result<Option<Vec<u8>>, Refusal> {
+    let mut request = Request::new(Body::from(std::mem::take(&mut parameters.body)));
+    *request.headers_mut() = parameters.headers.clone();
+    DefaultBodyLimit::disable().apply(&mut request); // It was read within our own.
+    let Ok(mut parts) = Multipart::from_request(request, &()).await else {
+        return Ok(None);
+    };
+    let wrong =
+        |error: axum::extract::multipart::MultipartError| Refusal::illegal(error.body_text());
+    let mut found = None;
+    while let Some(part) = parts.next_field().await.map_err(wrong)? {
+        let name = part.name().unwrap_or_default().to_owned();
+        let is_file = part.file_name().is_some() || name == "file";
+        let bytes = part.bytes().await.map_err(wrong)?;
+        match is_file {
+            true => found = Some(bytes.into()),
+            false => parameters.push(name, String::from_utf8_lossy(&bytes).into_owned()),
+        }
+    }
+    Ok(found)
+}
+
+pub(super) async fn import(app: &App, mut parameters: Parameters) -> Result<Response, Refusal> {
+    parameters.authorize_some(Action::Write)?;
+    let Some(file) = file(&mut parameters).await? else {
+        return Failed::Empty.answer(app);
+    };
+    let Some(namespace) = namespace(app, &parameters, "namespace")? else {
+        return Failed::NoNamespace.answer(app);
+    };
+    let _memory = app.bodies.take(MAX_BYTES as usize)?;
+    // Other clients are served meanwhile.
+    let unpacked = match block_in_place(|| unpack(&file)) {
+        Ok(unpacked) => unpacked,
+        Err(Damage::Archive) => return Failed::Unreadable.answer(app),
+        Err(Damage::Metadata) => return Failed::Metadata.answer(app),
+    };
+    if unpacked.items.is_empty() {
+        return Failed::Empty.answer(app);
+    }
+    let mut outcome = publish(app, &parameters, &namespace, unpacked.items).await?;
+    let unrecognized = unpacked.unrecognized.into_iter();
+    outcome.unrecognized_data = unrecognized.map(|name| Unrecognized { name }).collect();
+    let count = outcome.unrecognized_data.len();
+    outcome.unrecognized_count = Some(count).filter(|count| *count > 0);
+    app.json(&RestResult::new(200, Some("导入成功"), Some(outcome)))
+}
+
+/// Copies configurations, also under other names.
+pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Response, Refusal> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Selected {
+        cfg_id: serde_json::Value,
+        data_id: Option<String>,
+        group: Option<String>,
+    }
+    parameters.required("tenant")?;
+    let selected: Vec<Selected> = serde_json::from_slice(&parameters.body)
+        .map_err(|error| Refusal::illegal(error.to_string()))?;
+    if selected.is_empty() {
+        return Failed::NothingSelected.answer(app);
+    }
+    let Some(namespace) = namespace(app, &parameters, "tenant")? else {
+        return Failed::NoNamespace.answer(app);
+    };
+    let state = app.shared.state().config.clone();
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    for selected in selected.into_iter().take(MAX_FILES) {
+        // A number, or the same as text.
+        let id = selected.cfg_id.to_string().trim_matches('"').parse().ok();
+        let Some(found) = id.and_then(|id| state.by_id(id)) else {
+            continue;
+        };
+        checks::authorize(&parameters, Action::Read, found.0)?;
+        bytes += found.1.content.text.len() as u64;
+        if bytes > MAX_BYTES {
+            let text = format!("at most {MAX_BYTES} bytes are copied at a time");
+            return Err(Refusal::illegal(text));
+        }
+        let given = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
+        let mut item = item(found);
+        item.data_id = given(selected.data_id).unwrap_or(item.data_id);
+        item.group = given(selected.group).unwrap_or(item.group);
+        items.push(item);
+    }
+    if items.is_empty() {
+        return Failed::Empty.answer(app);
+    }
+    let _memory = app.bodies.take(bytes as usize)?;
+    let outcome = publish(app, &parameters, &namespace, items).await?;
+    let message = Some("Clone Completed Successfully");
+    app.json(&RestResult::new(200, message, Some(outcome)))
+}

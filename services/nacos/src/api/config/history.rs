@@ -1,0 +1,108 @@
+//! What configurations were. To roll back, a client publishes an earlier content again, as Nacos's console does.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+
+use super::checks;
+use super::search::Page;
+use crate::app::App;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::http::responses::json_date;
+use crate::store::access::permission::Action;
+use crate::store::config::history::{Operation, Record};
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Shown {
+    id: String,
+    last_id: i64,
+    data_id: String,
+    group: String,
+    tenant: String,
+    app_name: Arc<str>,
+    md5: Option<String>,
+    content: Option<Arc<str>>,
+    src_ip: Arc<str>,
+    src_user: Option<Arc<str>>,
+    op_type: &'static str,
+    created_time: String,
+    last_modified_time: String,
+}
+
+impl Shown {
+    /// Lists leave out the content.
+    fn new(number: u64, record: &Record, with_content: bool) -> Self {
+        let content = with_content.then(|| record.content.clone());
+        Self {
+            id: number.to_string(),
+            last_id: -1,
+            data_id: record.key.data_id().into(),
+            group: record.key.group().into(),
+            tenant: record.key.tenant().into(),
+            app_name: record.app_name.clone().unwrap_or_default(),
+            md5: content.as_ref().map(|content| content.md5.to_string()),
+            content: content.map(|content| content.text),
+            src_ip: record.source.ip.clone(),
+            src_user: record.source.user.clone(),
+            // With the spaces of Nacos's column, which its clients cut off.
+            op_type: match record.operation {
+                Operation::Insert => "I         ",
+                Operation::Update => "U         ",
+                Operation::Delete => "D         ",
+            },
+            created_time: json_date(record.time_ms),
+            last_modified_time: json_date(record.time_ms),
+        }
+    }
+}
+
+pub(super) async fn read(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let key = checks::key(&parameters, Action::Read)?;
+    if parameters.is("search", "accurate") {
+        let number = parameters.number::<usize>("pageNo")?.unwrap_or(1).max(1);
+        let size = parameters.number::<usize>("pageSize")?.unwrap_or(100);
+        let state = app.shared.state().config.clone();
+        let show = |(number, record): (u64, &Arc<Record>)| Shown::new(number, record, false);
+        let records = state.changes_of(&key);
+        return app.json(&Page::new(records, (number, size.clamp(1, 500)), show));
+    }
+    let missing = || Refusal::internal("Required Long parameter 'nid' is not present");
+    let number = parameters.number("nid")?.ok_or_else(missing)?;
+    let record = app.shared.state().config.history().get(number).cloned();
+    match record {
+        None => Ok(().into_response()),
+        Some(record) if record.key == key => app.json(&Shown::new(number, &record, true)),
+        Some(_) => {
+            let text = "Please check dataId and group.";
+            Err(Refusal::new(StatusCode::FORBIDDEN, text))
+        }
+    }
+}
+
+/// The last change of the configuration with an id.
+pub(super) async fn previous(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let key = checks::key(&parameters, Action::Read)?;
+    let missing = || Refusal::internal("Required Long parameter 'id' is not present");
+    let id: u64 = parameters.number("id")?.ok_or_else(missing)?;
+    let found = {
+        let state = app.shared.state();
+        let mut records = state.config.changes_of(&key);
+        let found = records.find(|(_, record)| record.config == id);
+        found.map(|(number, record)| (number, record.clone()))
+    };
+    match found {
+        None => Ok(().into_response()),
+        Some((number, record)) => app.json(&Shown::new(number, &record, true)),
+    }
+}

@@ -1,0 +1,207 @@
+//! Long polling: a client says what it has, and is answered when something else is published.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::{checks, no_cache};
+use crate::app::App;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::store::access::permission::Action;
+use crate::store::config::key::{Key, normal_tenant};
+use crate::store::config::listeners::{Client, Known};
+
+const SHORTEST: Duration = Duration::from_secs(10);
+/// A client that wants to wait longer asks again.
+const LONGEST: Duration = Duration::from_secs(600);
+/// So much before its own limit a client gets its answer.
+const EARLIER: Duration = Duration::from_millis(500);
+/// The most configurations in one request, as in Nacos.
+const MAX_KNOWN: usize = 10_000;
+
+const WORD: char = '\u{2}';
+const LINE: char = '\u{1}';
+
+/// Reads the configurations of a client: `dataId 02 group 02 md5 [02 tenant] 01`, repeated.
+pub(super) fn parse(text: &str) -> Option<Vec<Known>> {
+    // Some clients encode it twice. It is one value, whatever names they watch.
+    let text = text.replace('&', "%26").replace('=', "%3D");
+    let (text, _) = form_urlencoded::parse(text.as_bytes()).next()?;
+    let lines = text.split_inclusive(LINE);
+    let lines = lines.filter_map(|line| line.strip_suffix(LINE)); // Nacos ignores what follows the last one.
+    let mut known = Vec::new();
+    for line in lines {
+        let mut words = line.split(WORD);
+        let (data_id, group, md5) = (words.next()?, words.next()?, words.next()?);
+        let tenant = words.next().unwrap_or_default();
+        if words.next().is_some() || known.len() == MAX_KNOWN {
+            return None;
+        }
+        known.push(Known {
+            key: Key::new(tenant, group, data_id),
+            tenant: tenant.into(),
+            md5: md5.into(),
+        });
+    }
+    Some(known)
+}
+
+/// The names of the configurations that have changed, as the client writes them.
+pub(super) fn names<'a>(changed: impl IntoIterator<Item = &'a Known>) -> String {
+    let mut names = String::new();
+    for known in changed {
+        names.push_str(known.key.data_id());
+        names.push(WORD);
+        names.push_str(known.key.group());
+        if !known.tenant.trim().is_empty() {
+            names.push(WORD);
+            names.push_str(&known.tenant);
+        }
+        names.push(LINE);
+    }
+    form_urlencoded::byte_serialize(names.as_bytes()).collect()
+}
+
+fn answer<'a>(changed: impl IntoIterator<Item = &'a Known>) -> Response {
+    (no_cache(), names(changed) + "\n").into_response()
+}
+
+/// Leaves out the configurations that the sender may not read: an answer would tell that they exist, and confirm a guess of their
+/// content. A client has one request for all that it watches, so the others are still served.
+fn readable(parameters: &Parameters, mut known: Vec<Known>) -> Result<Vec<Known>, Refusal> {
+    let asked = known.len();
+    known.retain(|known| checks::authorize(parameters, Action::Read, &known.key).is_ok());
+    match known.is_empty() && asked > 0 {
+        true => Err(Refusal::denied()),
+        false => Ok(known),
+    }
+}
+
+pub(super) async fn wait(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let invalid = || Refusal::illegal("invalid probeModify");
+    let listening = parameters.given("Listening-Configs").ok_or_else(invalid)?;
+    let known = readable(&parameters, parse(&listening).ok_or_else(invalid)?)?;
+    let client = Client {
+        ip: parameters.client.clone(),
+        tag: parameters.header("Vipserver-Tag").map(str::to_owned),
+    };
+    let Some(limit) = parameters.header("Long-Pulling-Timeout") else {
+        let changed = names(client.changed(&known, &app.shared.state().config));
+        let mut headers: HeaderMap = no_cache();
+        if let Ok(value) = HeaderValue::from_str(&changed) {
+            headers.insert("probe-modify-response-new", value);
+        }
+        return Ok((headers, changed).into_response());
+    };
+    let wrong = |_| Refusal::illegal(format!("For input string: \"{limit}\""));
+    let limit = Duration::from_millis(limit.parse::<i64>().map_err(wrong)?.max(0) as u64);
+    let limit = limit.saturating_sub(EARLIER).clamp(SHORTEST, LONGEST);
+    let no_hang_up = parameters
+        .header("Long-Pulling-Timeout-No-Hangup")
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    drop(parameters); // Its memory, while the client waits.
+
+    // First this, and then the look at the state: see `store/config/listeners.rs`.
+    let registered = app.shared.listeners.register(client, known);
+    let waiting = registered.ok_or_else(Refusal::down)?;
+    app.as_member()?;
+    let changed = {
+        let state = app.shared.state();
+        waiting.client().changed(waiting.known(), &state.config)
+    };
+    if !changed.is_empty() {
+        return Ok(answer(changed));
+    }
+    if no_hang_up {
+        return Ok(().into_response());
+    }
+    match timeout(limit, waiting.changed()).await {
+        Ok(Some(changed)) => Ok(answer([changed])),
+        Ok(None) | Err(_) => app.as_member().map(IntoResponse::into_response),
+    }
+}
+
+/// What Nacos calls its listeners, in this spelling.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    collect_status: u32,
+    lisenters_groupkey_status: BTreeMap<String, String>,
+}
+
+/// The clients that wait on this server for a configuration.
+pub(super) async fn of_config(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let key = checks::key(&parameters, Action::Read)?;
+    let clients = app.shared.listeners.of(&key);
+    app.json(&Status {
+        collect_status: 200,
+        lisenters_groupkey_status: clients.into_iter().collect(),
+    })
+}
+
+/// The configurations for which a client waits on this server.
+pub(super) async fn of_client(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let ip = parameters.required("ip")?;
+    let tenant = parameters.given("tenant");
+    let tenant = tenant.as_deref().map(normal_tenant).unwrap_or_default();
+    let is_all = tenant.is_empty() && parameters.is("all", "true");
+    let known = app.shared.listeners.of_client(&ip);
+    let known = known
+        .into_iter()
+        .filter(|known| is_all || known.key.tenant() == tenant);
+    let status = known.map(|known| (known.key.to_string(), known.md5));
+    app.json(&Status {
+        collect_status: 200,
+        lisenters_groupkey_status: status.collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Option<Vec<(String, String, String)>> {
+        let known = parse(&text.replace('|', "\u{2}").replace('/', "\u{1}"))?;
+        let show = |it: Known| (it.key.data_id().to_string(), it.tenant, it.md5);
+        Some(known.into_iter().map(show).collect())
+    }
+
+    #[test]
+    fn clients_name_configurations_with_and_without_tenant() {
+        let one =
+            |data_id: &str, tenant: &str, md5: &str| (data_id.into(), tenant.into(), md5.into());
+        assert_eq!(parsed("a|g|5/"), Some(vec![one("a", "", "5")]));
+        assert_eq!(parsed("a|g|5|/"), Some(vec![one("a", "", "5")]));
+        let two = parsed("a|g||t/b|g|5|public/rest");
+        assert_eq!(two, Some(vec![one("a", "t", ""), one("b", "public", "5")]));
+        assert_eq!(parsed("a%02g%025%02t%01"), Some(vec![one("a", "t", "5")]));
+        let odd = parsed("a&b=c|g|5/d|g|5/");
+        assert_eq!(odd, Some(vec![one("a&b=c", "", "5"), one("d", "", "5")]));
+        for wrong in ["a|g/", "a/", "a|g|5|t|x/"] {
+            assert_eq!(parsed(wrong), None, "{wrong}");
+        }
+        assert_eq!(parsed(&"a|g|5/".repeat(MAX_KNOWN + 1)), None);
+    }
+
+    #[test]
+    fn changed_configurations_are_named_as_the_client_does() {
+        let known = parse("a\u{2}g\u{2}\u{2}public\u{1}b\u{2}g\u{2}\u{1}").expect("valid");
+        assert_eq!(names(&known), "a%02g%02public%01b%02g%01");
+    }
+}

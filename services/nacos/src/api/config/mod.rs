@@ -1,0 +1,243 @@
+//! The requests of Nacos's configuration service, below `/nacos/v1`.
+
+mod archive;
+mod checks;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing;
+mod history;
+mod listen;
+mod namespaces;
+pub(super) mod search;
+mod zip;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+
+use crate::app::App;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::http::responses::{RestResult, http_date, text};
+use crate::store::access::permission::Action;
+use crate::store::config::content::{Content, Kind};
+use crate::store::config::source::Source;
+use crate::store::config::state::{
+    Answer, Change, Description, Policy, Publish, Published, Selected, Target,
+};
+
+pub(crate) fn routes() -> Router<Arc<App>> {
+    let namespaces = get(namespaces::list)
+        .post(namespaces::add)
+        .put(namespaces::edit)
+        .delete(namespaces::remove);
+    Router::new()
+        .route("/cs/configs", get(read).post(write).delete(remove))
+        .route("/cs/configs/catalog", get(search::catalog))
+        .route(
+            "/cs/configs/listener",
+            post(listen::wait).get(listen::of_config),
+        )
+        .route("/cs/listener", get(listen::of_client))
+        .route("/cs/history", get(history::read))
+        .route("/cs/history/previous", get(history::previous))
+        .route("/console/namespaces", namespaces)
+}
+
+impl App {
+    async fn change(&self, change: Change) -> Result<Response, Refusal> {
+        let answer = self.propose(change).await?;
+        self.json(&(answer == Answer::Done))
+    }
+}
+
+/// Who makes a change.
+fn source(parameters: &Parameters) -> Source {
+    Source {
+        ip: parameters.client.as_str().into(),
+        user: match &parameters.user {
+            Some(user) => Some(user.name.as_str().into()),
+            None => parameters.given("src_user").map(Arc::from),
+        },
+    }
+}
+
+async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    if parameters.is("import", "true") {
+        return archive::import(&app, parameters).await;
+    }
+    if parameters.is("clone", "true") {
+        return archive::duplicate(&app, parameters).await;
+    }
+    let key = checks::key(&parameters, Action::Write)?;
+    checks::lengths(&key)?;
+    let content = parameters.required("content")?;
+    checks::content(&content)?;
+    let target = match (parameters.header("betaIps"), checks::tag(&parameters)?) {
+        (Some(ips), _) if !ips.trim().is_empty() => Target::Beta(ips.into()),
+        (_, Some(tag)) => Target::Tag(tag),
+        (_, None) => Target::Everybody,
+    };
+    let described = |name, most| checks::described(&parameters, name, most);
+    let publish = Publish {
+        key,
+        target,
+        content: Content::new(content),
+        kind: Kind::new(parameters.get("type").as_deref()),
+        description: Description {
+            app_name: described("appName", 128)?.map(Arc::from),
+            desc: described("desc", 128)?,
+            usage: described("use", 32)?,
+            effect: described("effect", 32)?,
+            schema: described("schema", 32_768)?,
+            tags: checks::config_tags(&parameters)?,
+        },
+        source: source(&parameters),
+        policy: Policy::Overwrite,
+    };
+    drop(parameters); // The memory of a long content.
+    app.change(Change::Publish(Box::new(publish))).await
+}
+
+async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    match parameters.first("search") {
+        Some("accurate") => return search::page(&app, &parameters, false),
+        Some("blur") => return search::page(&app, &parameters, true),
+        _ => {}
+    }
+    if parameters.is("show", "all") {
+        return search::detail(&app, &parameters);
+    }
+    if parameters.is("beta", "true") {
+        return search::beta(&app, &parameters);
+    }
+    if parameters.is("export", "true") || parameters.is("exportV2", "true") {
+        return archive::export(&app, &parameters);
+    }
+    let key = checks::key(&parameters, Action::Read)?;
+    let tag = checks::tag(&parameters)?;
+    let published = app.shared.state().config.get(&key).cloned();
+    let selected = published
+        .as_deref()
+        .and_then(|it| select(it, &parameters, tag.as_deref()));
+    let (Some(published), Some(selected)) = (published.as_deref(), selected) else {
+        let text = "config data not exist\n";
+        return Err(Refusal::new(StatusCode::NOT_FOUND, text));
+    };
+    let kind = published.main.as_ref().map_or(Kind::Text, |main| main.kind);
+    let headers = headers(selected, kind);
+    Ok((headers, text(&selected.content().text)).into_response())
+}
+
+/// What a client gets: the content for the tag that it asks for, and no other; or else the one for its address, the tag in its header,
+/// or everybody.
+fn select<'a>(
+    published: &'a Published,
+    parameters: &Parameters,
+    tag: Option<&str>,
+) -> Option<Selected<'a>> {
+    let selected = published.select(
+        &parameters.client,
+        tag.or(parameters.header("Vipserver-Tag")),
+    );
+    match (tag, selected) {
+        (Some(_), Some(Selected::Main(_))) => None,
+        (_, selected) => selected,
+    }
+}
+
+fn headers(selected: Selected<'_>, kind: Kind) -> HeaderMap {
+    let mut headers = no_cache();
+    let mut add = |name: &'static str, value: Cow<'_, str>| {
+        if let Ok(value) = HeaderValue::from_str(&value) {
+            headers.insert(HeaderName::from_static(name), value);
+        }
+    };
+    add("content-type", kind.content_type().into());
+    add("config-type", kind.name().into());
+    add("content-md5", selected.content().md5.to_string().into());
+    add("last-modified", http_date(selected.modified_ms()).into());
+    match selected {
+        Selected::Main(_) => {}
+        Selected::Tag(tag, _) => add("vipserver-tag", tag.into()),
+        Selected::Beta(_) => add("isbeta", "true".into()),
+    }
+    headers
+}
+
+fn no_cache() -> HeaderMap {
+    let headers = [
+        (header::PRAGMA, "no-cache"),
+        (header::EXPIRES, "Thu, 01 Jan 1970 00:00:00 GMT"),
+        (header::CACHE_CONTROL, "no-cache,no-store"),
+    ];
+    let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    headers.into_iter().collect()
+}
+
+async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    let source = source(&parameters);
+    if parameters.is("delType", "ids") {
+        let ids = ids(&parameters.required("ids")?)?;
+        let ids = removable(&app, &parameters, ids).await?;
+        app.propose(Change::RemoveIds { ids, source }).await?;
+        return app.json(&RestResult::success(true));
+    }
+    let key = checks::key(&parameters, Action::Write)?;
+    if parameters.is("beta", "true") {
+        let target = Target::Beta(String::new());
+        let change = Change::Remove {
+            key,
+            target,
+            source,
+        };
+        app.propose(change).await?;
+        return app.json(&RestResult::new(200, Some("stop beta ok"), Some(true)));
+    }
+    let target = match checks::tag(&parameters)? {
+        Some(tag) => Target::Tag(tag),
+        None => Target::Everybody,
+    };
+    let change = Change::Remove {
+        key,
+        target,
+        source,
+    };
+    app.change(change).await
+}
+
+/// The ids that go into the log, if the sender may remove all of them.
+///
+/// An id that is unknown here is left out: by the time the change is applied, it may belong to anybody's configuration. A known id
+/// never gets another name.
+async fn removable(app: &App, parameters: &Parameters, ids: Vec<u64>) -> Result<Vec<u64>, Refusal> {
+    if parameters.limited_user().is_none() {
+        return Ok(ids);
+    }
+    let mut state = app.shared.state().config.clone();
+    if ids.iter().any(|id| state.by_id(*id).is_none()) {
+        // Another server may have acknowledged it a moment ago.
+        app.catch_up().await?;
+        state = app.shared.state().config.clone();
+    }
+    let known = ids
+        .into_iter()
+        .filter_map(|id| Some((id, state.by_id(id)?.0)));
+    known
+        .map(|(id, key)| checks::authorize(parameters, Action::Write, key).map(|()| id))
+        .collect()
+}
+
+/// A list of ids, separated by commas.
+fn ids(list: &str) -> Result<Vec<u64>, Refusal> {
+    let ids = list.split(',').map(str::trim).filter(|id| !id.is_empty());
+    let ids = ids.map(|id| {
+        let wrong = |_| Refusal::illegal(format!("For input string: \"{id}\""));
+        id.parse().map_err(wrong)
+    });
+    ids.collect()
+}

@@ -1,0 +1,156 @@
+//! Namespaces, which configurations call tenants. Configurations may have a tenant that is not listed here.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::Serialize;
+
+use crate::app::App;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::http::responses::RestResult;
+use crate::store::config::key::normal_tenant;
+use crate::store::config::state::{Change, Namespace};
+
+const QUOTA: u32 = 200;
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Shown {
+    namespace: Arc<str>,
+    namespace_show_name: String,
+    quota: u32,
+    config_count: usize,
+    /// 0 for the default, 2 for others.
+    #[serde(rename = "type")]
+    kind: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace_desc: Option<String>,
+}
+
+impl Shown {
+    fn new(counts: &HashMap<&str, usize>, id: &Arc<str>, namespace: &Namespace) -> Self {
+        Self {
+            namespace: id.clone(),
+            namespace_show_name: namespace.name.clone(),
+            quota: QUOTA,
+            config_count: counts.get(&**id).copied().unwrap_or(0),
+            kind: if id.is_empty() { 0 } else { 2 },
+            namespace_desc: None,
+        }
+    }
+}
+
+fn default_namespace(name: &str) -> Namespace {
+    Namespace {
+        name: name.into(),
+        description: Some("Public Namespace".into()),
+    }
+}
+
+pub(super) async fn list(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let state = app.shared.state().config.clone();
+    if parameters.is("checkNamespaceIdExist", "true") {
+        let id = parameters.required("customNamespaceId")?;
+        return app.json(&state.namespaces().contains_key(&*id));
+    }
+    if parameters.is("show", "all") {
+        let id: Arc<str> = normal_tenant(&parameters.required("namespaceId")?).into();
+        let namespace = match &*id {
+            "" => default_namespace("Public"),
+            id => {
+                let namespace = state.namespaces().get(id).cloned();
+                namespace.ok_or_else(|| Refusal::internal(format!("no namespace {id}")))?
+            }
+        };
+        let mut shown = Shown::new(&state.counts(), &id, &namespace);
+        shown.namespace_desc = Some(namespace.description.unwrap_or_default());
+        return app.json(&shown);
+    }
+    let counts = state.counts();
+    let mut shown = vec![Shown::new(
+        &counts,
+        &"".into(),
+        &default_namespace("public"),
+    )];
+    let others = state.namespaces().iter();
+    shown.extend(others.map(|(id, namespace)| Shown::new(&counts, id, namespace)));
+    app.json(&RestResult::success(shown))
+}
+
+/// The name and the description, which Nacos's database has room for.
+fn namespace(parameters: &Parameters, name: &str) -> Result<Namespace, Refusal> {
+    let name = parameters.required(name)?.into_owned();
+    let description = parameters.get("namespaceDesc").map(Into::into);
+    let text = [Some(&name), description.as_ref()];
+    if text.iter().flatten().any(|text| text.chars().count() > 256) {
+        return Err(Refusal::illegal(
+            "the name or the description of the namespace is too long, over 256",
+        ));
+    }
+    Ok(Namespace { name, description })
+}
+
+pub(super) async fn add(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let id = parameters.required("customNamespaceId")?;
+    let namespace = namespace(&parameters, "namespaceName")?;
+    let is_valid = |char: char| char.is_ascii_alphanumeric() || "_-".contains(char);
+    let id: Arc<str> = match id.trim() {
+        "" => random_id()?.into(),
+        id if id.len() > 128 || !id.chars().all(is_valid) || normal_tenant(id).is_empty() => {
+            return app.json(&false);
+        }
+        id => id.into(),
+    };
+    app.change(Change::AddNamespace { id, namespace }).await
+}
+
+/// In the form of a random UUID.
+fn random_id() -> Result<String, Refusal> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(Refusal::internal)?;
+    let number =
+        u128::from_be_bytes(bytes) & !(0xf << 76) & !(0x3 << 62) | (0x4 << 76) | (0x2 << 62);
+    let digits = format!("{number:032x}");
+    let parts = [0..8, 8..12, 12..16, 16..20, 20..32].map(|range| &digits[range]);
+    Ok(parts.join("-"))
+}
+
+pub(super) async fn edit(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let id = parameters.required("namespace")?.trim().into();
+    let namespace = namespace(&parameters, "namespaceShowName")?;
+    app.propose(Change::EditNamespace { id, namespace }).await?;
+    app.json(&true) // Also if there is none, as in Nacos.
+}
+
+pub(super) async fn remove(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let id = parameters.required("namespaceId")?.trim().into();
+    app.change(Change::RemoveNamespace { id }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_random_id_has_the_form_of_a_uuid() {
+        let id = random_id().expect("random bytes");
+        assert_eq!(id.len(), 36);
+        assert_eq!(&id[14..15], "4");
+        assert!("89ab".contains(&id[19..20]), "{id}");
+    }
+}

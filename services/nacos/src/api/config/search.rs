@@ -1,0 +1,337 @@
+//! Lists and details of configurations.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+
+use super::checks;
+use crate::app::App;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::http::responses::RestResult;
+use crate::store::access::permission::{Action, Resource};
+use crate::store::config::key::{Key, normal_tenant};
+use crate::store::config::state::Config;
+use crate::store::pattern::is_like;
+
+/// The contents on a page together.
+const MAX_PAGE_BYTES: usize = 32 << 20;
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Page<T> {
+    pub(super) total_count: usize,
+    pub(super) page_number: usize,
+    pub(super) pages_available: usize,
+    pub(super) page_items: Vec<T>,
+}
+
+impl<T> Page<T> {
+    /// A page of all items, which are in no order. Only what is on the page is sorted.
+    pub(crate) fn sorted<U>(
+        mut items: Vec<U>,
+        (number, size): (usize, usize),
+        compare: impl Fn(&U, &U) -> Ordering,
+        show: impl Fn(U) -> T,
+    ) -> Self {
+        let total_count = items.len();
+        let first = (number - 1).saturating_mul(size).min(total_count);
+        if first < total_count {
+            items.select_nth_unstable_by(first, &compare);
+        }
+        let mut rest = items.split_off(first);
+        if size < rest.len() {
+            rest.select_nth_unstable_by(size, &compare);
+            rest.truncate(size);
+        }
+        rest.sort_unstable_by(&compare);
+        Self {
+            total_count,
+            page_number: number,
+            pages_available: total_count.div_ceil(size),
+            page_items: rest.into_iter().map(show).collect(),
+        }
+    }
+
+    /// A page of the items, which are counted to the end.
+    pub(crate) fn new<U>(
+        items: impl Iterator<Item = U>,
+        (number, size): (usize, usize),
+        show: impl Fn(U) -> T,
+    ) -> Self {
+        let first = (number - 1).saturating_mul(size);
+        let (mut total_count, mut page_items) = (0, Vec::new());
+        for item in items {
+            if total_count >= first && total_count - first < size {
+                page_items.push(show(item));
+            }
+            total_count += 1;
+        }
+        Self {
+            total_count,
+            page_number: number,
+            pages_available: total_count.div_ceil(size),
+            page_items,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Item {
+    id: String,
+    data_id: String,
+    group: String,
+    content: Arc<str>,
+    md5: String,
+    tenant: String,
+    app_name: Option<Arc<str>>,
+    #[serde(rename = "type")]
+    kind: Option<&'static str>,
+}
+
+impl Item {
+    fn new(key: &Key, config: &Config) -> Self {
+        Self {
+            id: config.id.to_string(),
+            data_id: key.data_id().into(),
+            group: key.group().into(),
+            content: config.content.text.clone(),
+            md5: config.content.md5.to_string(),
+            tenant: key.tenant().into(),
+            app_name: config.description.app_name.clone(),
+            kind: Some(config.kind.name()),
+        }
+    }
+}
+
+/// Which configurations are looked for.
+pub(super) struct Filter<'a> {
+    tenant: String,
+    data_id: String,
+    group: String,
+    app_name: Option<String>,
+    tags: Vec<String>,
+    content: String,
+    /// Whether a `*` stands for any text.
+    has_stars: bool,
+    all: &'a crate::store::config::State,
+}
+
+impl<'a> Filter<'a> {
+    /// # Errors
+    /// The sender may not read all that its names can match.
+    pub(super) fn new(
+        parameters: &Parameters,
+        has_stars: bool,
+        all: &'a crate::store::config::State,
+    ) -> Result<Self, Refusal> {
+        let text = |name| {
+            let value = parameters.given(name).unwrap_or_default();
+            value.trim().to_owned()
+        };
+        let tags = text("config_tags");
+        let tags = tags.split(',').filter(|tag| !tag.is_empty());
+        let filter = Self {
+            tenant: normal_tenant(&text("tenant")).into(),
+            data_id: text("dataId"),
+            group: text("group"),
+            app_name: Some(text("appName")).filter(|name| !name.is_empty()),
+            tags: tags.map(str::to_owned).collect(),
+            content: text("content"),
+            has_stars,
+            all,
+        };
+        let matched = || Resource::config(&filter.tenant, &filter.group, &filter.data_id);
+        parameters.authorize(Action::Read, matched)?;
+        Ok(filter)
+    }
+
+    /// What is looked for, in no order.
+    pub(super) fn find(&self) -> impl Iterator<Item = (&'a Key, &'a Config)> + '_ {
+        let all = self.all.configs();
+        all.filter(|(key, config)| self.matches(key, config))
+    }
+
+    fn matches(&self, key: &Key, config: &Config) -> bool {
+        let is_like = |pattern: &str, text: &str| match self.has_stars {
+            true => is_like(pattern, text),
+            false => pattern == text,
+        };
+        let description = &config.description;
+        let own_tags = description.tags.as_deref().unwrap_or_default();
+        is_like(&self.tenant, key.tenant())
+            && (self.data_id.is_empty() || is_like(&self.data_id, key.data_id()))
+            && (self.group.is_empty() || is_like(&self.group, key.group()))
+            && (self.app_name.is_none()
+                || self.app_name.as_deref() == description.app_name.as_deref())
+            && (self.tags.is_empty()
+                || own_tags
+                    .split(',')
+                    .any(|tag| self.tags.iter().any(|is| is == tag)))
+            && (self.content.is_empty() || is_like(&self.content, &config.content.text))
+    }
+}
+
+pub(super) fn page(app: &App, parameters: &Parameters, is_blur: bool) -> Result<Response, Refusal> {
+    let (data_id, group) = (
+        parameters.required("dataId")?,
+        parameters.required("group")?,
+    );
+    let number = |name| {
+        let missing =
+            || Refusal::internal(format!("Required int parameter '{name}' is not present"));
+        parameters.number::<i32>(name)?.ok_or_else(missing)
+    };
+    let (number, size) = (number("pageNo")?, number("pageSize")?);
+    if number <= 0 || size <= 0 {
+        return Err(Refusal::internal(format!(
+            "serialize page error, dataId={data_id}, group={group};caused: pageNo and pageSize must be greater than zero"
+        )));
+    }
+    // Clients read and change the state meanwhile.
+    let state = app.shared.state().config.clone();
+    let filter = Filter::new(parameters, is_blur, &state)?;
+    let show = |(key, config): (&Key, &Config)| Item::new(key, config);
+    let page = (number as usize, size as usize);
+    let page = Page::sorted(
+        filter.find().collect(),
+        page,
+        |one, other| one.0.cmp(other.0),
+        show,
+    );
+    let bytes: usize = page.page_items.iter().map(|item| item.content.len()).sum();
+    if bytes > MAX_PAGE_BYTES {
+        return Err(Refusal::illegal(format!(
+            "the contents on this page have {bytes} bytes, and {MAX_PAGE_BYTES} are possible: ask for less than {size} at a time"
+        )));
+    }
+    app.json(&page)
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Detail<'a> {
+    #[serde(flatten)]
+    item: Item,
+    #[serde(flatten)]
+    advanced: Advanced<'a>,
+}
+
+/// Who made a configuration, when, and what describes it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Advanced<'a> {
+    create_time: u64,
+    modify_time: u64,
+    create_user: Option<&'a str>,
+    create_ip: &'a str,
+    desc: Option<&'a str>,
+    #[serde(rename = "use")]
+    usage: Option<&'a str>,
+    effect: Option<&'a str>,
+    schema: Option<&'a str>,
+    config_tags: Option<&'a str>,
+}
+
+impl<'a> Advanced<'a> {
+    fn new(config: &'a Config) -> Self {
+        let description = &config.description;
+        Self {
+            create_time: config.created_ms,
+            modify_time: config.modified_ms,
+            create_user: config.created_by.user.as_deref(),
+            create_ip: &config.created_by.ip,
+            desc: description.desc.as_deref(),
+            usage: description.usage.as_deref(),
+            effect: description.effect.as_deref(),
+            schema: description.schema.as_deref(),
+            config_tags: description.tags.as_deref(),
+        }
+    }
+}
+
+/// As in Nacos, nothing at all if there is no such configuration.
+pub(super) fn detail(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
+    let key = checks::key(parameters, Action::Read)?;
+    let published = app.shared.state().config.get(&key).cloned();
+    let Some(config) = published.as_ref().and_then(|it| it.main.as_ref()) else {
+        return Ok(().into_response());
+    };
+    app.json(&Detail {
+        item: Item::new(&key, config),
+        advanced: Advanced::new(config),
+    })
+}
+
+pub(super) async fn catalog(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let key = checks::key(&parameters, Action::Read)?;
+    let published = app.shared.state().config.get(&key).cloned();
+    let config = published.as_ref().and_then(|it| it.main.as_ref());
+    let advanced = config.map(Advanced::new);
+    app.json(&RestResult::new(200, None, advanced))
+}
+
+/// The content that some clients get first.
+pub(super) fn beta(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Shown {
+        #[serde(flatten)]
+        item: Item,
+        beta_ips: String,
+    }
+    let key = checks::key(parameters, Action::Read)?;
+    let published = app.shared.state().config.get(&key).cloned();
+    let beta = published.as_ref().and_then(|it| it.beta.as_ref());
+    let shown = beta.map(|beta| Shown {
+        item: Item {
+            id: "0".into(),
+            data_id: key.data_id().into(),
+            group: key.group().into(),
+            content: beta.variant.content.text.clone(),
+            md5: beta.variant.content.md5.to_string(),
+            tenant: key.tenant().into(),
+            app_name: beta.app_name.clone(),
+            kind: None,
+        },
+        beta_ips: beta.ips.clone(),
+    });
+    // The message is Nacos's.
+    app.json(&RestResult::new(200, Some("stop beta ok"), shown))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_are_numbered_from_one() {
+        let page = |number, size| Page::new(0..5, (number, size), |it| it);
+        assert_eq!(page(2, 2).page_items, [2, 3]);
+        assert_eq!((page(1, 2).pages_available, page(3, 2).total_count), (3, 5));
+        assert!(page(4, 2).page_items.is_empty());
+        assert!(page(usize::MAX, usize::MAX).page_items.is_empty());
+        for (number, size) in [
+            (1, 1),
+            (1, 2),
+            (2, 2),
+            (3, 2),
+            (4, 2),
+            (1, 9),
+            (usize::MAX, 9),
+        ] {
+            let unsorted = vec![3, 0, 4, 2, 1];
+            let sorted = Page::sorted(unsorted, (number, size), i32::cmp, |it| it);
+            let expected = page(number, size);
+            assert_eq!(sorted.page_items, expected.page_items);
+            assert_eq!(sorted.pages_available, expected.pages_available);
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! The routes of Nacos's HTTP interface, and their handlers.
+
+pub(crate) mod access;
+pub(crate) mod config;
+pub(crate) mod naming;
+pub(crate) mod raftcore;

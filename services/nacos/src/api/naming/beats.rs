@@ -1,0 +1,170 @@
+//! Beats, by which ephemeral instances say that they are alive.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::fields::Fields;
+use super::json;
+use crate::app::App;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::store::access::permission::Action;
+use crate::store::naming::names::{
+    Rejection, check_cluster, check_ip, check_weight, limit_metadata, number, plain_metadata,
+};
+use crate::store::naming::service::{InstanceKey, ServiceKey};
+use crate::store::naming::state::{Answer, Change, Description};
+
+/// The instance is known, and Nacos's code for that.
+const OK: u32 = 10_200;
+/// It is not, and the client has to register it.
+const NOT_FOUND: u32 = 20_404;
+
+/// The description of an instance that clients send until they are told to leave it out.
+#[derive(Deserialize)]
+pub(super) struct Beat {
+    ip: String,
+    /// Some clients send it as text.
+    pub(super) port: Value,
+    pub(super) cluster: Option<String>,
+    weight: Option<f64>,
+    ephemeral: Option<bool>,
+    metadata: Option<BTreeMap<String, Value>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Reply {
+    client_beat_interval: u64,
+    code: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    light_beat_enabled: Option<bool>,
+}
+
+/// What this server knows of the instance that has sent a beat.
+enum Known {
+    No,
+    /// It has no lease.
+    IsPersistent,
+    Healthy(u64),
+    Unhealthy(u64),
+}
+
+pub(super) async fn take(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    let fields = Fields(&parameters);
+    let service = fields.service(Action::Write)?;
+    let beat = fields.get("beat").map(read).transpose()?;
+    let (cluster, ip, port) = match &beat {
+        Some(beat) => {
+            let cluster = beat
+                .cluster
+                .as_deref()
+                .filter(|cluster| !cluster.is_empty());
+            let cluster = cluster.map_or_else(|| fields.cluster(), Ok)?;
+            (cluster, &*beat.ip, port(&beat.port)?)
+        }
+        None => {
+            let port = fields.get("port").map_or(Ok(0), number)?;
+            (fields.cluster()?, fields.text("ip"), port)
+        }
+    };
+    let (mut known, interval) = find(&app, &service, cluster, ip, port);
+    if let Known::Unhealthy(registration) = known {
+        // Its recovery is in the log before the client hears of it. If its removal came first, it is unknown.
+        let recovery = Change::SetHealth(vec![(registration, true)]);
+        if app.propose(recovery).await? == Answer::Found(0) {
+            known = find(&app, &service, cluster, ip, port).0;
+        }
+    }
+    match (known, &beat) {
+        (Known::No, None) => {
+            return json(&Reply {
+                client_beat_interval: interval,
+                code: NOT_FOUND,
+                light_beat_enabled: None,
+            });
+        }
+        (Known::No, Some(beat)) => {
+            let change = registration(service, cluster, port, beat)?;
+            app.change_naming(change).await?;
+        }
+        (Known::Healthy(registration) | Known::Unhealthy(registration), _) => {
+            if !app.naming.beats.take(registration) {
+                return Err(Refusal::down());
+            }
+        }
+        (Known::IsPersistent, _) => {}
+    }
+    let light = app.shared.state().naming.switches.light_beat_enabled;
+    json(&Reply {
+        client_beat_interval: interval,
+        code: OK,
+        light_beat_enabled: Some(light),
+    })
+}
+
+pub(super) fn read(text: &str) -> Result<Beat, Rejection> {
+    limit_metadata(text)?;
+    serde_json::from_str(text).map_err(Rejection::failed)
+}
+
+pub(super) fn port(value: &Value) -> Result<i32, Rejection> {
+    match value {
+        Value::String(text) => number(text),
+        other => number(&other.to_string()),
+    }
+}
+
+/// Finds an instance, and how often it should send a beat.
+fn find(app: &App, service: &ServiceKey, cluster: &str, ip: &str, port: i32) -> (Known, u64) {
+    let state = app.shared.state();
+    let (state, service) = (&state.naming, state.naming.services.get(service));
+    let found = service.and_then(|service| service.find(cluster, ip, port));
+    let interval = found.as_ref().and_then(|(_, one)| one.beat_interval());
+    let known = match found {
+        None => Known::No,
+        Some((key, _)) if !key.is_ephemeral => Known::IsPersistent,
+        Some((_, one)) if one.is_healthy => Known::Healthy(one.registration),
+        Some((_, one)) => Known::Unhealthy(one.registration),
+    };
+    let by_default = state.switches.client_beat_interval;
+    (known, interval.unwrap_or(by_default))
+}
+
+/// Registers an instance that was removed while its client was silent.
+pub(super) fn registration(
+    service: ServiceKey,
+    cluster: &str,
+    port: i32,
+    beat: &Beat,
+) -> Result<Change, Rejection> {
+    check_ip(&beat.ip)?;
+    check_cluster(cluster)?;
+    let weight = beat.weight.unwrap_or(1.0);
+    check_weight(weight)?;
+    Ok(Change::Register {
+        service,
+        instance: InstanceKey {
+            cluster: cluster.into(),
+            ip: beat.ip.as_str().into(),
+            port,
+            is_ephemeral: beat.ephemeral.unwrap_or(true),
+        },
+        description: Description {
+            weight,
+            is_healthy: true,
+            is_enabled: true,
+            metadata: plain_metadata(beat.metadata.clone().unwrap_or_default()),
+            app: "DEFAULT".into(),
+        },
+        must_exist: false,
+    })
+}

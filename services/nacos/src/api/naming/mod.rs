@@ -1,0 +1,88 @@
+//! The requests of Nacos's naming service, below `/nacos/v1`.
+
+mod beats;
+mod catalog;
+mod fields;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing;
+mod instances;
+mod operator;
+mod services;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get, put};
+use serde::Serialize;
+
+use crate::app::App;
+use crate::error::Refusal;
+use crate::store::naming::names::Rejection;
+use crate::store::naming::state::{Answer, Change};
+
+pub(crate) fn routes() -> Router<Arc<App>> {
+    let instance = get(instances::read)
+        .post(instances::register)
+        .put(instances::update)
+        .patch(instances::patch)
+        .delete(instances::deregister);
+    let service = get(services::read)
+        .post(services::create)
+        .put(services::update)
+        .delete(services::remove);
+    let metadata = put(instances::set_metadata).delete(instances::remove_metadata);
+    let health = put(instances::set_health);
+    let ns = Router::new()
+        .route("/instance", instance)
+        .route("/instance/list", get(instances::list))
+        .route("/instance/beat", put(beats::take))
+        .route("/instance/statuses", any(instances::statuses))
+        .route("/instance/metadata/batch", metadata)
+        .route("/health", health.clone())
+        .route("/health/instance", health)
+        .route("/health/server", any(operator::hello))
+        .route("/health/checkers", get(operator::checkers))
+        .route("/service", service)
+        .route("/service/list", get(services::list))
+        .route("/service/names", any(services::names))
+        .route("/service/subscribers", get(services::subscribers))
+        .route("/service/checksum", put(services::checksum))
+        .route("/cluster", put(services::put_cluster))
+        .route("/catalog/service", get(catalog::service))
+        .route("/catalog/instances", any(catalog::instances))
+        .route("/catalog/services", get(catalog::services))
+        .route("/operator/metrics", get(operator::metrics))
+        .route("/operator/push/state", any(operator::pushes))
+        .route("/operator/servers", get(operator::servers))
+        .route(
+            "/operator/switches",
+            get(operator::switches).put(operator::set_switch),
+        );
+    Router::new().nest("/ns", ns)
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Self {
+        let status = rejection.status.try_into();
+        Self::new(status.unwrap_or_default(), rejection.text)
+    }
+}
+
+impl App {
+    /// Makes a change whose success is all that its client wants to know.
+    async fn change_naming(&self, change: Change) -> Result<&'static str, Refusal> {
+        match self.propose(change).await? {
+            Answer::Rejected(rejection) => Err(rejection.into()),
+            _ => Ok("ok"),
+        }
+    }
+}
+
+/// An answer in JSON.
+fn json(value: &impl Serialize) -> Result<Response, Refusal> {
+    let text = serde_json::to_string(value).map_err(Refusal::internal)?;
+    let kind = (header::CONTENT_TYPE, "application/json;charset=UTF-8");
+    Ok(([kind], text).into_response())
+}

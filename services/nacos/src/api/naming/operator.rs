@@ -1,0 +1,185 @@
+//! What operators ask the naming service.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use ringraft::Role;
+use serde::Serialize;
+
+use super::fields::Fields;
+use super::json;
+use crate::app::App;
+use crate::app::subscribers::Totals;
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+use crate::options::Address;
+use crate::store::naming::service::HealthChecker;
+use crate::store::naming::state::Change;
+use crate::store::naming::switches;
+use crate::store::naming::views::{HealthCheckerView, SwitchesView};
+
+/// Nacos's figures of this server, without those of its machine.
+pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Metrics<'a> {
+        status: &'a str,
+        /// Why the server is no member.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        reason: Option<String>,
+        service_count: usize,
+        instance_count: usize,
+        /// Changes of the log that this server has yet to apply.
+        raft_notify_task_count: u64,
+        /// The leader watches over all instances.
+        responsible_service_count: usize,
+        responsible_instance_count: usize,
+    }
+
+    let state = app.shared.state().naming.clone();
+    let status = app.node.status();
+    let by_operator = state.switches.overridden_server_status.as_deref();
+    let by_operator = by_operator.filter(|status| !status.is_empty());
+    let (services, instances) = (
+        state.services.len(),
+        state.ephemeral.len() + state.persistent.len(),
+    );
+    let is_leader = status.role == Role::Leader;
+    let by_itself = match status.leader {
+        None => "DOWN",
+        Some(_) if !app.is_serving() => "STARTING",
+        Some(_) => "UP",
+    };
+    let share = |count| if is_leader { count } else { 0 };
+    json(&Metrics {
+        status: match status.is_member {
+            true => by_operator.unwrap_or(by_itself),
+            false => "DOWN",
+        },
+        reason: status.why_not_member(),
+        service_count: services,
+        instance_count: instances,
+        raft_notify_task_count: status.committed.saturating_sub(status.applied),
+        responsible_service_count: share(services),
+        responsible_instance_count: share(instances),
+    })
+}
+
+pub(super) async fn switches(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    let switches = app.shared.state().naming.switches.clone();
+    json(&SwitchesView::new(&switches))
+}
+
+pub(super) async fn set_switch(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<&'static str, Refusal> {
+    let fields = Fields(&parameters);
+    let entry = fields.required("entry")?.to_owned();
+    let value = switches::plain_value(&entry, fields.text("value"))?.to_owned();
+    app.change_naming(Change::SetSwitch { entry, value }).await
+}
+
+/// All servers, for clients that look for another one.
+pub(super) async fn servers(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    struct Servers {
+        servers: Vec<Server>,
+    }
+
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Server {
+        ip: String,
+        port: u16,
+        state: &'static str,
+        extend_info: BTreeMap<&'static str, &'static str>,
+        address: String,
+        fail_access_cnt: u32,
+    }
+
+    let status = app.node.status();
+    // Only the leader knows who is silent.
+    let is_up = |id: u32| {
+        let mut peers = status.peers.iter();
+        peers
+            .find(|peer| peer.id.0 == id)
+            .is_none_or(|peer| peer.active)
+    };
+    let members = status.members.list.iter();
+    let all = members.filter_map(|member| {
+        let clients: Address = app.addresses(member).clients.parse().ok()?;
+        Some((is_up(member.id.0), clients))
+    });
+    let only_healthy = Fields(&parameters).is_set("healthy");
+    let wanted = all.filter(|(is_up, _)| *is_up || !only_healthy);
+    let servers = wanted.map(|(is_up, clients)| Server {
+        address: clients.to_string(),
+        ip: clients.host,
+        port: clients.port,
+        state: if is_up { "UP" } else { "DOWN" },
+        extend_info: BTreeMap::new(),
+        fail_access_cnt: 0,
+    });
+    json(&Servers {
+        servers: servers.collect(),
+    })
+}
+
+/// How many pushes were answered since the start of this server.
+pub(super) async fn pushes(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    struct Pushes {
+        succeed: u64,
+        total: u64,
+        ratio: f64,
+        reset: bool,
+    }
+
+    let Totals { sent, failed } = app.naming.subscribers.totals();
+    let succeed = sent.saturating_sub(failed);
+    json(&Pushes {
+        succeed,
+        total: sent,
+        ratio: succeed as f64 / sent.max(1) as f64,
+        reset: false,
+    })
+}
+
+pub(super) async fn hello(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    struct Hello {
+        msg: String,
+    }
+
+    app.as_member()?;
+    let services = app.shared.state().naming.services.len();
+    let port = app.options.listen.port;
+    json(&Hello {
+        msg: format!(
+            "Hello! I am Nacos-Naming and healthy! total services: raft {services}, local port:{port}"
+        ),
+    })
+}
+
+/// The kinds of health checks, each with its defaults.
+pub(super) async fn checkers() -> Result<Response, Refusal> {
+    let http = HealthChecker::Http {
+        path: String::new(),
+        headers: String::new(),
+        expected: 200,
+    };
+    let all = [
+        ("HTTP", &http),
+        ("NONE", &HealthChecker::None),
+        ("TCP", &HealthChecker::Tcp),
+    ];
+    json(&BTreeMap::from(
+        all.map(|(name, checker)| (name, HealthCheckerView(checker))),
+    ))
+}

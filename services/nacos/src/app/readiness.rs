@@ -1,0 +1,57 @@
+//! A server that has just started has applied only a part of what it and others had acknowledged before. Until it has caught up it does
+//! not say what it knows: clients would take a configuration for removed, or forget the instances of a service. The same holds while
+//! it is no member: it waits to join, was removed, or is excluded.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::http::StatusCode;
+use ringraft::{Consistency, ReadError};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::App;
+use crate::error::Refusal;
+use crate::options::LIMIT;
+
+/// Whether the server has caught up since it was started, or became a member again.
+#[derive(Debug, Default)]
+pub(crate) struct Readiness {
+    pub(crate) is_ready: AtomicBool,
+    pub(crate) has_caught_up: Notify,
+}
+
+impl App {
+    pub(crate) fn is_serving(&self) -> bool {
+        self.readiness.is_ready.load(Ordering::Acquire) && self.node.is_member()
+    }
+
+    /// Refuses what a server may answer only while it is a member.
+    pub(crate) fn as_member(&self) -> Result<(), Refusal> {
+        if self.node.is_member() {
+            return Ok(());
+        }
+        let Some(why) = self.node.status().why_not_member() else {
+            return Ok(());
+        };
+        let text = format!("server is DOWN now, please try again later! {why}");
+        Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text))
+    }
+
+    /// Waits until this server has applied all that was acknowledged before.
+    ///
+    /// # Errors
+    /// No majority has answered within the time that a change may take.
+    pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
+        match timeout(LIMIT, self.read_barrier()).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(Refusal::down()),
+        }
+    }
+
+    pub(crate) async fn read_barrier(&self) -> Result<(), ReadError> {
+        self.node
+            .read(b"", Consistency::Linearizable)?
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,454 @@
+//! Tells subscribers by UDP that a service has changed. A client subscribes with each list that it asks for with its `udpPort`, and has to
+//! ask again before the answer is out of date. So a lost datagram costs it some time, and nothing else.
+
+use std::collections::{HashMap, HashSet};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde::Serialize;
+
+use crate::store::indexed_map::Named;
+use crate::store::naming::service::{Service, ServiceKey};
+use crate::store::naming::state::State;
+use crate::store::naming::views::ListRequest;
+
+/// A service that changes all the time is pushed so often.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// A datagram without an answer is repeated after this time, then after twice this time, and no more.
+const RETRY: Duration = Duration::from_secs(1);
+const MAX_ATTEMPTS: u32 = 3;
+/// Longer ones are compressed.
+const MAX_PLAIN: usize = 1024;
+/// The most that UDP can carry. Subscribers of larger services find out when they ask.
+const MAX_DATAGRAM: usize = 65_507;
+/// Subscriptions that have ended are looked for so often.
+const SWEEP: Duration = Duration::from_secs(1);
+/// Further clients ask more often instead.
+const MAX_SUBSCRIPTIONS: usize = 100_000;
+
+/// Who is subscribed on this server, and what they know.
+#[derive(Debug, Default)]
+pub(crate) struct Subscribers(Mutex<Subscriptions>);
+
+#[derive(Debug, Default)]
+struct Subscriptions {
+    services: HashMap<ServiceKey, Watched>,
+    count: usize,
+    /// The services at the last look.
+    known: Named<ServiceKey, Arc<Service>>,
+    /// Something may be due although no service has changed.
+    has_work: bool,
+    swept: Option<Instant>,
+    /// The answers since the last look: from whom, to which push.
+    answers: HashSet<(SocketAddr, u64)>,
+    /// The last number of a push, by which clients acknowledge it.
+    last: u64,
+    totals: Totals,
+}
+
+#[derive(Debug, Default)]
+struct Watched {
+    subscribers: HashMap<Subscriber, Subscription>,
+    pushed: Option<Instant>,
+    /// All subscribers have got this revision, and have answered.
+    settled: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Subscriber {
+    pub(crate) addr: SocketAddr,
+    pub(crate) request: ListRequest,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    agent: Arc<str>,
+    asked: Instant,
+    /// The revision of the service that it has got.
+    revision: u64,
+    unanswered: Option<Push>,
+}
+
+#[derive(Clone, Debug)]
+struct Push {
+    number: u64,
+    datagram: Arc<[u8]>,
+    attempts: u32,
+    again: Instant,
+}
+
+/// Pushes since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) sent: u64,
+    pub(crate) failed: u64,
+}
+
+/// A subscriber, for operators.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SubscriberView {
+    addr_str: String,
+    agent: String,
+    app: &'static str,
+    ip: String,
+    namespace_id: String,
+    service_name: String,
+}
+
+type Datagram = (SocketAddr, Arc<[u8]>);
+
+impl Subscribers {
+    fn lock(&self) -> MutexGuard<'_, Subscriptions> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Subscribes a client, or renews its subscription. It gets an answer from `state`. `false`: there are too many.
+    pub(crate) fn subscribe(
+        &self,
+        subscriber: Subscriber,
+        agent: &str,
+        state: &State,
+        now: Instant,
+    ) -> bool {
+        let request = &subscriber.request;
+        let service = ServiceKey::new(&request.namespace, &request.service);
+        let subscription = Subscription {
+            agent: agent.into(),
+            asked: now,
+            revision: revision(state, &service),
+            unanswered: None,
+        };
+        let mut all = self.lock();
+        let all = &mut *all;
+        let watched = all.services.get_mut(&service);
+        let is_known = watched.is_some_and(|of| of.subscribers.contains_key(&subscriber));
+        if !is_known {
+            if all.count >= MAX_SUBSCRIPTIONS {
+                return false;
+            }
+            all.count += 1;
+        }
+        // The service may have changed meanwhile.
+        all.has_work = true;
+        let watched = all.services.entry(service).or_default();
+        watched.subscribers.insert(subscriber, subscription);
+        watched.settled = None;
+        true
+    }
+
+    /// A client has got a push.
+    pub(crate) fn acknowledge(&self, from: SocketAddr, number: u64) {
+        let mut all = self.lock();
+        if all.answers.len() < MAX_SUBSCRIPTIONS {
+            all.answers.insert((from, number));
+        }
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.lock().totals
+    }
+
+    pub(crate) fn of(&self, service: &ServiceKey) -> Vec<SubscriberView> {
+        let all = self.lock();
+        let watched = all.services.get(service);
+        let subscribers = watched.into_iter().flat_map(|of| &of.subscribers);
+        let views = subscribers.map(|(subscriber, subscription)| SubscriberView {
+            addr_str: subscriber.addr.to_string(),
+            agent: subscription.agent.to_string(),
+            app: "",
+            ip: subscriber.addr.ip().to_string(),
+            namespace_id: service.namespace.to_string(),
+            service_name: service.name.to_string(),
+        });
+        views.collect()
+    }
+
+    /// The datagrams to send now: of services that have changed, and those without an answer.
+    pub(crate) fn due(&self, state: &State, now: Instant, now_ms: u64) -> Vec<Datagram> {
+        let mut all = self.lock();
+        let all = &mut *all;
+        if all.services.is_empty() {
+            // A copy of the state would make the next changes copy what they touch.
+            all.known = Named::default();
+            return Vec::new();
+        }
+        let is_sweep = all
+            .swept
+            .is_none_or(|last| now.duration_since(last) >= SWEEP);
+        if !is_sweep && !all.has_work && all.known.ptr_eq(&state.services) {
+            return Vec::new();
+        }
+        if is_sweep {
+            all.swept = Some(now);
+        }
+        all.known = state.services.clone();
+        all.has_work = false;
+        let answers = std::mem::take(&mut all.answers);
+        let cache_millis = state.switches.default_push_cache_millis;
+        let max_silence = Duration::from_millis(cache_millis);
+        let mut due = Vec::new();
+        for (service, watched) in &mut all.services {
+            let revision = revision(state, service);
+            let is_settled = watched.settled == Some(revision);
+            if is_settled && !is_sweep {
+                continue;
+            }
+            let before = watched.subscribers.len();
+            let subscribers = &mut watched.subscribers;
+            subscribers.retain(|_, it| now.duration_since(it.asked) <= max_silence);
+            all.count -= before - subscribers.len();
+            if is_settled {
+                continue;
+            }
+            let may_push = watched
+                .pushed
+                .is_none_or(|last| now.duration_since(last) >= MIN_INTERVAL);
+            let (mut datagrams, mut has_work) = (HashMap::new(), false);
+            for (subscriber, subscription) in subscribers {
+                if subscription.revision != revision {
+                    if !may_push {
+                        has_work = true;
+                        continue;
+                    }
+                    if datagrams.is_empty() {
+                        all.last = (all.last + 1).max(now_ms * 1000);
+                        watched.pushed = Some(now);
+                    }
+                    let number = all.last;
+                    let datagram = datagrams.entry(&subscriber.request).or_insert_with(|| {
+                        encode(&subscriber.request, state, cache_millis, now_ms, number)
+                    });
+                    subscription.revision = revision;
+                    subscription.unanswered = datagram.clone().map(|datagram| Push {
+                        number,
+                        datagram,
+                        attempts: 0,
+                        again: now,
+                    });
+                    match datagram {
+                        Some(_) => all.totals.sent += 1,
+                        None => all.totals.failed += 1,
+                    }
+                }
+                let Some(push) = &mut subscription.unanswered else {
+                    continue;
+                };
+                if answers.contains(&(subscriber.addr, push.number)) {
+                    subscription.unanswered = None;
+                    continue;
+                }
+                if push.again <= now {
+                    if push.attempts == MAX_ATTEMPTS {
+                        subscription.unanswered = None;
+                        all.totals.failed += 1;
+                        continue;
+                    }
+                    push.attempts += 1;
+                    push.again = now + RETRY * push.attempts;
+                    due.push((subscriber.addr, push.datagram.clone()));
+                }
+                has_work = true;
+            }
+            watched.settled = (!has_work).then_some(revision);
+            all.has_work |= has_work;
+        }
+        all.services.retain(|_, of| !of.subscribers.is_empty());
+        due
+    }
+}
+
+/// 0 if there is no such service.
+fn revision(state: &State, service: &ServiceKey) -> u64 {
+    let service = state.services.get(service);
+    service.map_or(0, |service| service.revision)
+}
+
+/// The datagram with a list; `None` if it is too long.
+fn encode(
+    request: &ListRequest,
+    state: &State,
+    cache_millis: u64,
+    now_ms: u64,
+    number: u64,
+) -> Option<Arc<[u8]>> {
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Packet {
+        r#type: &'static str,
+        data: String,
+        last_ref_time: u64,
+    }
+
+    let list = request.answer(state, cache_millis, now_ms);
+    let packet = Packet {
+        r#type: "dom",
+        data: serde_json::to_string(&list).ok()?,
+        last_ref_time: number,
+    };
+    let mut bytes = serde_json::to_vec(&packet).ok()?;
+    if bytes.len() >= MAX_PLAIN {
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+        gzip.write_all(&bytes).ok()?;
+        bytes = gzip.finish().ok()?;
+    }
+    (bytes.len() <= MAX_DATAGRAM).then(|| bytes.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::store::naming::state::{Change, Settings};
+
+    struct Server {
+        state: State,
+        subscribers: Subscribers,
+        begin: Instant,
+    }
+
+    fn client(port: u16) -> Subscriber {
+        Subscriber {
+            addr: ([127, 0, 0, 1], port).into(),
+            request: ListRequest {
+                namespace: "public".into(),
+                service: "g@@s".into(),
+                clusters: String::new(),
+                healthy_only: false,
+                env: String::new(),
+                wants_full_names: false,
+                is_check: false,
+            },
+        }
+    }
+
+    impl Server {
+        fn new() -> Self {
+            Self {
+                state: State::default(),
+                subscribers: Subscribers::default(),
+                begin: Instant::now(),
+            }
+        }
+
+        fn at(&self, ms: u64) -> Instant {
+            self.begin + Duration::from_millis(ms)
+        }
+
+        fn subscribe(&self, port: u16, ms: u64) {
+            let now = self.at(ms);
+            let is_taken = self
+                .subscribers
+                .subscribe(client(port), "", &self.state, now);
+            assert!(is_taken);
+        }
+
+        /// Changes the service, whose metadata becomes that long.
+        fn change(&mut self, length: usize) {
+            let service = ServiceKey::new("public", "g@@s");
+            let settings = Settings {
+                protect_threshold: 0.0,
+                metadata: [("a".to_owned(), "b".repeat(length))].into(),
+                selector: None,
+            };
+            let create = Change::CreateService {
+                service: service.clone(),
+                settings: settings.clone(),
+            };
+            self.state.apply(create, 0);
+            self.state
+                .apply(Change::UpdateService { service, settings }, 0);
+        }
+
+        /// The ports that get a datagram.
+        fn due(&self, ms: u64) -> Vec<u16> {
+            let due = self.subscribers.due(&self.state, self.at(ms), 5);
+            let mut ports: Vec<u16> = due.iter().map(|(to, _)| to.port()).collect();
+            ports.sort_unstable();
+            ports
+        }
+    }
+
+    #[test]
+    fn subscribers_hear_of_a_change_once() {
+        let mut server = Server::new();
+        server.subscribe(1, 0);
+        server.subscribe(2, 0);
+        assert!(server.due(0).is_empty());
+        server.change(1);
+        server.subscribe(3, 10); // It asks after the change, and gets it at once.
+        assert_eq!(server.due(100), [1, 2]);
+        let number = server.subscribers.lock().last;
+        server.subscribers.acknowledge(client(1).addr, number);
+        server.subscribers.acknowledge(client(2).addr, number + 1);
+        assert_eq!(server.due(1100), [2]);
+        server.subscribe(2, 1200);
+        assert!(server.due(9000).is_empty());
+    }
+
+    #[test]
+    fn a_push_is_repeated_and_then_given_up() {
+        let mut server = Server::new();
+        server.subscribe(1, 0);
+        server.change(1);
+        let sent: Vec<u64> = (0..100)
+            .map(|at| at * 100)
+            .filter(|ms| !server.due(*ms).is_empty())
+            .collect();
+        assert_eq!(sent, [0, 1000, 3000]);
+        let totals = Totals { sent: 1, failed: 1 };
+        assert_eq!(server.subscribers.totals(), totals);
+    }
+
+    #[test]
+    fn a_client_that_does_not_ask_is_forgotten() {
+        let mut server = Server::new();
+        server.subscribe(1, 0);
+        server.subscribe(2, 5000);
+        server.due(10_001);
+        server.change(1);
+        assert_eq!(server.due(10_100), [2]);
+        server.due(16_000);
+        let all = server.subscribers.lock();
+        assert_eq!((all.count, all.services.len()), (0, 0));
+    }
+
+    #[test]
+    fn many_changes_are_one_push() {
+        let mut server = Server::new();
+        server.subscribe(1, 0);
+        let mut sent = 0;
+        for at in 0..30 {
+            server.change(at);
+            sent += server.due(at as u64 * 100).len();
+        }
+        assert_eq!(sent, 3);
+    }
+
+    #[test]
+    fn long_lists_are_compressed() {
+        let mut server = Server::new();
+        server.subscribe(1, 0);
+        let datagram = |server: &Server, ms| {
+            let due = server.subscribers.due(&server.state, server.at(ms), 5);
+            due.first().map(|(_, datagram)| datagram.clone())
+        };
+        server.change(1);
+        let short = datagram(&server, 0).unwrap();
+        let packet: Value = serde_json::from_slice(&short).unwrap();
+        assert_eq!(
+            (&packet["type"], &packet["lastRefTime"]),
+            (&"dom".into(), &5000.into())
+        );
+        let list: Value = serde_json::from_str(packet["data"].as_str().unwrap()).unwrap();
+        assert_eq!(list["cacheMillis"], 10_000);
+        server.change(5000);
+        let long = datagram(&server, 1000).unwrap();
+        assert!(long.starts_with(&[0x1f, 0x8b]) && long.len() < 1000);
+    }
+}

@@ -1,0 +1,233 @@
+//! The connection of a client, from its first request to its end.
+//!
+//! An answer may come before the client has sent its whole request: the body is too long, or the client may not send it. If the server
+//! closed the connection then, the bytes that still come would make the operating system reset it, and the client would never read the
+//! answer. So the server ends only its own side, and drops what comes until the client has closed the other.
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Bytes, HttpBody};
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, header};
+use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::graceful::Watcher;
+use hyper_util::service::TowerToHyperService;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{Sleep, sleep};
+
+use super::parameters::Peer;
+use super::readiness;
+use crate::app::App;
+
+/// How long a client may take to begin with TLS, and for the head of a request, and stay idle between two.
+pub(crate) const HEAD_LIMIT: Duration = Duration::from_secs(60);
+/// How long a client may leave an answer unread, or be gone without a word.
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+/// How long a client may go on sending a request that is answered already.
+const REST_LIMIT: Duration = Duration::from_secs(30);
+
+/// Sets the limits that the operating system keeps: for clients that are gone without a word, or do not read.
+pub(crate) fn prepare(stream: &TcpStream) -> io::Result<Peer> {
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new()
+        .with_time(SILENCE_LIMIT)
+        .with_interval(SILENCE_LIMIT / 3);
+    socket.set_tcp_keepalive(&keepalive)?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(SILENCE_LIMIT))?;
+    Ok(Peer(stream.peer_addr()?.ip()))
+}
+
+/// Answers the requests of a client.
+pub(crate) async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    peer: Peer,
+    (app, service): (Arc<App>, TowerToHyperService<Router>),
+    watcher: Watcher,
+) {
+    let unread = Arc::new(Unread::default());
+    let stream = Stream {
+        stream,
+        unread: unread.clone(),
+        end: None,
+    };
+    let service = service_fn(move |request: Request<Incoming>| {
+        let mut request = request.map(|body| Body::new(body, unread.clone()));
+        request.extensions_mut().insert(peer);
+        // Here and not in a layer of the router, which would take time for each request. The answer is not begun before it is awaited.
+        let unready = (!app.is_serving()).then(|| (app.clone(), request.uri().clone()));
+        let (answer, unread) = (service.call(request), unread.clone());
+        async move {
+            let refusal = match unready {
+                Some((app, uri)) => readiness::refusal(&app, uri.path()).await,
+                None => None,
+            };
+            let mut answer = match refusal {
+                Some(refusal) => refusal,
+                None => answer.await?,
+            };
+            forbid_scripts(answer.headers_mut());
+            if unread.body.load(Relaxed) {
+                let close = HeaderValue::from_static("close");
+                answer.headers_mut().insert(header::CONNECTION, close);
+            }
+            Ok::<_, std::convert::Infallible>(answer)
+        }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_LIMIT)
+        .max_buf_size(64 << 10)
+        .serve_connection(TokioIo::new(stream), service);
+    let _ = watcher.watch(connection).await; // Its client has gone, or has sent no HTTP.
+}
+
+/// Keeps a browser from running an answer. Answers contain what users have stored, also as HTML and XML, and they have the origin of the
+/// console, which keeps its token there. Only the console's own files come with another policy.
+fn forbid_scripts(headers: &mut HeaderMap) {
+    let sandbox = const { HeaderValue::from_static("sandbox; default-src 'none'") };
+    headers
+        .entry(header::CONTENT_SECURITY_POLICY)
+        .or_insert(sandbox);
+    // Otherwise a page could load a text as a script.
+    let as_declared = const { HeaderValue::from_static("nosniff") };
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, as_declared);
+}
+
+/// What of a client's requests was not read to its end.
+#[derive(Debug, Default)]
+struct Unread {
+    /// The body of the last request.
+    body: AtomicBool,
+    /// Bytes of a head, or of a body.
+    bytes: AtomicBool,
+}
+
+impl Unread {
+    fn set(&self, is_unread: bool) {
+        self.body.store(is_unread, Relaxed);
+        self.bytes.store(is_unread, Relaxed);
+    }
+}
+
+/// The body of a request.
+struct Body {
+    body: Incoming,
+    unread: Arc<Unread>,
+}
+
+impl Body {
+    fn new(body: Incoming, unread: Arc<Unread>) -> Self {
+        unread.set(!body.is_end_stream());
+        Self { body, unread }
+    }
+}
+
+impl HttpBody for Body {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if frame.is_none() || self.body.is_end_stream() {
+            self.unread.set(false);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Lets its client read the last answer before it closes.
+struct Stream<S> {
+    stream: S,
+    unread: Arc<Unread>,
+    /// Once this side has ended: when the other has to.
+    end: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        if buffer.filled().len() > before {
+            self.unread.bytes.store(true, Relaxed);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let end = match &mut this.end {
+            Some(end) => end,
+            None => {
+                ready!(Pin::new(&mut this.stream).poll_shutdown(context))?;
+                if !this.unread.bytes.load(Relaxed) {
+                    return Poll::Ready(Ok(()));
+                }
+                this.end.insert(Box::pin(sleep(REST_LIMIT)))
+            }
+        };
+        let mut dropped = [MaybeUninit::uninit(); 16 << 10];
+        while end.as_mut().poll(context).is_pending() {
+            let mut buffer = ReadBuf::uninit(&mut dropped);
+            ready!(Pin::new(&mut this.stream).poll_read(context, &mut buffer))?;
+            if buffer.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,7 @@
+//! What all routes have in common: connections, the parameters of requests, and the forms of answers.
+
+pub(crate) mod connection;
+pub(crate) mod parameters;
+mod readiness;
+pub(crate) mod responses;
+pub(crate) mod user;

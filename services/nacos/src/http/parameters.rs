@@ -1,0 +1,316 @@
+//! The parameters of a request, from its query string and its form together, as Nacos takes them.
+
+use std::borrow::Cow;
+use std::mem;
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequest, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use memchr::{memchr, memchr2};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use super::user::User;
+use crate::app::App;
+use crate::app::body_budget::BodyBudget;
+use crate::error::Refusal;
+
+/// The longest content of a configuration, as in Nacos.
+pub(crate) const MAX_CONTENT: usize = 10 << 20;
+/// The longest body of a request: a content in which each byte takes three, and the other parameters.
+const MAX_BODY: usize = 3 * MAX_CONTENT + (1 << 20);
+/// How long a client may take for its body.
+const BODY_LIMIT: Duration = Duration::from_secs(60);
+/// A parameter takes more memory than its text.
+const MAX_PARAMETERS: usize = 1_000;
+
+/// The IP address of a connection's other end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer(pub(crate) IpAddr);
+
+/// All that a client has sent.
+#[derive(Debug)]
+pub(crate) struct Parameters {
+    values: Vec<(String, String)>,
+    pub(crate) headers: HeaderMap,
+    /// The body, if it is no form.
+    pub(crate) body: Vec<u8>,
+    /// The client's address, as a proxy names it or as it is.
+    pub(crate) client: String,
+    /// Who has logged in, if that is needed.
+    pub(crate) user: Option<User>,
+    /// Returned to the budget with the parameters.
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+/// Parameters that were read before the request came to its handler.
+#[derive(Clone, Debug)]
+struct Known(Arc<Mutex<Option<Parameters>>>);
+
+impl Parameters {
+    /// Those of the head: the query string and the headers, which are taken out of it.
+    pub(crate) fn of_head(head: &mut Parts) -> Result<Self, Refusal> {
+        let mut parameters = Self {
+            values: Vec::new(),
+            client: client(&head.headers, head.extensions.get::<Peer>()),
+            user: None,
+            headers: mem::take(&mut head.headers),
+            body: Vec::new(),
+            _memory: None,
+        };
+        parameters.add(head.uri.query().unwrap_or_default().as_bytes())?;
+        Ok(parameters)
+    }
+
+    /// Hands these parameters to the handler of a request, whose body is read already.
+    pub(crate) fn attach_to(self, mut head: Parts) -> Request {
+        let known = Known(Arc::new(Mutex::new(Some(self))));
+        head.extensions.insert(known);
+        Request::from_parts(head, Body::empty())
+    }
+
+    /// A parameter; if it was sent more than once, its first value.
+    pub(crate) fn first(&self, name: &str) -> Option<&str> {
+        let mut values = self.values.iter().filter(|(is, _)| is == name);
+        values.next().map(|(_, value)| value.as_str())
+    }
+
+    /// A parameter; if it was sent more than once, its values with commas between them, as Nacos's configuration service gets it.
+    pub(crate) fn get(&self, name: &str) -> Option<Cow<'_, str>> {
+        let mut values = self.values.iter().filter(|(is, _)| is == name);
+        let mut joined = Cow::Borrowed(values.next()?.1.as_str());
+        for (_, value) in values {
+            let joined = joined.to_mut();
+            joined.push(',');
+            joined.push_str(value);
+        }
+        Some(joined)
+    }
+
+    /// A parameter that is there and not blank.
+    pub(crate) fn given(&self, name: &str) -> Option<Cow<'_, str>> {
+        self.get(name).filter(|value| !value.trim().is_empty())
+    }
+
+    /// Whether a parameter has this value.
+    pub(crate) fn is(&self, name: &str, value: &str) -> bool {
+        self.first(name) == Some(value)
+    }
+
+    /// A parameter that is a number.
+    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Refusal> {
+        let Some(value) = self.given(name) else {
+            return Ok(None);
+        };
+        value.trim().parse().map(Some).map_err(|_| {
+            Refusal::new(
+                StatusCode::BAD_REQUEST,
+                format!("caused: For input string: \"{value}\";"),
+            )
+        })
+    }
+
+    /// Adds a parameter that came in another way.
+    pub(crate) fn push(&mut self, name: String, value: String) {
+        self.values.push((name, value));
+    }
+
+    /// A parameter that has to be there.
+    pub(crate) fn required(&self, name: &str) -> Result<Cow<'_, str>, Refusal> {
+        self.get(name).ok_or_else(|| Refusal::missing(name))
+    }
+
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Reads a form. `form_urlencoded` does the same, and looks at each byte of a content several times.
+    fn add(&mut self, mut encoded: &[u8]) -> Result<(), Refusal> {
+        while !encoded.is_empty() {
+            let (pair, rest) = split(encoded, b'&');
+            encoded = rest;
+            if pair.is_empty() {
+                continue;
+            }
+            if self.values.len() == MAX_PARAMETERS {
+                let text = format!("more than {MAX_PARAMETERS} parameters");
+                return Err(Refusal::illegal(text));
+            }
+            let (name, value) = split(pair, b'=');
+            self.values.push((decode(name), decode(value)));
+        }
+        Ok(())
+    }
+}
+
+/// What is before and behind the first of these bytes.
+fn split(bytes: &[u8], by: u8) -> (&[u8], &[u8]) {
+    match memchr(by, bytes) {
+        Some(at) => (&bytes[..at], &bytes[at + 1..]),
+        None => (bytes, &[]),
+    }
+}
+
+/// The text of a name or a value in a form.
+fn decode(mut encoded: &[u8]) -> String {
+    let mut decoded = Vec::with_capacity(encoded.len());
+    while let Some(at) = memchr2(b'%', b'+', encoded) {
+        decoded.extend_from_slice(&encoded[..at]);
+        let digit = |at: usize| char::from(*encoded.get(at)?).to_digit(16);
+        let (byte, length) = match (encoded[at], digit(at + 1), digit(at + 2)) {
+            (b'%', Some(high), Some(low)) => ((high << 4 | low) as u8, 3),
+            (b'%', ..) => (b'%', 1),
+            _ => (b' ', 1),
+        };
+        decoded.push(byte);
+        encoded = &encoded[at + length..];
+    }
+    decoded.extend_from_slice(encoded);
+    String::from_utf8(decoded)
+        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+}
+
+impl FromRequest<Arc<App>> for Parameters {
+    type Rejection = Refusal;
+
+    async fn from_request(request: Request, app: &Arc<App>) -> Result<Self, Refusal> {
+        let (mut head, body) = request.into_parts();
+        if let Some(Known(known)) = head.extensions.get() {
+            let known = known.lock().unwrap_or_else(PoisonError::into_inner).take();
+            return known.ok_or_else(|| Refusal::internal("the request was read twice"));
+        }
+        let mut parameters = Self::of_head(&mut head)?;
+        let content_type = parameters.header(header::CONTENT_TYPE.as_str());
+        let is_form = content_type.is_none_or(|is| {
+            is.trim_start()
+                .to_ascii_lowercase()
+                .starts_with("application/x-www-form-urlencoded")
+        });
+        let (bytes, memory) = read_body(body, &app.bodies).await?;
+        parameters._memory = memory;
+        if is_form {
+            parameters.add(&bytes)?;
+        } else {
+            parameters.body = bytes;
+        }
+        Ok(parameters)
+    }
+}
+
+/// Who sent the request, as Nacos finds it out.
+fn client(headers: &HeaderMap, peer: Option<&Peer>) -> String {
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let forwarded = header("x-forwarded-for").and_then(|list| list.split(',').next());
+    let named = forwarded.or_else(|| header("x-real-ip")).map(str::trim);
+    match (named.filter(|name| !name.is_empty()), peer) {
+        (Some(name), _) => name.into(),
+        (None, Some(peer)) => peer.0.to_canonical().to_string(),
+        (None, None) => String::new(),
+    }
+}
+
+/// Reads a whole body. Memory is taken from the budget as the bytes come.
+///
+/// # Errors
+/// The body is too long or too slow, or all bodies together are too long.
+pub(crate) async fn read_body(
+    mut body: Body,
+    budget: &BodyBudget,
+) -> Result<(Vec<u8>, Option<OwnedSemaphorePermit>), Refusal> {
+    let too_long = || Refusal::illegal(format!("invalid content, over {MAX_CONTENT}"));
+    if body.size_hint().lower() > MAX_BODY as u64 {
+        return Err(too_long());
+    }
+    let mut bytes = Vec::new();
+    let mut memory: Option<OwnedSemaphorePermit> = None;
+    let read = async {
+        loop {
+            let next =
+                std::future::poll_fn(|context| std::pin::Pin::new(&mut body).poll_frame(context));
+            let frame = match next.await {
+                None => return Ok(()),
+                Some(frame) => frame.map_err(|error| Refusal::illegal(error.to_string()))?,
+            };
+            let Ok(data) = frame.into_data() else {
+                continue;
+            };
+            let length = bytes.len() + data.len();
+            if length > MAX_BODY {
+                return Err(too_long());
+            }
+            // The text of the parameters, and the body while they are parsed.
+            let has = memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+            let needs = (2 * length).div_ceil(1 << 10);
+            if needs > has {
+                let more = budget.take_more(has, needs)?;
+                match &mut memory {
+                    Some(memory) => memory.merge(more),
+                    None => memory = Some(more),
+                }
+            }
+            bytes.extend_from_slice(&data);
+        }
+    };
+    match timeout(BODY_LIMIT, read).await {
+        Ok(outcome) => outcome?,
+        Err(_) => {
+            let text = "the body of the request took too long";
+            return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, text));
+        }
+    }
+    Ok((bytes, memory))
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing {
+    use super::*;
+
+    /// A form that is accepted, and means the same when it is written again.
+    pub(crate) fn form(bytes: &[u8]) -> Option<Parameters> {
+        let read = |bytes: &[u8]| {
+            let mut head = Request::new(()).into_parts().0;
+            let mut parameters = Parameters::of_head(&mut head).ok()?;
+            parameters.add(bytes).ok()?;
+            Some(parameters)
+        };
+        let parameters = read(bytes)?;
+        let expected = form_urlencoded::parse(bytes).into_owned();
+        assert!(expected.eq(parameters.values.iter().cloned()));
+        let mut again = form_urlencoded::Serializer::new(String::new());
+        let again = again.extend_pairs(&parameters.values).finish();
+        let again = read(again.as_bytes()).map(|again| again.values);
+        assert_eq!(again.as_ref(), Some(&parameters.values));
+        Some(parameters)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::app::body_budget::RESERVED_KIB;
+
+    #[tokio::test]
+    async fn bodies_share_their_memory_and_return_it() {
+        let budget = BodyBudget::new(10);
+        let read = |kib: usize| read_body(Body::from(vec![0; kib << 10]), &budget);
+        let (body, memory) = read(4).await.expect("there is room");
+        assert_eq!(body.len(), 4 << 10);
+        let refused = read(2).await.expect_err("there is none");
+        assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE);
+        drop(memory);
+        assert!(read(5).await.is_ok());
+        // Long ones leave a part for short ones.
+        let budget = BodyBudget::new(RESERVED_KIB + 1_000);
+        let long = budget.take(1_000 << 10).expect("there is room");
+        assert!(budget.take(200 << 10).is_err() && budget.take(100 << 10).is_ok());
+        drop(long);
+        assert!(budget.take(200 << 10).is_ok());
+        let long = read_body(Body::from(vec![0; MAX_BODY + 1]), &budget).await;
+        assert_eq!(long.expect_err("too long").status, StatusCode::BAD_REQUEST);
+    }
+}

@@ -1,0 +1,141 @@
+//! Answers to clients in Nacos's forms.
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use time::OffsetDateTime;
+use time::format_description::BorrowedFormatItem;
+use time::macros::format_description;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::app::App;
+use crate::error::Refusal;
+
+/// Shorter answers are not counted.
+const SMALL: usize = 64 << 10;
+
+/// Nacos's envelope of some answers.
+#[derive(Debug, Serialize)]
+pub(crate) struct RestResult<T> {
+    pub(crate) code: u32,
+    pub(crate) message: Option<String>,
+    pub(crate) data: Option<T>,
+}
+
+impl<T> RestResult<T> {
+    pub(crate) fn success(data: T) -> Self {
+        Self::new(200, None, Some(data))
+    }
+
+    pub(crate) fn new(code: u32, message: Option<&str>, data: Option<T>) -> Self {
+        let message = message.map(Into::into);
+        Self {
+            code,
+            message,
+            data,
+        }
+    }
+}
+
+/// Bytes whose memory is taken from the budget for bodies until they are sent.
+struct Held {
+    bytes: Vec<u8>,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// A text that is also part of the state.
+struct Text(Arc<str>);
+
+impl AsRef<[u8]> for Text {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}
+
+impl App {
+    /// An answer in JSON.
+    ///
+    /// # Errors
+    /// There is no memory for it now.
+    pub(crate) fn json(&self, value: &impl Serialize) -> Result<Response, Refusal> {
+        let bytes = serde_json::to_vec(value).map_err(Refusal::internal)?;
+        let content_type = [(header::CONTENT_TYPE, "application/json;charset=UTF-8")];
+        Ok((content_type, self.body(bytes)?).into_response())
+    }
+
+    /// The body of an answer. A long one takes memory from the budget until its client has it.
+    ///
+    /// # Errors
+    /// There is no memory for it now.
+    pub(crate) fn body(&self, bytes: Vec<u8>) -> Result<Body, Refusal> {
+        let memory = match bytes.len() {
+            0..=SMALL => None,
+            length => Some(self.bodies.take(length)?),
+        };
+        let _memory = memory;
+        Ok(Bytes::from_owner(Held { bytes, _memory }).into())
+    }
+}
+
+/// The body of an answer that is part of the state, without a copy.
+pub(crate) fn text(text: &Arc<str>) -> Body {
+    Bytes::from_owner(Text(text.clone())).into()
+}
+
+fn date(ms: u64, format: &[BorrowedFormatItem<'_>]) -> String {
+    let date = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
+    // Later than the year 9999, only a number is left.
+    let text = date.map(|date| date.format(format).unwrap_or_default());
+    text.unwrap_or_else(|_| ms.to_string())
+}
+
+/// For headers: `Thu, 01 Jan 1970 00:00:00 GMT`.
+pub(crate) fn http_date(ms: u64) -> String {
+    date(
+        ms,
+        format_description!(
+            "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
+        ),
+    )
+}
+
+/// As Nacos writes it in JSON: `1970-01-01T00:00:00.000+0000`.
+pub(crate) fn json_date(ms: u64) -> String {
+    date(
+        ms,
+        format_description!(
+            "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]+0000"
+        ),
+    )
+}
+
+/// For names of files: `19700101000000`.
+pub(crate) fn file_date(ms: u64) -> String {
+    date(
+        ms,
+        format_description!("[year][month][day][hour][minute][second]"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dates_have_the_forms_that_clients_expect() {
+        let ms = 784_111_777_042;
+        assert_eq!(http_date(ms), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(json_date(ms), "1994-11-06T08:49:37.042+0000");
+        assert_eq!(file_date(ms), "19941106084937");
+        assert_eq!(json_date(u64::MAX), u64::MAX.to_string());
+    }
+}

@@ -1,0 +1,13 @@
+//! Configurations: published by anyone, read by clients, who are told when they change.
+
+pub(crate) mod content;
+pub(crate) mod history;
+pub(crate) mod key;
+pub(crate) mod listeners;
+#[cfg(test)]
+pub(crate) mod simulation;
+pub(crate) mod source;
+pub(crate) mod state;
+
+pub(crate) use listeners::Listeners;
+pub(crate) use state::{Answer, Change, State};

@@ -1,0 +1,494 @@
+//! The configurations and namespaces, as a function of their changes.
+
+use std::collections::{BTreeMap, HashMap as Counts};
+use std::mem;
+use std::sync::Arc;
+
+use imbl::{HashMap, OrdMap};
+use serde::{Deserialize, Serialize};
+
+use super::content::{Content, Kind};
+use super::history::{History, Operation, Record};
+use super::key::Key;
+use super::source::{Source, in_order};
+use crate::digest::{Sum, hash};
+
+/// What describes a configuration, beside its content. `None` leaves it as it is.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) app_name: Option<Arc<str>>,
+    pub(crate) desc: Option<String>,
+    pub(crate) usage: Option<String>,
+    pub(crate) effect: Option<String>,
+    pub(crate) schema: Option<String>,
+    /// Separated by commas.
+    pub(crate) tags: Option<String>,
+}
+
+/// A configuration with its content for everybody.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Config {
+    pub(crate) id: u64,
+    pub(crate) content: Content,
+    pub(crate) kind: Kind,
+    pub(crate) description: Description,
+    pub(crate) created_by: Source,
+    pub(crate) created_ms: u64,
+    pub(crate) modified_ms: u64,
+}
+
+impl Config {
+    /// Publishes another content, and returns the old one. What the new description leaves out stays.
+    fn replace(
+        &mut self,
+        content: Content,
+        kind: Kind,
+        description: Description,
+        time_ms: u64,
+    ) -> Content {
+        let Description {
+            app_name,
+            desc,
+            usage,
+            effect,
+            schema,
+            tags,
+        } = description;
+        let is = &mut self.description;
+        if app_name.is_some() {
+            is.app_name = app_name;
+        }
+        for (is, new) in [
+            (&mut is.desc, desc),
+            (&mut is.usage, usage),
+            (&mut is.effect, effect),
+            (&mut is.schema, schema),
+            (&mut is.tags, tags),
+        ] {
+            if new.is_some() {
+                *is = new;
+            }
+        }
+        self.kind = kind;
+        self.modified_ms = time_ms;
+        mem::replace(&mut self.content, content)
+    }
+}
+
+/// A content for some clients.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Variant {
+    pub(crate) content: Content,
+    pub(crate) modified_ms: u64,
+}
+
+/// All that is published under one name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Published {
+    pub(crate) main: Option<Config>,
+    /// For clients that name this tag.
+    pub(crate) tags: BTreeMap<String, Variant>,
+    pub(crate) beta: Option<Box<Beta>>,
+    /// The number of its last change in the history; 0 without one.
+    pub(super) last_change: u64,
+}
+
+/// A content that is tried on some clients first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Beta {
+    /// The addresses of the clients, separated by commas.
+    pub(crate) ips: String,
+    pub(crate) variant: Variant,
+    pub(crate) app_name: Option<Arc<str>>,
+}
+
+/// Which of the contents under one name a client gets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Selected<'a> {
+    Main(&'a Config),
+    Tag(&'a str, &'a Variant),
+    Beta(&'a Variant),
+}
+
+impl<'a> Selected<'a> {
+    pub(crate) fn content(self) -> &'a Content {
+        match self {
+            Self::Main(config) => &config.content,
+            Self::Tag(_, variant) | Self::Beta(variant) => &variant.content,
+        }
+    }
+
+    pub(crate) fn modified_ms(self) -> u64 {
+        match self {
+            Self::Main(config) => config.modified_ms,
+            Self::Tag(_, variant) | Self::Beta(variant) => variant.modified_ms,
+        }
+    }
+}
+
+impl Published {
+    /// The content for a client at this address, which names this tag.
+    pub(crate) fn select(&self, ip: &str, tag: Option<&str>) -> Option<Selected<'_>> {
+        let beta = self.beta.as_ref();
+        if let Some(beta) = beta.filter(|beta| beta.ips.split(',').any(|is| is.trim() == ip)) {
+            return Some(Selected::Beta(&beta.variant));
+        }
+        let tagged = tag.and_then(|tag| self.tags.get_key_value(tag));
+        match tagged {
+            Some((tag, variant)) => Some(Selected::Tag(tag, variant)),
+            None => self.main.as_ref().map(Selected::Main),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.main.is_none() && self.tags.is_empty() && self.beta.is_none()
+    }
+
+    fn publish(&mut self, publish: Publish, time_ms: u64, ids: &mut Ids, history: &mut History) {
+        let Publish {
+            key,
+            target,
+            content,
+            kind,
+            description,
+            source,
+            policy: _,
+        } = publish;
+        let variant = |content| Variant {
+            content,
+            modified_ms: time_ms,
+        };
+        match target {
+            Target::Everybody => {
+                let (operation, config, content, app_name) = match &mut self.main {
+                    Some(config) => {
+                        let app_name = config.description.app_name.clone();
+                        let old = config.replace(content, kind, description, time_ms);
+                        (Operation::Update, config.id, old, app_name)
+                    }
+                    None => {
+                        let config = self.main.insert(Config {
+                            id: ids.next(&key),
+                            content,
+                            kind,
+                            description,
+                            created_by: source.clone(),
+                            created_ms: time_ms,
+                            modified_ms: time_ms,
+                        });
+                        // Its first content.
+                        let app_name = config.description.app_name.clone();
+                        (Operation::Insert, 0, config.content.clone(), app_name)
+                    }
+                };
+                self.last_change = history.add(Record {
+                    key,
+                    config,
+                    operation,
+                    content,
+                    app_name,
+                    source,
+                    time_ms,
+                    before: self.last_change,
+                });
+            }
+            Target::Tag(tag) => {
+                self.tags.insert(tag, variant(content));
+            }
+            Target::Beta(ips) => {
+                self.beta = Some(Box::new(Beta {
+                    ips,
+                    variant: variant(content),
+                    app_name: description.app_name,
+                }));
+            }
+        }
+    }
+}
+
+/// Whose content a change concerns.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Target {
+    Everybody,
+    Tag(String),
+    /// The addresses, when it is published.
+    Beta(String),
+}
+
+/// What an import does with a configuration that exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Policy {
+    Abort,
+    Skip,
+    Overwrite,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Publish {
+    pub(crate) key: Key,
+    pub(crate) target: Target,
+    pub(crate) content: Content,
+    pub(crate) kind: Kind,
+    pub(crate) description: Description,
+    pub(crate) source: Source,
+    pub(crate) policy: Policy,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Publish(Box<Publish>),
+    Remove {
+        key: Key,
+        target: Target,
+        source: Source,
+    },
+    RemoveIds {
+        ids: Vec<u64>,
+        source: Source,
+    },
+    AddNamespace {
+        id: Arc<str>,
+        namespace: Namespace,
+    },
+    EditNamespace {
+        id: Arc<str>,
+        namespace: Namespace,
+    },
+    RemoveNamespace {
+        id: Arc<str>,
+    },
+}
+
+/// Whether the change was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    Done,
+    /// It exists already, or does not exist.
+    Refused,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Namespace {
+    pub(crate) name: String,
+    pub(crate) description: Option<String>,
+}
+
+/// A name under which something was published or removed, with what is there now.
+pub(crate) type News = Vec<(Key, Option<Arc<Published>>)>;
+
+/// All names are in no order: to keep one takes a comparison with many others for each new name. Lists sort what they show.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Stored")]
+pub(crate) struct State {
+    #[serde(serialize_with = "in_order")]
+    published: HashMap<Key, Arc<Published>>,
+    ids: Ids,
+    history: History,
+    namespaces: OrdMap<Arc<str>, Namespace>,
+    /// Of `published`.
+    #[serde(skip)]
+    sum: Sum,
+}
+
+/// What a snapshot has of the state.
+#[derive(Deserialize)]
+struct Stored {
+    published: HashMap<Key, Arc<Published>>,
+    ids: Ids,
+    history: History,
+    namespaces: OrdMap<Arc<str>, Namespace>,
+}
+
+impl From<Stored> for State {
+    fn from(stored: Stored) -> Self {
+        Self {
+            sum: Sum::of(stored.published.iter()),
+            published: stored.published,
+            ids: stored.ids,
+            history: stored.history,
+            namespaces: stored.namespaces,
+        }
+    }
+}
+
+/// The ids of all configurations.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Ids {
+    keys: OrdMap<u64, Key>,
+    last: u64,
+}
+
+impl Ids {
+    fn next(&mut self, key: &Key) -> u64 {
+        self.last += 1;
+        self.keys.insert(self.last, key.clone());
+        self.last
+    }
+}
+
+impl State {
+    pub(crate) fn get(&self, key: &Key) -> Option<&Arc<Published>> {
+        self.published.get(key)
+    }
+
+    /// The configuration under this name for everybody.
+    pub(crate) fn config(&self, key: &Key) -> Option<&Config> {
+        self.get(key)?.main.as_ref()
+    }
+
+    #[cfg(test)]
+    pub(super) fn id_count(&self) -> usize {
+        self.ids.keys.len()
+    }
+
+    /// Of all names that are published.
+    #[cfg(test)]
+    pub(super) fn last_changes(&self) -> impl Iterator<Item = u64> {
+        self.published.values().map(|it| it.last_change)
+    }
+
+    pub(crate) fn by_id(&self, id: u64) -> Option<(&Key, &Config)> {
+        let key = self.ids.keys.get(&id)?;
+        Some((key, self.config(key)?))
+    }
+
+    /// All configurations, in no order.
+    pub(crate) fn configs(&self) -> impl Iterator<Item = (&Key, &Config)> {
+        let all = self.published.iter();
+        all.filter_map(|(key, published)| Some((key, published.main.as_ref()?)))
+    }
+
+    /// How many configurations each tenant has.
+    pub(crate) fn counts(&self) -> Counts<&str, usize> {
+        let mut counts = Counts::new();
+        for (key, _) in self.configs() {
+            *counts.entry(key.tenant()).or_default() += 1;
+        }
+        counts
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// The changes of a configuration, the newest first.
+    pub(crate) fn changes_of(&self, key: &Key) -> impl Iterator<Item = (u64, &Arc<Record>)> {
+        let last = match self.get(key) {
+            Some(published) => published.last_change,
+            None => self.history.last_of_removed(key),
+        };
+        self.history.back_from(last)
+    }
+
+    pub(crate) fn namespaces(&self) -> &OrdMap<Arc<str>, Namespace> {
+        &self.namespaces
+    }
+
+    /// Differs if the state does. Ids and history count by their numbers: they follow from what was published.
+    pub(crate) fn digest(&self) -> u64 {
+        let numbers = (self.ids.last, self.ids.keys.len(), self.history.last());
+        hash(&(self.sum, numbers, &self.namespaces))
+    }
+
+    /// Makes a change at this time.
+    pub(crate) fn apply(&mut self, change: Change, time_ms: u64) -> (Answer, News) {
+        match change {
+            Change::Publish(publish) => self.publish(*publish, time_ms),
+            Change::Remove {
+                key,
+                target,
+                source,
+            } => (Answer::Done, self.remove(key, &target, source, time_ms)),
+            Change::RemoveIds { ids, source } => {
+                let mut news = News::new();
+                for id in ids {
+                    if let Some(key) = self.ids.keys.get(&id).cloned() {
+                        let removed = self.remove(key, &Target::Everybody, source.clone(), time_ms);
+                        news.extend(removed);
+                    }
+                }
+                (Answer::Done, news)
+            }
+            Change::AddNamespace { id, .. } if self.namespaces.contains_key(&id) => {
+                (Answer::Refused, News::new())
+            }
+            Change::EditNamespace { id, .. } if !self.namespaces.contains_key(&id) => {
+                (Answer::Refused, News::new())
+            }
+            Change::AddNamespace { id, namespace } | Change::EditNamespace { id, namespace } => {
+                self.namespaces.insert(id, namespace);
+                (Answer::Done, News::new())
+            }
+            // As in Nacos, the configurations stay.
+            Change::RemoveNamespace { id } => {
+                self.namespaces.remove(&id);
+                (Answer::Done, News::new())
+            }
+        }
+    }
+
+    fn publish(&mut self, publish: Publish, time_ms: u64) -> (Answer, News) {
+        let (key, ids, history) = (publish.key.clone(), &mut self.ids, &mut self.history);
+        let published = match self.published.get_mut(&key) {
+            Some(published) => {
+                let replaces =
+                    published.main.is_some() && matches!(publish.target, Target::Everybody);
+                if replaces && publish.policy != Policy::Overwrite {
+                    return (Answer::Refused, News::new());
+                }
+                self.sum.remove(&(&key, &*published));
+                Arc::make_mut(published).publish(publish, time_ms, ids, history);
+                published.clone()
+            }
+            None => {
+                let mut published = Published {
+                    last_change: history.take_last_of_removed(&key),
+                    ..Published::default()
+                };
+                published.publish(publish, time_ms, ids, history);
+                let published = Arc::new(published);
+                self.published.insert(key.clone(), published.clone());
+                published
+            }
+        };
+        self.sum.add(&(&key, &published));
+        (Answer::Done, vec![(key, Some(published))])
+    }
+
+    fn remove(&mut self, key: Key, target: &Target, source: Source, time_ms: u64) -> News {
+        let Some(published) = self.get(&key) else {
+            return News::new();
+        };
+        let mut published = (**published).clone();
+        self.sum.remove(&(&key, &published));
+        match target {
+            Target::Everybody => {
+                if let Some(config) = published.main.take() {
+                    self.ids.keys.remove(&config.id);
+                    published.last_change = self.history.add(Record {
+                        key: key.clone(),
+                        config: config.id,
+                        operation: Operation::Delete,
+                        app_name: config.description.app_name,
+                        content: config.content,
+                        source,
+                        time_ms,
+                        before: published.last_change,
+                    });
+                }
+            }
+            Target::Tag(tag) => drop(published.tags.remove(tag)),
+            Target::Beta { .. } => published.beta = None,
+        }
+        if published.is_empty() {
+            self.published.remove(&key);
+            self.history
+                .keep_last_of_removed(&key, published.last_change);
+            return vec![(key, None)];
+        }
+        self.sum.add(&(&key, &published));
+        let published = Arc::new(published);
+        self.published.insert(key.clone(), published.clone());
+        vec![(key, Some(published))]
+    }
+}

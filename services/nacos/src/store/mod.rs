@@ -1,0 +1,13 @@
+//! The replicated state, and the changes of it that the log contains. It knows nothing of HTTP.
+
+pub(crate) mod access;
+pub(crate) mod command;
+pub(crate) mod config;
+pub(crate) mod indexed_map;
+pub(crate) mod machine;
+pub(crate) mod naming;
+pub(crate) mod pattern;
+pub(crate) mod raftcore;
+pub(crate) mod servers;
+#[cfg(test)]
+mod simulation;

@@ -1,0 +1,12 @@
+//! Services and their instances.
+
+pub(crate) mod clock;
+pub(crate) mod names;
+pub(crate) mod service;
+#[cfg(test)]
+pub(crate) mod simulation;
+pub(crate) mod state;
+pub(crate) mod switches;
+pub(crate) mod views;
+
+pub(crate) use state::{Answer, Change, State};

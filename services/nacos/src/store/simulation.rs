@@ -1,0 +1,50 @@
+//! The state machine in simulated clusters, with crashes, partitions and snapshots.
+
+use std::sync::Arc;
+
+use ringraft::sim::{Cluster, Rng};
+
+use super::command::Change;
+use super::machine::{Machine, Shared, State};
+use super::{config, naming, raftcore};
+
+fn datum(random: &mut Rng) -> raftcore::Change {
+    let key = random.below(3).to_string().into();
+    match random.below(3) {
+        0 => raftcore::Change::Delete { key },
+        value => {
+            let value = value.to_string().into();
+            raftcore::Change::Put { key, value }
+        }
+    }
+}
+
+fn command(random: &mut Rng) -> Vec<u8> {
+    let change: Change = match random.below(7) {
+        0 => datum(random).into(),
+        1..4 => config::simulation::change(random).into(),
+        _ => naming::simulation::change(random).into(),
+    };
+    let mut encoded = postcard::to_stdvec(&change).expect("memory takes it");
+    // A later version, or damage: it changes nothing, on any server.
+    if random.below(20) == 0 {
+        let at = random.below(encoded.len() as u64) as usize;
+        encoded[at] ^= 0x80;
+    }
+    encoded
+}
+
+#[test]
+fn all_servers_have_the_same_state_whatever_fails() {
+    Cluster::new(|| Machine::new(Arc::new(Shared::default())), command)
+        .invariant(|machine| {
+            let state = machine.state();
+            let bytes = postcard::to_stdvec(&*state).expect("memory takes it");
+            let restored: State = postcard::from_bytes(&bytes).expect("it was written");
+            if restored.digest() != state.digest() {
+                return Err("the digest differs from that of a snapshot".into());
+            }
+            state.config.check().and_then(|()| state.naming.check())
+        })
+        .check(0..5);
+}

@@ -1,0 +1,102 @@
+//! Removes services that nobody uses: they have had no instance for some time, and their owner has set nothing. Otherwise each name that was
+//! ever used would stay.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringraft::Role;
+use tokio::time::sleep;
+
+use super::leases::decide;
+use crate::app::App;
+use crate::store::naming::service::{Cluster, Service, ServiceKey};
+use crate::store::naming::state::{Change, State};
+
+/// The leader looks for such services so often.
+const PERIOD: Duration = Duration::from_secs(10);
+/// How long they stay. In Nacos it is about two minutes.
+const AGE: Duration = Duration::from_secs(120);
+/// Most services that one change removes.
+const MAX_SERVICES: usize = 1000;
+
+/// The services without use, with their revision, and since when the leader knows them so.
+#[derive(Debug, Default)]
+struct Unused(HashMap<ServiceKey, (u64, Instant)>);
+
+impl Unused {
+    /// Returns those whose time is over.
+    fn check(&mut self, state: &State, now: Instant) -> Vec<(ServiceKey, u64)> {
+        let mut before = std::mem::take(&mut self.0);
+        for (key, service) in state.services.iter().filter(|(_, it)| is_unused(it)) {
+            let since = match before.remove(key) {
+                Some((revision, since)) if revision == service.revision => since,
+                _ => now,
+            };
+            self.0.insert(key.clone(), (service.revision, since));
+        }
+        let over = self
+            .0
+            .iter()
+            .filter(|(_, (_, since))| now.duration_since(*since) >= AGE);
+        let over = over.map(|(key, (revision, _))| (key.clone(), *revision));
+        over.take(MAX_SERVICES).collect()
+    }
+}
+
+fn is_unused(service: &Service) -> bool {
+    service.instances.is_empty()
+        && service.protect_threshold == 0.0
+        && service.metadata.is_empty()
+        && service.selector.is_none()
+        && service
+            .clusters
+            .values()
+            .all(|it| **it == Cluster::default())
+}
+
+/// Removes them while this server leads. Runs as long as the server.
+pub(crate) async fn keep(app: Arc<App>) {
+    let (mut unused, watch) = (Unused::default(), app.node.watch());
+    loop {
+        sleep(PERIOD).await;
+        if watch.state().role != Role::Leader {
+            unused = Unused::default();
+            continue;
+        }
+        let state = app.shared.state().naming.clone();
+        let over = unused.check(&state, Instant::now());
+        if !over.is_empty() {
+            decide(&app.node, Change::RemoveEmpty(over)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::naming::state::Settings;
+
+    #[test]
+    fn a_service_without_instances_and_settings_goes_after_some_time() {
+        let (mut state, mut unused, begin) = (State::default(), Unused::default(), Instant::now());
+        let create = |name, protect_threshold| Change::CreateService {
+            service: ServiceKey::new("public", name),
+            settings: Settings {
+                protect_threshold,
+                metadata: Default::default(),
+                selector: None,
+            },
+        };
+        state.apply(create("g@@set", 0.5), 0);
+        state.apply(create("g@@a", 0.0), 0);
+        assert!(unused.check(&state, begin).is_empty());
+        state.apply(create("g@@b", 0.0), 0);
+        assert!(unused.check(&state, begin + AGE / 2).is_empty());
+        let over = unused.check(&state, begin + AGE);
+        assert_eq!(over.len(), 1);
+        state.apply(Change::RemoveEmpty(over), 0);
+        let names: Vec<_> = state.services.keys().map(|key| &*key.name).collect();
+        assert_eq!(names, ["g@@b", "g@@set"]);
+    }
+}

@@ -1,0 +1,386 @@
+//! Checks persistent instances, which send no beats: the leader connects to each, or asks it by HTTP. Only changes of their health go into
+//! the log.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::http::{Request, header};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use imbl::OrdMap;
+use ringraft::Role;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use super::leases::decide;
+use crate::app::App;
+use crate::store::naming::service::{Cluster, HealthChecker, InstanceKey};
+use crate::store::naming::state::{Change, Place, State};
+use crate::store::naming::switches::HealthParameters;
+
+/// Instances whose time has come are looked for so often.
+const PERIOD: Duration = Duration::from_millis(100);
+/// How long an instance may take for a connection, and for an answer.
+const LIMIT: Duration = Duration::from_millis(500);
+/// Checks under way. Others wait for them.
+const MAX_CHECKS: usize = 256;
+
+/// When each persistent instance is checked next, and what was found.
+#[derive(Debug, Default)]
+struct Checks {
+    checks: HashMap<u64, Check>,
+    /// The instances that `checks` has.
+    known: OrdMap<u64, Place>,
+    running: usize,
+}
+
+#[derive(Debug)]
+struct Check {
+    due: Instant,
+    /// Grows with the time that checks take.
+    interval: Duration,
+    /// So many results in a row were other than the instance's health.
+    others: u32,
+}
+
+/// A check to make.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Job {
+    registration: u64,
+    ip: Arc<str>,
+    port: u16,
+    http: Option<Http>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Http {
+    path: String,
+    headers: String,
+    expected: u16,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Good,
+    Bad,
+    /// Nobody listens there.
+    Refused,
+}
+
+impl Checks {
+    /// The checks whose time has come, as far as there is room.
+    fn due(&mut self, state: &State, now: Instant) -> Vec<Job> {
+        self.follow(state, now);
+        if !state.switches.health_check_enabled {
+            return Vec::new();
+        }
+        let room = MAX_CHECKS - self.running;
+        let mut due = Vec::new();
+        for (registration, check) in &mut self.checks {
+            if due.len() == room {
+                break;
+            }
+            if check.due > now {
+                continue;
+            }
+            check.due = now + check.interval;
+            let place = state.persistent.get(registration);
+            due.extend(place.and_then(|place| job(state, *registration, place)));
+        }
+        self.running += due.len();
+        due
+    }
+
+    /// New instances are checked soon, and those that are gone no more.
+    fn follow(&mut self, state: &State, now: Instant) {
+        if self.known.ptr_eq(&state.persistent) {
+            return;
+        }
+        self.known = state.persistent.clone();
+        let known = &self.known;
+        self.checks
+            .retain(|registration, _| known.contains_key(registration));
+        for registration in known.keys() {
+            self.checks.entry(*registration).or_insert_with(|| Check {
+                // Spread over a second.
+                due: now + Duration::from_millis(registration % 1000),
+                interval: Duration::from_secs(2),
+                others: 0,
+            });
+        }
+    }
+
+    /// Takes the result of a check. Returns the health of the instance if it has changed.
+    fn finish(
+        &mut self,
+        state: &State,
+        job: &Job,
+        outcome: Outcome,
+        took: Duration,
+    ) -> Option<(u64, bool)> {
+        self.running -= 1;
+        let check = self.checks.get_mut(&job.registration)?;
+        let instance = state.instance(state.persistent.get(&job.registration)?)?;
+        let parameters = match job.http {
+            Some(_) => state.switches.http_health_params,
+            None => state.switches.tcp_health_params,
+        };
+        check.interval = next_interval(parameters, check.interval, outcome, took);
+        let is_good = outcome == Outcome::Good;
+        if is_good == instance.is_healthy {
+            check.others = 0;
+            return None;
+        }
+        check.others += 1;
+        let is_sure = outcome == Outcome::Refused || check.others >= state.switches.check_times;
+        if !is_sure {
+            return None;
+        }
+        check.others = 0;
+        Some((job.registration, is_good))
+    }
+}
+
+fn next_interval(
+    parameters: HealthParameters,
+    interval: Duration,
+    outcome: Outcome,
+    took: Duration,
+) -> Duration {
+    let HealthParameters { max, min, factor } = parameters;
+    let took = match outcome {
+        Outcome::Good => took.as_millis() as f32,
+        _ => max as f32,
+    };
+    let next = factor * interval.as_millis() as f32 + (1.0 - factor) * took;
+    Duration::from_millis((next as u64).min(max).max(min))
+}
+
+/// `None` if the servers do not check this instance.
+fn job(state: &State, registration: u64, (service, key): &Place) -> Option<Job> {
+    let clusters = &state.services.get(service)?.clusters;
+    let cluster: &Cluster = clusters.get(&key.cluster)?;
+    let InstanceKey { ip, port, .. } = key;
+    let port = match cluster.checks_instance_port {
+        true => *port,
+        false => cluster.check_port,
+    };
+    let http = match &cluster.checker {
+        HealthChecker::None => return None,
+        HealthChecker::Tcp => None,
+        HealthChecker::Http {
+            path,
+            headers,
+            expected,
+        } => Some(Http {
+            path: format!("/{}", path.trim_start_matches('/')),
+            headers: headers.clone(),
+            expected: *expected,
+        }),
+    };
+    Some(Job {
+        registration,
+        ip: ip.clone(),
+        port: port.try_into().ok()?,
+        http,
+    })
+}
+
+impl Job {
+    async fn run(&self) -> Outcome {
+        match timeout(LIMIT, self.ask()).await {
+            Ok(Ok(true)) => Outcome::Good,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Outcome::Refused,
+            Ok(_) | Err(_) => Outcome::Bad,
+        }
+    }
+
+    async fn ask(&self) -> io::Result<bool> {
+        let stream = TcpStream::connect((&*self.ip, self.port)).await?;
+        let Some(http) = &self.http else {
+            return Ok(true);
+        };
+        let (mut client, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(io::Error::other)?;
+        let host = format!("{}:{}", self.ip, self.port);
+        let mut request = Request::get(&http.path).header(header::HOST, host);
+        for line in http.headers.split('|') {
+            if let Some((name, value)) = line.split_once(':') {
+                request = request.header(name.trim(), value.trim());
+            }
+        }
+        let request = request.body(Body::empty()).map_err(io::Error::other)?;
+        let answer = client.send_request(request);
+        tokio::pin!(answer);
+        let answer = tokio::select! {
+            answer = &mut answer => answer,
+            // The other end has closed it, perhaps after the answer.
+            _ = connection => answer.await,
+        };
+        let status = answer.map_err(io::Error::other)?.status();
+        Ok(status.as_u16() == http.expected)
+    }
+}
+
+/// Checks instances while this server leads. Runs as long as the server.
+pub(crate) async fn keep(app: Arc<App>) {
+    let (mut checks, mut leading) = (Checks::default(), None);
+    let (mut running, mut changed) = (JoinSet::new(), Vec::new());
+    let mut ticks = interval(PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let watch = app.node.watch();
+    loop {
+        tokio::select! {
+            Some(finished) = running.join_next() => {
+                if let Ok((job, outcome, took)) = finished {
+                    let state = app.shared.state();
+                    changed.extend(checks.finish(&state.naming, &job, outcome, took));
+                }
+            }
+            _ = ticks.tick() => {
+                let role = watch.state();
+                let term = (role.role == Role::Leader).then_some(role.term);
+                if term != leading {
+                    leading = term;
+                    (checks, running) = (Checks::default(), JoinSet::new());
+                    changed.clear();
+                }
+                if leading.is_none() {
+                    continue;
+                }
+                if !changed.is_empty() {
+                    decide(&app.node, Change::SetHealth(std::mem::take(&mut changed))).await;
+                }
+                let state = app.shared.state().naming.clone();
+                for job in checks.due(&state, Instant::now()) {
+                    running.spawn(async move {
+                        let begin = Instant::now();
+                        let outcome = job.run().await;
+                        (job, outcome, begin.elapsed())
+                    });
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::naming::service::ServiceKey;
+    use crate::store::naming::state::Description;
+
+    struct Leader {
+        state: State,
+        checks: Checks,
+        now: Instant,
+    }
+
+    impl Leader {
+        fn new(count: i32) -> Self {
+            let mut state = State::default();
+            for port in 1..=count {
+                let instance = InstanceKey {
+                    cluster: "DEFAULT".into(),
+                    ip: "127.0.0.1".into(),
+                    port,
+                    is_ephemeral: false,
+                };
+                let register = Change::Register {
+                    service: ServiceKey::new("public", "g@@s"),
+                    instance,
+                    description: Description {
+                        weight: 1.0,
+                        is_healthy: true,
+                        is_enabled: true,
+                        metadata: Default::default(),
+                        app: String::new(),
+                    },
+                    must_exist: false,
+                };
+                state.apply(register, 0);
+            }
+            Self {
+                state,
+                checks: Checks::default(),
+                now: Instant::now(),
+            }
+        }
+
+        /// Waits for the next check of the only instance. Returns its health after it.
+        fn check(&mut self, outcome: Outcome) -> bool {
+            let job = loop {
+                self.now += Duration::from_millis(100);
+                if let Some(job) = self.checks.due(&self.state, self.now).pop() {
+                    break job;
+                }
+            };
+            let took = Duration::from_millis(1);
+            let changed = self.checks.finish(&self.state, &job, outcome, took);
+            self.state
+                .apply(Change::SetHealth(Vec::from_iter(changed)), 0);
+            let place = self.state.persistent.values().next().unwrap();
+            self.state.instance(place).unwrap().is_healthy
+        }
+    }
+
+    #[test]
+    fn the_health_changes_after_three_equal_results() {
+        use Outcome::{Bad, Good};
+        let mut leader = Leader::new(1);
+        let results = [Bad, Bad, Good, Bad, Bad, Bad, Good, Good, Good];
+        let health = results.map(|outcome| leader.check(outcome));
+        assert_eq!(
+            health,
+            [true, true, true, true, true, false, false, false, true]
+        );
+    }
+
+    #[test]
+    fn an_instance_where_nobody_listens_is_unhealthy_at_once() {
+        let mut leader = Leader::new(1);
+        assert!(!leader.check(Outcome::Refused));
+    }
+
+    #[test]
+    fn checks_under_way_are_limited() {
+        let mut leader = Leader::new(1000);
+        leader.checks.due(&leader.state, leader.now);
+        let later = leader.now + Duration::from_secs(2);
+        leader.checks.due(&leader.state, later);
+        assert_eq!(leader.checks.running, MAX_CHECKS);
+        assert!(leader.checks.due(&leader.state, later).is_empty());
+    }
+
+    #[test]
+    fn a_cluster_says_what_is_checked() {
+        let mut leader = Leader::new(1);
+        let mut put = |checker| {
+            let cluster = Cluster {
+                checker,
+                check_port: 81,
+                checks_instance_port: false,
+                metadata: Default::default(),
+            };
+            let (service, name) = (ServiceKey::new("public", "g@@s"), "DEFAULT".into());
+            let change = Change::PutCluster {
+                service,
+                name,
+                cluster,
+            };
+            leader.state.apply(change, 0);
+            let (registration, place) = leader.state.persistent.iter().next().unwrap();
+            job(&leader.state, *registration, place)
+        };
+        assert_eq!(put(HealthChecker::None), None);
+        assert_eq!(put(HealthChecker::Tcp).unwrap().port, 81);
+        let http = HealthChecker::parse("{\"type\":\"HTTP\",\"path\":\"up\"}").unwrap();
+        let http = put(http).unwrap().http.unwrap();
+        assert_eq!((http.path.as_str(), http.expected), ("/up", 200));
+    }
+}

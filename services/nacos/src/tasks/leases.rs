@@ -1,0 +1,277 @@
+//! Ephemeral instances are leases that beats renew. Any server takes beats, and reports them to the leader beside the log. The leader
+//! decides by its own clock who was silent for too long, and puts only that into the log.
+//!
+//! - A new leader grants every lease its full time.
+//! - A decision names a registration. Whoever registers again, or recovers, has another one (`store/naming/state.rs`).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use ringraft::{Node, Role};
+use tokio::time::{sleep, timeout};
+
+use crate::app::App;
+use crate::app::beats::{MAX_LEASES, decode};
+use crate::options::LIMIT;
+use crate::store::command;
+use crate::store::naming::state::{Change, Place, State};
+
+/// Beats are reported, and leases checked, so often.
+const PERIOD: Duration = Duration::from_millis(500);
+/// A leader that did not run for this time has missed beats.
+const STALL: Duration = Duration::from_secs(3);
+/// Without a leader for this time, a server sends its clients to the others.
+const MAX_ALONE: Duration = Duration::from_secs(3);
+/// When the leader has last heard of each instance.
+#[derive(Debug, Default)]
+struct Leases {
+    leases: HashMap<u64, Lease>,
+    /// The instances that `leases` has.
+    known: OrdMap<u64, Place>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    heard: Instant,
+    beat_timeout: Duration,
+    delete_timeout: Duration,
+}
+
+impl Leases {
+    /// Renews the leases of those who have sent `beats`, and returns what has changed by them and by silence.
+    fn check(&mut self, state: &State, beats: &[u64], now: Instant) -> Vec<Change> {
+        self.follow(state, now);
+        let (mut health, mut expired) = (Vec::new(), Vec::new());
+        let is_healthy = |registration: &u64| {
+            let instance = state.instance(state.ephemeral.get(registration)?)?;
+            Some(instance.is_healthy)
+        };
+        for registration in beats {
+            if let Some(lease) = self.leases.get_mut(registration) {
+                lease.heard = now;
+                if is_healthy(registration) == Some(false) {
+                    health.push((*registration, true));
+                }
+            }
+        }
+        if state.switches.health_check_enabled {
+            for (registration, lease) in &self.leases {
+                let silence = now.duration_since(lease.heard);
+                if silence <= lease.beat_timeout {
+                    continue;
+                }
+                // First the one, and then the other, so that a beat in between still counts.
+                if is_healthy(registration) == Some(true) {
+                    health.push((*registration, false));
+                } else if silence > lease.delete_timeout {
+                    expired.push(*registration);
+                }
+            }
+        }
+        health.sort_unstable();
+        expired.sort_unstable();
+        let health = health.chunks(MAX_LEASES);
+        let health = health.map(|part| Change::SetHealth(part.to_vec()));
+        let expired = expired.chunks(MAX_LEASES);
+        health
+            .chain(expired.map(|part| Change::Expire(part.to_vec())))
+            .collect()
+    }
+
+    /// Grants new instances their full time, and forgets those that are gone.
+    fn follow(&mut self, state: &State, now: Instant) {
+        // Passes over the parts that both maps share.
+        for change in self.known.diff(&state.ephemeral) {
+            match change {
+                DiffItem::Add(registration, place) => {
+                    let lease = state.instance(place).map(|instance| Lease {
+                        heard: now,
+                        beat_timeout: instance.beat_timeout(),
+                        delete_timeout: instance.delete_timeout(),
+                    });
+                    self.leases
+                        .extend(lease.map(|lease| (*registration, lease)));
+                }
+                DiffItem::Remove(registration, _) => drop(self.leases.remove(registration)),
+                // A registration stays where it is.
+                DiffItem::Update { .. } => {}
+            }
+        }
+        self.known = state.ephemeral.clone();
+    }
+}
+
+/// Reports beats, and watches over the leases while this server leads. Runs as long as the server.
+pub(crate) async fn keep(app: Arc<App>) {
+    let mut leases = Leases::default();
+    let (mut leading, mut last) = (None, Instant::now());
+    let mut had_leader = last;
+    let watch = app.node.watch();
+    loop {
+        sleep(PERIOD).await;
+        let now = Instant::now();
+        let role = watch.state();
+        if role.leader.is_some() {
+            had_leader = now;
+            app.naming.beats.report(&app.node);
+        }
+        let is_alone = now.duration_since(had_leader) > MAX_ALONE;
+        app.naming.beats.is_alone.store(is_alone, Ordering::Relaxed);
+        let term = (role.role == Role::Leader).then_some(role.term);
+        if term != leading || now.duration_since(last) > STALL {
+            leading = term;
+            leases = Leases::default();
+        }
+        let messages = std::iter::from_fn(|| app.node.next_message());
+        let beats: Vec<u64> = messages
+            .flat_map(|(_, message)| decode(&message).collect::<Vec<_>>())
+            .collect();
+        if leading.is_some() {
+            let state = app.shared.state().naming.clone();
+            for change in leases.check(&state, &beats, now) {
+                decide(&app.node, change).await;
+            }
+        }
+        last = Instant::now();
+    }
+}
+
+/// Puts a decision of the leader into the log. If that fails, the next check decides again.
+pub(super) async fn decide(node: &Node, change: Change) {
+    let Ok(command) = postcard::to_stdvec(&command::Change::from(change)) else {
+        return;
+    };
+    if let Ok(pending) = node.propose_as_leader(&command) {
+        let _ = timeout(LIMIT, pending).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::naming::service::{InstanceKey, ServiceKey};
+    use crate::store::naming::state::Description;
+
+    /// A leader, its state and its clock.
+    struct Leader {
+        state: State,
+        leases: Leases,
+        begin: Instant,
+    }
+
+    impl Leader {
+        /// With instances at the ports 1 to `count`.
+        fn new(count: i32, metadata: &[(&str, &str)]) -> Self {
+            let mut state = State::default();
+            for port in 1..=count {
+                let instance = InstanceKey {
+                    cluster: "DEFAULT".into(),
+                    ip: "127.0.0.1".into(),
+                    port,
+                    is_ephemeral: true,
+                };
+                let metadata = metadata.iter();
+                let description = Description {
+                    weight: 1.0,
+                    is_healthy: true,
+                    is_enabled: true,
+                    metadata: metadata.map(|(k, v)| ((*k).into(), (*v).into())).collect(),
+                    app: String::new(),
+                };
+                let register = Change::Register {
+                    service: ServiceKey::new("public", "g@@s"),
+                    instance,
+                    description,
+                    must_exist: false,
+                };
+                state.apply(register, 0);
+            }
+            Self {
+                state,
+                leases: Leases::default(),
+                begin: Instant::now(),
+            }
+        }
+
+        /// Checks the leases at a second, with beats of the instances at these ports, and applies what has changed. Returns the ports of
+        /// the healthy instances and those of the others.
+        fn check(&mut self, second: u64, beats: &[i32]) -> (Vec<i32>, Vec<i32>) {
+            let places = self.state.ephemeral.iter();
+            let beats = places.filter(|(_, (_, key))| beats.contains(&key.port));
+            let beats: Vec<u64> = beats.map(|(registration, _)| *registration).collect();
+            let now = self.begin + Duration::from_secs(second);
+            for change in self.leases.check(&self.state, &beats, now) {
+                self.state.apply(change, 0);
+            }
+            let ports = |is_healthy| {
+                let places = self.state.ephemeral.values();
+                let is_wanted =
+                    |place: &&Place| self.state.instance(place).unwrap().is_healthy == is_healthy;
+                let mut ports: Vec<_> = places.filter(is_wanted).map(|(_, key)| key.port).collect();
+                ports.sort_unstable();
+                ports
+            };
+            (ports(true), ports(false))
+        }
+    }
+
+    #[test]
+    fn the_silent_become_unhealthy_and_are_removed() {
+        let mut leader = Leader::new(2, &[]);
+        assert_eq!(leader.check(0, &[]), (vec![1, 2], vec![]));
+        assert_eq!(leader.check(10, &[2]), (vec![1, 2], vec![]));
+        assert_eq!(leader.check(15, &[]), (vec![1, 2], vec![]));
+        assert_eq!(leader.check(16, &[]), (vec![2], vec![1]));
+        assert_eq!(leader.check(30, &[2]), (vec![2], vec![1]));
+        assert_eq!(leader.check(31, &[]), (vec![2], vec![]));
+    }
+
+    #[test]
+    fn a_beat_makes_an_instance_healthy_again() {
+        let mut leader = Leader::new(1, &[]);
+        leader.check(0, &[]);
+        assert_eq!(leader.check(16, &[]), (vec![], vec![1]));
+        assert_eq!(leader.check(29, &[1]), (vec![1], vec![]));
+        assert_eq!(leader.check(40, &[]), (vec![1], vec![]));
+    }
+
+    #[test]
+    fn a_new_leader_grants_the_full_time() {
+        let mut leader = Leader::new(1, &[]);
+        leader.check(0, &[]);
+        leader.check(16, &[]);
+        leader.leases = Leases::default();
+        assert_eq!(leader.check(29, &[]), (vec![], vec![1]));
+        assert_eq!(leader.check(59, &[]), (vec![], vec![1]));
+        assert_eq!(leader.check(60, &[]), (vec![], vec![]));
+    }
+
+    #[test]
+    fn an_instance_may_have_other_time_limits() {
+        let metadata = [
+            ("preserved.heart.beat.timeout", "3000"),
+            ("preserved.ip.delete.timeout", "2000"),
+        ];
+        let mut leader = Leader::new(1, &metadata);
+        leader.check(0, &[]);
+        assert_eq!(leader.check(3, &[]), (vec![1], vec![]));
+        assert_eq!(leader.check(4, &[]), (vec![], vec![1]));
+        assert_eq!(leader.check(4, &[]), (vec![], vec![]));
+    }
+
+    #[test]
+    fn nobody_is_removed_while_health_checks_are_off() {
+        let mut leader = Leader::new(1, &[]);
+        let off = Change::SetSwitch {
+            entry: "check".into(),
+            value: "false".into(),
+        };
+        leader.state.apply(off, 0);
+        leader.check(0, &[]);
+        assert_eq!(leader.check(100, &[]), (vec![1], vec![]));
+    }
+}

@@ -1,0 +1,20 @@
+//! The background tasks of a server.
+
+mod announce;
+mod empty_services;
+mod health;
+mod leases;
+mod push;
+pub(crate) mod readiness;
+
+use std::sync::Arc;
+
+use crate::app::App;
+
+/// Does all that clients do not ask for. Runs as long as the server.
+pub(crate) async fn run(app: Arc<App>) {
+    tokio::spawn(push::run(app.clone()));
+    tokio::spawn(health::keep(app.clone()));
+    tokio::spawn(empty_services::keep(app.clone()));
+    leases::keep(app).await;
+}

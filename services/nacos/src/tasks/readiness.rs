@@ -1,0 +1,40 @@
+//! Finds out when the server has caught up, and when it is no member any more (`app/readiness.rs`).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ringraft::ReadError;
+use tokio::time::{sleep, timeout};
+
+use super::announce::announce;
+use crate::app::App;
+
+/// A new leader is known at once; this is for what nobody reports.
+const RETRY: Duration = Duration::from_secs(1);
+/// So often the server looks whether it is still a member.
+const CHECK: Duration = Duration::from_millis(100);
+
+/// Lets the server answer each time that it is a member and has caught up. Runs as long as the node.
+pub(crate) async fn keep(app: Arc<App>) {
+    let mut watch = app.node.watch();
+    loop {
+        match app.read_barrier().await {
+            Ok(()) if app.node.is_member() => {}
+            Err(ReadError::Stopped) => return,
+            _ => {
+                drop(timeout(RETRY, watch.changed()).await);
+                continue;
+            }
+        }
+        app.readiness.is_ready.store(true, Ordering::Release);
+        app.readiness.has_caught_up.notify_waiters();
+        let announcing = tokio::spawn(announce(app.clone()));
+        while app.node.is_member() {
+            sleep(CHECK).await;
+        }
+        announcing.abort();
+        app.readiness.is_ready.store(false, Ordering::Release);
+        app.shared.listeners.send_away();
+    }
+}
