@@ -1,194 +1,112 @@
-//! Which file may import which: no circles, and each folder only what a table allows.
+//! Which file may import which: no circles, and each layer only those below it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::workspace::{CRATES, root};
+
 /// The modules of a crate, each with those that it imports. A module's own children in `mod` and `pub use` do not count.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
-/// The folders and single files of a crate, from the ground up, each with those that it may import.
-type Table = &'static [(&'static str, &'static [&'static str])];
+/// The order of the folders and single files of a crate.
+struct Layers {
+    sources: &'static str,
+    /// From the ground up. A layer imports only those before it, and the names within one layer do not import each other.
+    order: &'static [&'static str],
+    /// A file, and the folder or file that it imports against the order.
+    exceptions: &'static [(&'static str, &'static str)],
+}
 
-/// `src`. A folder imports only those above it, with two exceptions.
-const SRC: Table = &[
-    ("types", &[]),
-    ("entry", &[]),
-    ("machine", &[]),
-    // The simulator's clock is a variant of the clock.
-    ("clock", &["sim"]),
-    ("error", &["types"]),
-    ("member_change", &["types"]),
-    ("guard", &["error"]),
-    ("changes", &["guard"]),
-    // `GroupConfig::max_pending` is limited by the bits of a request's token.
-    ("config", &["clock", "error", "machine", "request", "types"]),
-    ("histogram", &[]),
-    ("queue", &[]),
-    ("status", &["error", "histogram", "types"]),
-    ("event", &["changes", "error", "status", "types"]),
-    // The core knows nothing of the rest.
-    ("raft", &[]),
-    ("wire", &["config", "raft", "types"]),
-    (
-        "request",
-        &[
-            "changes",
-            "clock",
-            "config",
+const LAYERS: &[Layers] = &[
+    Layers {
+        sources: "src",
+        order: &[
+            "entry raft types",
             "error",
-            "guard",
-            "histogram",
-            "queue",
-            "status",
-            "types",
-        ],
-    ),
-    ("state_machine", &["entry", "request", "types"]),
-    ("election", &["state_machine", "types"]),
-    ("test_log", &["state_machine", "types"]),
-    (
-        "flow",
-        &[
-            "changes",
-            "clock",
-            "config",
-            "entry",
-            "error",
-            "event",
-            "guard",
-            "histogram",
-            "queue",
-            "raft",
+            "util",
+            "config status",
+            "event wire",
             "request",
             "state_machine",
-            "status",
-            "types",
-            "wire",
-        ],
-    ),
-    (
-        "host",
-        &[
-            "changes",
-            "clock",
-            "config",
-            "error",
-            "event",
             "flow",
-            "guard",
-            "raft",
-            "request",
-            "state_machine",
-            "status",
-            "types",
-            "wire",
-        ],
-    ),
-    ("committed", &["entry", "flow", "types"]),
-    (
-        "resources",
-        &["config", "error", "flow", "host", "machine", "request"],
-    ),
-    (
-        "watch",
-        &[
-            "changes", "error", "flow", "host", "request", "status", "types",
-        ],
-    ),
-    (
-        "events",
-        &[
-            "changes", "error", "event", "flow", "guard", "host", "request",
-        ],
-    ),
-    (
-        "node",
-        &[
-            "clock",
-            "committed",
-            "config",
-            "error",
-            "event",
-            "events",
-            "flow",
-            "host",
-            "request",
-            "state_machine",
-            "status",
-            "types",
-            "watch",
-            "wire",
-        ],
-    ),
-    (
-        "backup",
-        &["clock", "config", "error", "flow", "node", "types"],
-    ),
-    (
-        "admin",
-        &[
-            "error",
-            "member_change",
+            "runtime",
             "node",
-            "request",
-            "status",
-            "types",
-        ],
-    ),
-    (
-        "start",
-        &["admin", "config", "error", "host", "node", "state_machine"],
-    ),
-    (
-        "process",
-        &[
-            "admin",
-            "config",
-            "error",
-            "flow",
-            "host",
-            "node",
+            "admin session",
             "start",
-            "state_machine",
-            "status",
-        ],
-    ),
-    (
-        "session",
-        &[
-            "clock",
-            "error",
-            "node",
-            "request",
-            "state_machine",
-            "types",
-        ],
-    ),
-    ("bench", &["raft"]),
-    ("fuzzing", &["raft", "wire"]),
-    (
-        "sim",
-        &[
-            "clock",
-            "config",
-            "error",
-            "event",
-            "flow",
-            "guard",
             "host",
-            "member_change",
-            "node",
-            "raft",
-            "request",
-            "session",
-            "state_machine",
-            "status",
-            "test_log",
-            "types",
-            "wire",
+            "hooks sim",
         ],
-    ),
+        exceptions: &[
+            // The simulator's clock is a variant of the clock.
+            ("util::clock", "sim"),
+            // `GroupConfig::max_pending` is limited by the bits of a request's token.
+            ("config::group", "request"),
+        ],
+    },
+    Layers {
+        sources: "storage/src",
+        order: &[
+            "damage decision medium record",
+            "membership",
+            "error",
+            "files",
+            "options",
+            "snapshot",
+            "log",
+            "migration recovery",
+            "journal scrub",
+            "env inspect",
+            "backup",
+        ],
+        exceptions: &[
+            // The options are checked against the limits of the formats.
+            ("options", "log"),
+            ("options", "snapshot"),
+            // The directory of a host holds the journal.
+            ("files::host", "journal"),
+        ],
+    },
+    Layers {
+        sources: "cli/src",
+        order: &[
+            "new_file out",
+            "table target",
+            "admin dump repair verify",
+            "backup info top",
+            "snapshot",
+            "main",
+        ],
+        exceptions: &[],
+    },
+    Layers {
+        sources: "services/zookeeper/src",
+        order: &[
+            "listener protocol",
+            "store tls",
+            "clients config",
+            "admin start",
+            "migration server",
+            "fuzzing main",
+        ],
+        exceptions: &[],
+    },
+    Layers {
+        sources: "services/nacos/src",
+        order: &[
+            "digest", "error", "options", "ids", "store", "app", "http", "api", "console", "tasks",
+            "server", "fuzzing", "main",
+        ],
+        exceptions: &[],
+    },
+];
+
+/// The insides of the library, each with the only folders and files of `src` that import it.
+const INSIDES: [(&str, &str); 4] = [
+    ("raft", "wire flow runtime hooks sim"),
+    ("wire", "flow runtime node hooks sim"),
+    ("flow", "runtime node host sim"),
+    ("runtime", "node start host sim"),
 ];
 
 /// The stages in `src/flow`. They share the other files there, and do not import each other.
@@ -202,145 +120,9 @@ const STAGES: [&str; 7] = [
     "transfer",
 ];
 
-/// `storage/src`.
-const STORAGE: Table = &[
-    ("record", &[]),
-    ("damage", &[]),
-    ("decision", &[]),
-    ("medium", &[]),
-    ("membership", &["record"]),
-    ("error", &["medium", "membership"]),
-    // Checks its values against the limits of the formats.
-    (
-        "options",
-        &[
-            "error",
-            "files",
-            "log",
-            "medium",
-            "membership",
-            "record",
-            "snapshot",
-        ],
-    ),
-    (
-        "files",
-        &[
-            "damage",
-            "error",
-            "journal",
-            "medium",
-            "membership",
-            "record",
-        ],
-    ),
-    // A replay reads segments, so that it overwrites no newer records.
-    (
-        "journal",
-        &["error", "files", "log", "medium", "record", "recovery"],
-    ),
-    ("env", &["journal", "medium"]),
-    (
-        "migration",
-        &[
-            "error",
-            "files",
-            "log",
-            "medium",
-            "membership",
-            "record",
-            "snapshot",
-        ],
-    ),
-    (
-        "snapshot",
-        &[
-            "decision",
-            "error",
-            "files",
-            "medium",
-            "membership",
-            "options",
-            "record",
-        ],
-    ),
-    (
-        "log",
-        &[
-            "decision",
-            "error",
-            "files",
-            "medium",
-            "membership",
-            "options",
-            "record",
-            "snapshot",
-        ],
-    ),
-    (
-        "recovery",
-        &[
-            "damage",
-            "decision",
-            "error",
-            "files",
-            "log",
-            "medium",
-            "membership",
-            "options",
-            "record",
-            "snapshot",
-        ],
-    ),
-    (
-        "scrub",
-        &[
-            "damage", "error", "files", "log", "medium", "record", "recovery",
-        ],
-    ),
-    (
-        "inspect",
-        &[
-            "damage",
-            "decision",
-            "error",
-            "files",
-            "journal",
-            "log",
-            "medium",
-            "membership",
-            "options",
-            "record",
-            "recovery",
-            "snapshot",
-        ],
-    ),
-    (
-        "backup",
-        &[
-            "error",
-            "files",
-            "inspect",
-            "log",
-            "medium",
-            "membership",
-            "options",
-            "record",
-            "snapshot",
-        ],
-    ),
-];
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
 fn source_files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).expect("a directory of the repository") {
         let path = entry.expect("a directory entry").path();
-        if path.join("Cargo.toml").exists() {
-            continue; // A crate of its own.
-        }
         let is_tests = path
             .file_stem()
             .is_some_and(|name| name == "tests" || name == "lib");
@@ -447,6 +229,8 @@ fn imports(folder: &str) -> Imports {
         .iter()
         .map(|file| (module(file), file.clone()))
         .collect();
+    let library = fs::read_to_string(source.join("lib.rs")).unwrap_or_default();
+    let exported = named(&code(&library), false);
     let mut imports = Imports::new();
     for (name, file) in &modules {
         let text = fs::read_to_string(file).expect("a source file");
@@ -465,6 +249,14 @@ fn imports(folder: &str) -> Imports {
                 }
             }
             from.extend(parts);
+            // A name that `lib.rs` re-exports stands for the module that defines it.
+            if let Some(first) = from.first().filter(|first| !modules.contains_key(**first))
+                && let Some(path) = exported
+                    .iter()
+                    .find(|it| it.ends_with(&format!("::{first}")))
+            {
+                from = path.trim_start_matches("crate::").split("::").collect();
+            }
             while !from.is_empty() && !modules.contains_key(&from.join("::")) {
                 from.pop();
             }
@@ -504,48 +296,96 @@ fn circle(imports: &Imports) -> Option<Vec<String>> {
 
 #[test]
 fn no_files_import_each_other_in_a_circle() {
-    for (folder, least) in [
-        ("ringbuf/src", 5),
-        ("storage/src", 50),
-        ("net/src", 15),
-        ("session/src", 4),
-        ("cli/src", 5),
-        ("services/monitoring/src", 5),
-        ("services/zookeeper/src", 15),
-        ("src", 100),
-    ] {
+    let mut seen = 0;
+    for member in CRATES.iter() {
+        let folder = &member.sources;
         let imports = imports(folder);
         let count: usize = imports.values().map(BTreeSet::len).sum();
-        assert!(imports.len() >= least, "{folder}: {} files", imports.len());
-        assert!(count >= imports.len() / 2, "{folder}: only {count} imports");
+        // Guards against a parser that finds nothing. A few files may well stand alone.
+        assert!(
+            imports.len() < 10 || count >= imports.len() / 2,
+            "{folder}: only {count} imports"
+        );
         assert_eq!(
             circle(&imports),
             None,
             "{folder}: these import each other in a circle"
         );
+        seen += imports.len();
+    }
+    assert!(seen > 300, "found only {seen} files");
+}
+
+/// The folder or single file of a crate to which a module belongs.
+fn top(module: &str) -> &str {
+    module.split("::").next().unwrap_or_default()
+}
+
+/// The imports against the order, and what the order and its exceptions name in vain or leave out.
+fn violations(layers: &Layers, imports: &Imports) -> Vec<String> {
+    let height = |module: &str| {
+        let has = |layer: &&str| layer.split(' ').any(|name| name == top(module));
+        layers.order.iter().position(has)
+    };
+    let mut found = Vec::new();
+    let mut unused = layers.exceptions.to_vec();
+    for (from, targets) in imports {
+        if height(from).is_none() {
+            found.push(format!("{from} is in no layer"));
+            continue;
+        }
+        for to in targets {
+            let pair = (from.as_str(), top(to));
+            if top(from) == top(to) || height(to) < height(from) {
+                continue;
+            } else if layers.exceptions.contains(&pair) {
+                unused.retain(|exception| *exception != pair);
+            } else {
+                found.push(format!("{from} imports {to}, which is not below it"));
+            }
+        }
+    }
+    for (from, to) in unused {
+        found.push(format!("{from} needs no exception for {to}"));
+    }
+    for name in layers.order.iter().flat_map(|layer| layer.split(' ')) {
+        if !imports.keys().any(|module| top(module) == name) {
+            found.push(format!("{name} does not exist"));
+        }
+    }
+    found
+}
+
+#[test]
+fn a_layer_imports_only_those_below_it() {
+    let mut found = Vec::new();
+    for layers in LAYERS {
+        let wrong = violations(layers, &imports(layers.sources));
+        found.extend(wrong.iter().map(|it| format!("{}: {it}", layers.sources)));
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+/// Among single files, the absence of circles is an order already.
+#[test]
+fn every_crate_with_folders_has_layers() {
+    for member in CRATES.iter() {
+        let folder = &member.sources;
+        let is_flat = imports(folder).keys().all(|module| top(module) == module);
+        let is_listed = LAYERS.iter().any(|layers| layers.sources == folder);
+        assert!(is_flat || is_listed, "{folder} is not in LAYERS");
     }
 }
 
 #[test]
-fn a_folder_imports_only_what_the_table_allows() {
-    for (source, table) in [("src", SRC), ("storage/src", STORAGE)] {
-        let found = imports(source)
-            .iter()
-            .find_map(|(from, targets)| forbidden(table, from, targets));
-        assert_eq!(found, None, "{source}");
+fn few_folders_import_the_insides_of_the_library() {
+    for (from, targets) in &imports("src") {
+        for (inside, users) in INSIDES {
+            let may = top(from) == inside || users.split(' ').any(|user| user == top(from));
+            let does = targets.iter().any(|to| top(to) == inside);
+            assert!(may || !does, "{from} imports {inside}");
+        }
     }
-}
-
-/// The first import that the table does not allow.
-fn forbidden(table: Table, from: &str, targets: &BTreeSet<String>) -> Option<String> {
-    let folder = |module: &str| module.split("::").next().unwrap_or_default().to_owned();
-    let own = folder(from);
-    let Some((_, allowed)) = table.iter().find(|(name, _)| *name == own) else {
-        return Some(format!("{own} is not in the table"));
-    };
-    let mut others = targets.iter().filter(|to| folder(to) != own);
-    let wrong = others.find(|to| !allowed.contains(&folder(to).as_str()))?;
-    Some(format!("{from} imports {wrong}, which {own} may not"))
 }
 
 #[test]
@@ -594,11 +434,34 @@ fn circles_and_forbidden_imports_are_found() {
     assert_eq!(circle(&line), None);
     let loops = imports(&[("a", &["b"]), ("b", &["c"]), ("c", &["b"]), ("d", &["a"])]);
     assert_eq!(circle(&loops), Some(vec!["b".to_owned(), "c".to_owned()]));
-    let allowed: Table = &[("a", &["b"]), ("b", &[])];
-    let targets = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
-    assert_eq!(forbidden(allowed, "a::x", &targets(&["a::y", "b"])), None);
-    assert!(forbidden(allowed, "b", &targets(&["a::x"])).is_some());
-    assert!(forbidden(allowed, "c", &targets(&[])).is_some());
+    let check = |order, exceptions| {
+        violations(
+            &Layers {
+                sources: "",
+                order,
+                exceptions,
+            },
+            &line,
+        )
+    };
+    assert_eq!(check(&["c", "b", "a"], &[]), [""; 0]);
+    assert_eq!(
+        check(&["c", "a", "b"], &[]),
+        ["a imports b, which is not below it"]
+    );
+    assert_eq!(
+        check(&["c", "a b"], &[]),
+        ["a imports b, which is not below it"]
+    );
+    assert_eq!(check(&["c", "a b"], &[("a", "b")]), [""; 0]);
+    assert_eq!(
+        check(&["c", "b", "a"], &[("a", "b")]),
+        ["a needs no exception for b"]
+    );
+    assert_eq!(
+        check(&["c", "b", "d"], &[]),
+        ["a is in no layer", "d does not exist"]
+    );
     let code = "use crate::a::{b, c::{d, self}};\npub use self::e::F;\nlet s = \"; use {x\";\nlet x = crate::g::h();";
     assert_eq!(
         named(code, true),

@@ -37,6 +37,7 @@ mod runbook;
 mod snapshots;
 mod tidy;
 mod transitions;
+mod workspace;
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};

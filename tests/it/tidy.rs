@@ -5,11 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
+use crate::workspace::{CRATES, root};
 
 /// Every file below `dir` whose name ends in `.extension`.
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
@@ -59,18 +55,9 @@ fn dependencies(manifest: &str) -> Vec<(String, String)> {
     found
 }
 
-const MANIFESTS: [&str; 10] = [
-    "Cargo.toml",
-    "ringbuf/Cargo.toml",
-    "storage/Cargo.toml",
-    "net/Cargo.toml",
-    "session/Cargo.toml",
-    "services/monitoring/Cargo.toml",
-    "services/counter/Cargo.toml",
-    "services/zookeeper/Cargo.toml",
-    "services/nacos/Cargo.toml",
-    "cli/Cargo.toml",
-];
+fn manifests() -> impl Iterator<Item = &'static str> {
+    CRATES.iter().map(|member| member.manifest.as_str())
+}
 
 /// Each of these libraries is wrapped by one crate; no other crate may use it directly.
 #[test]
@@ -86,7 +73,7 @@ fn libraries_are_used_only_by_the_crate_that_wraps_them() {
         }
         _ => true,
     };
-    for manifest in MANIFESTS {
+    for manifest in manifests() {
         for (section, library) in dependencies(manifest) {
             assert!(
                 allowed(&library, manifest),
@@ -113,18 +100,8 @@ fn libraries_are_used_only_by_the_crate_that_wraps_them() {
 #[test]
 fn every_source_file_starts_with_a_doc_comment() {
     let mut seen = 0;
-    for dir in [
-        "src",
-        "ringbuf/src",
-        "storage/src",
-        "net/src",
-        "services/monitoring/src",
-        "services/counter/src",
-        "services/zookeeper/src",
-        "services/nacos/src",
-        "cli/src",
-    ] {
-        for file in files(&root().join(dir), "rs") {
+    for member in CRATES.iter() {
+        for file in files(&root().join(&member.sources), "rs") {
             let text = fs::read_to_string(&file).expect("a source file");
             assert!(
                 text.starts_with("//!"),
@@ -137,10 +114,22 @@ fn every_source_file_starts_with_a_doc_comment() {
     assert!(seen > 50, "found only {seen} source files");
 }
 
+#[test]
+fn src_has_few_loose_files() {
+    let src = root().join("src");
+    let mut loose = files(&src, "rs");
+    loose.retain(|file| file.parent() == Some(&src));
+    assert!(
+        loose.len() <= 8,
+        "put some of these into a folder: {loose:?}"
+    );
+}
+
 /// By what `cargo publish` would upload.
 #[test]
 fn published_crates_carry_licences_and_a_readme_and_no_tests() {
-    for manifest in MANIFESTS {
+    for member in CRATES.iter().filter(|member| member.is_published) {
+        let manifest = &member.manifest;
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["package", "--list", "--allow-dirty", "--offline"]);
         cargo.arg("--manifest-path").arg(root().join(manifest));
@@ -165,13 +154,7 @@ fn no_test_is_in_a_target_that_is_never_tested() {
     let read = |file: &PathBuf| fs::read_to_string(file).expect("a source file");
     let tests = files(&root().join("tests/it"), "rs");
     let tests: String = tests.iter().map(read).collect();
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
-    let output = cargo.current_dir(root()).output().expect("cargo runs");
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo's metadata");
-    let list = |value: &Value| value.as_array().expect("a list").clone();
-    let packages = list(&metadata["packages"]);
-    let targets = packages.iter().flat_map(|it| list(&it["targets"]));
+    let targets = CRATES.iter().flat_map(|member| &member.targets);
     let mut seen = 0;
     for target in targets.filter(|target| target["test"] == false) {
         let main = PathBuf::from(target["src_path"].as_str().expect("a path"));
@@ -194,7 +177,7 @@ fn no_test_is_in_a_target_that_is_never_tested() {
 
 #[test]
 fn every_dependency_has_a_comment() {
-    for manifest in MANIFESTS {
+    for manifest in manifests() {
         let text = fs::read_to_string(root().join(manifest)).expect("a manifest of the workspace");
         let (mut section, mut previous) = ("", "");
         for line in text.lines() {

@@ -1,0 +1,50 @@
+//! The crates of the workspace as Cargo lists them, so that no check of the sources leaves one out.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::LazyLock;
+
+use serde_json::Value;
+
+/// A member of the workspace. Its paths begin at the root of the repository.
+pub struct Crate {
+    pub manifest: String,
+    /// The folder of its library and its programs.
+    pub sources: String,
+    pub is_published: bool,
+    /// Its libraries, programs, examples, tests and benchmarks, as `cargo metadata` describes them.
+    pub targets: Vec<Value>,
+}
+
+pub fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+pub static CRATES: LazyLock<Vec<Crate>> = LazyLock::new(|| {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
+    let output = cargo.current_dir(root()).output().expect("cargo runs");
+    assert!(output.status.success(), "{output:?}");
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo's metadata");
+    let packages = metadata["packages"].as_array().expect("a list");
+    assert!(packages.len() >= 9, "found only {} crates", packages.len());
+    let path = |value: &Value| Path::new(value.as_str().expect("a path")).to_owned();
+    let top = path(&metadata["workspace_root"]);
+    let inside = |path: &Path| {
+        let inside = path.strip_prefix(&top).expect("in the repository");
+        inside.display().to_string()
+    };
+    let describe = |package: &Value| {
+        let targets = package["targets"].as_array().expect("a list").clone();
+        let of_kind = |kind: &str| targets.iter().find(|target| target["kind"][0] == kind);
+        let main = of_kind("lib").or(of_kind("bin"));
+        let main = path(&main.expect("a library or a program")["src_path"]);
+        Crate {
+            manifest: inside(&path(&package["manifest_path"])),
+            sources: inside(main.parent().expect("a file is in a directory")),
+            is_published: !package["publish"].as_array().is_some_and(Vec::is_empty),
+            targets,
+        }
+    };
+    packages.iter().map(describe).collect()
+});
