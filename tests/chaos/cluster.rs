@@ -11,12 +11,12 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::error::{Error, Fallible};
+use test_support::network::{self, CLIENT_PORT, RAFT_PORT, addr};
+use test_support::sandbox;
 
-use crate::error::{Error, Fallible};
 use crate::groups;
-use crate::network::{self, CLIENT_PORT, RAFT_PORT, addr};
 use crate::resp::{Connection, Reply};
-use crate::sandbox;
 use crate::wait::poll;
 
 /// Limit for every wait on the cluster. Generous, so that a loaded machine does not fail a run.

@@ -7,9 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::{Error, Fallible};
+use test_support::error::{Error, Fallible};
+use test_support::tools::{missing_program, run};
+
 use crate::faulty::FaultyDevice;
-use crate::tools::{missing_program, run};
 use crate::wait::{poll, sleep};
 use crate::world::Setup;
 

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use test_support::error::{Error, Fallible};
+use test_support::tools::run;
+
 use crate::disks::text;
-use crate::error::{Error, Fallible};
-use crate::tools::run;
 use crate::wait::poll;
 
 /// Which request fails with EIO.

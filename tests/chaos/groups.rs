@@ -16,8 +16,7 @@ use ringraft::{
     Batch, CapturedState, Consistency, GroupConfig, Host, HostConfig, Member, Node, NodeId,
     ProposeError, ReadError, Role, StateMachine,
 };
-
-use crate::network::CLIENT_PORT;
+use test_support::network::CLIENT_PORT;
 
 /// The first argument with which this program is the server, and no test.
 pub(crate) const SERVE: &str = "serve-groups";

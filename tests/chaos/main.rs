@@ -12,24 +12,18 @@
 //! To see the check fail, run with `--server-arg=--no-sync`: a power cut then loses acknowledged writes. `--server`
 //! accepts a server with a planted bug.
 //!
-//! Everything runs in a `sandbox`. `network` and `disks` provide the environment, `cluster` the server processes,
-//! `workload` and `resp` the clients, `nemesis` the faults, and `history` the record and its check. A node is the `counter` example
+//! `tests/support` has the `sandbox` in which everything runs, the `network`, and the `history` with its check. `disks` provides the disks,
+//! `cluster` the server processes, `workload` and `resp` the clients, and `nemesis` the faults. A node is the `counter` example
 //! or, for nemeses that need several groups, the server in `groups`.
 
 mod cluster;
 mod disks;
-mod error;
 mod faulty;
 mod groups;
-mod history;
 mod nemesis;
-mod network;
 mod proxy;
 mod resp;
-mod rng;
 mod round;
-mod sandbox;
-mod tools;
 mod wait;
 mod workload;
 mod world;
@@ -40,8 +34,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use test_support::error::Error;
+use test_support::{rng, sandbox};
 
-use crate::error::Error;
 use crate::nemesis::Nemesis;
 use crate::round::{Summary, Verdict};
 use crate::world::World;

@@ -10,9 +10,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::error::Fallible;
-use crate::network::{HUB, RAFT_PORT, addr};
-use crate::rng::Rng;
+use test_support::error::Fallible;
+use test_support::network::{HUB, RAFT_PORT, addr};
+use test_support::rng::Rng;
 
 /// What a proxy does to the traffic of a link.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,11 +3,12 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use crate::error::{Error, Fallible};
-use crate::history::{self, Record};
+use test_support::error::{Error, Fallible};
+use test_support::history::{self, Record};
+use test_support::rng::Rng;
+
 use crate::nemesis::Nemesis;
 use crate::nemesis::groups::VICTIM;
-use crate::rng::Rng;
 use crate::wait::sleep;
 use crate::workload::{self, Observations, Workload};
 use crate::world::{Setup, World};

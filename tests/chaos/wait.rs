@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::error::{Error, Fallible};
+use test_support::error::{Error, Fallible};
 
 static STOP: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 

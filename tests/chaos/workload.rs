@@ -9,11 +9,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use ringraft::sim::linear::register::Kind;
+use test_support::history::{Operation, Record, event};
+use test_support::rng::Rng;
 
 use crate::cluster::{group_addr, group_status};
-use crate::history::{Operation, Record, event};
 use crate::resp::{Connection, Reply};
-use crate::rng::Rng;
 
 /// After this time without a reply, the outcome is unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1200);

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use tempfile::TempDir;
+use test_support::error::{Error, Fallible};
+use test_support::history::Record;
+use test_support::network::Network;
 
 use crate::cluster::Cluster;
 use crate::disks::{Disks, Storage, check_utf8};
-use crate::error::{Error, Fallible};
-use crate::history::Record;
-use crate::network::Network;
 
 /// Largest cluster. One more host is reserved for a node that is not a member.
 pub(crate) const MAX_NODES: usize = 5;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
+use test_support::authority::Authority;
 
-use crate::authority::Authority;
 use crate::cluster::{Cluster, ask_line, ringraft};
 use crate::load::Load;
 use crate::until;

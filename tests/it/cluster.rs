@@ -13,8 +13,8 @@ use std::time::Duration;
 use redis::{Connection, FromRedisValue, RedisError, Value};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use test_support::ports::Ports;
 
-use crate::ports::Ports;
 use crate::{DEADLINE, until, until_some};
 
 /// After this time without a reply, a client gives up.

@@ -11,8 +11,7 @@ use std::fs;
 use std::path::Path;
 
 use targets::TARGETS;
-
-use crate::replay::replay;
+use test_support::replay::replay;
 
 #[test]
 fn all_corpus_inputs_pass() {

@@ -6,9 +6,9 @@ use std::sync::Once;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use test_support::ports::Ports;
 
 use crate::cluster::built;
-use crate::ports::Ports;
 use crate::until;
 
 /// The processes of an example: three servers, and clients. Dropping them ends them; if the test failed, it first prints their logs.

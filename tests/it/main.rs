@@ -11,7 +11,6 @@
 
 mod admin;
 mod api;
-mod authority;
 mod cluster;
 mod corpus;
 mod corruption;
@@ -29,10 +28,8 @@ mod logs;
 mod members;
 mod monitoring;
 mod mutants;
-mod ports;
 mod reads;
 mod rejoin;
-mod replay;
 mod runbook;
 mod snapshots;
 mod tidy;

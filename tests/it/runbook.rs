@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::ports::Ports;
 
 use crate::cluster::{counter, ringraft};
-use crate::ports::Ports;
 use crate::{until, until_some};
 
 /// A command of the document, and the machine that it is for; 0 for any.

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use redis::Value as Reply;
 use serde_json::{Map, Value, json};
+use test_support::processes::DEADLINE;
 
 use crate::cluster::{Nodes, Outcome, Server};
-use crate::processes::DEADLINE;
 use crate::release::{Build, Release};
 
 /// Counters that each round sets.

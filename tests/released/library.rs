@@ -22,8 +22,8 @@ use ringraft::{
 };
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
+use test_support::processes::{DEADLINE, Processes};
 
-use crate::processes::{DEADLINE, Processes};
 use crate::release::{Build, Release, claim_ports, files, from_script, run};
 
 /// Appends each command as a line, and replies with the length of all lines.

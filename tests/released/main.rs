@@ -3,12 +3,6 @@
 //!
 //! The script `run` starts the ignored tests: they compare the API, upgrade running clusters (`upgrade`), or write such a folder.
 
-#[path = "../../services/zookeeper/tests/it/processes.rs"]
-mod processes;
-#[path = "../../services/zookeeper/tests/it/client.rs"]
-#[allow(dead_code, reason = "the server's own tests use the rest")]
-mod zookeeper_client;
-
 mod api;
 mod cluster;
 mod counter;

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Map, Value, json};
+use test_support::processes::DEADLINE;
 use ureq::Agent;
 use ureq::http::Request;
 
 use crate::cluster::{Nodes, Outcome, Server};
-use crate::processes::DEADLINE;
 use crate::release::{Build, Release};
 
 /// The requests of a round, for which `#` stands. No instance is checked or expires, so none changes by itself.

@@ -124,7 +124,7 @@ pub(crate) fn run(command: &mut Command) -> String {
 }
 
 /// Reserves the ports after `first`. Directories record the addresses of their members, so each has fixed ports, below those of
-/// `tests/it/ports.rs`. Tests that need the same ones take turns.
+/// `tests/support/src/ports.rs`. Tests that need the same ones take turns.
 pub(crate) fn claim_ports(first: u16) -> TcpListener {
     let begin = Instant::now();
     loop {

@@ -10,13 +10,13 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use tempfile::TempDir;
+use test_support::processes::DEADLINE;
 use ureq::Agent;
 use ureq::http::Request;
 
 use crate::cluster::{Cluster, Nodes, Outcome, Server};
 use crate::counter::Counter;
 use crate::nacos::{Nacos, http_client};
-use crate::processes::DEADLINE;
 use crate::promises::{self, Lines};
 use crate::release::{Build, Release, files, from_script};
 use crate::zookeeper::ZooKeeper;

@@ -9,11 +9,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::processes::Processes;
 
 use crate::cluster::{Cluster, Nodes, Outcome, Server};
 use crate::counter::Counter;
 use crate::nacos::Nacos;
-use crate::processes::Processes;
 use crate::release::{Build, Release, run};
 use crate::zookeeper::ZooKeeper;
 

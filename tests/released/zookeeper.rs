@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Map, Value, json};
+use test_support::zookeeper::{
+    CLOSE, CREATE, Client, DELETE, GET, GET_ACL, Packet, SET, SYNC, Session, create,
+};
 
 use crate::cluster::{Nodes, Outcome, Server};
 use crate::release::{Build, Release};
-use crate::zookeeper_client::{
-    CLOSE, CREATE, Client, DELETE, GET, GET_ACL, Packet, SET, SYNC, Session, create,
-};
 
 const SET_ACL: i32 = 7;
 const GET_CHILDREN: i32 = 8;

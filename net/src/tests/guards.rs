@@ -16,8 +16,8 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
 use rustls::version::TLS12;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use test_support::authority::Authority;
 
-use super::authority::Authority;
 use super::harness::{Raw, World, assert_same, frame, hello, hello_frame};
 use crate::hello::PROOF;
 use crate::{Client, Config, Guard, Lane, Reason, Refusal, TlsFiles, TlsProblem, TlsServer};

@@ -2,8 +2,6 @@
 //! misbehave. Timeouts are not waited for: the tests advance the clock that they pass to the polls.
 
 mod alloc;
-#[path = "../../../tests/it/authority.rs"]
-mod authority;
 mod clients;
 mod flow;
 mod guards;

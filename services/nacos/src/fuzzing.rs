@@ -26,17 +26,13 @@ pub fn check(data: &[u8]) {
 }
 
 #[cfg(test)]
-#[path = "../../../tests/it/replay.rs"]
-mod replay;
-
-#[cfg(test)]
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::{Index, select};
 
-    use super::replay::replay;
     use super::*;
+    use test_support::replay::replay;
 
     /// What clients send, to begin with.
     fn seeds() -> Vec<Vec<u8>> {

@@ -6,10 +6,6 @@
 //!
 //! `benches/peers/zookeeper` runs it against both.
 
-#[path = "../tests/it/client.rs"]
-#[allow(dead_code)]
-mod client;
-
 use std::collections::VecDeque;
 use std::io;
 use std::process::ExitCode;
@@ -17,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use client::{Client, GET, PING, Packet, SET, Session};
+use test_support::zookeeper::{self as client, Client, GET, PING, Packet, SET, Session};
 
 /// Length of the data in each node.
 const DATA: usize = 100;

@@ -137,14 +137,10 @@ pub fn check(data: &[u8]) {
 }
 
 #[cfg(test)]
-#[path = "../../../tests/it/replay.rs"]
-mod replay;
-
-#[cfg(test)]
 mod tests {
-    use super::replay::replay;
     use super::*;
     use crate::protocol::jute::Output;
+    use test_support::replay::replay;
 
     /// Requests that a client sends, to begin with.
     fn seeds() -> Vec<Vec<u8>> {

@@ -1,16 +1,13 @@
 //! Servers within this process, one of them with a state that the others do not have.
 
-#[path = "../../../tests/it/ports.rs"]
-mod ports;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ports::Ports;
 use ringraft::{Batch, Service, StateMachine};
+use test_support::ports::Ports;
 
 use crate::config::Config;
 use crate::protocol::jute::{Output, frame};

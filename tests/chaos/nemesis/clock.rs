@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use test_support::error::Fallible;
+use test_support::network::{self, Fault, between};
+use test_support::rng::Rng;
+use test_support::tools::{missing_program, run_with};
+
 use super::{Nemesis, victim};
 use crate::cluster::{TIMEOUT, raft_status};
 use crate::disks::text;
-use crate::error::Fallible;
-use crate::network::{self, Fault, between};
-use crate::rng::Rng;
-use crate::tools::{missing_program, run_with};
 use crate::wait::{poll, sleep};
 use crate::world::World;
 

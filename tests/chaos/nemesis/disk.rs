@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use test_support::error::{Error, Fallible};
+use test_support::rng::Rng;
+use test_support::tools::run;
+
 use super::{Nemesis, victim};
 use crate::cluster::{TIMEOUT, client_addr, info};
 use crate::disks::{Storage, text};
-use crate::error::{Error, Fallible};
 use crate::faulty::IoFault;
 use crate::resp::Connection;
-use crate::rng::Rng;
-use crate::tools::run;
 use crate::wait::{poll, sleep};
 use crate::world::World;
 

@@ -1,10 +1,11 @@
 //! What happens to one of several groups that share their processes. The others must not notice.
 
+use test_support::error::{Error, Fallible};
+use test_support::rng::Rng;
+
 use super::{Nemesis, victims};
 use crate::cluster::{TIMEOUT, group_addr};
-use crate::error::{Error, Fallible};
 use crate::resp::{Connection, Reply};
-use crate::rng::Rng;
 use crate::wait::{poll, sleep};
 use crate::world::World;
 

@@ -5,12 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use test_support::error::{Error, Fallible};
+use test_support::network::{self, RAFT_PORT, addr};
+use test_support::rng::Rng;
+use test_support::sandbox;
+
 use super::{Nemesis, victim};
 use crate::cluster::{client_addr, members};
-use crate::error::{Error, Fallible};
-use crate::network::{self, RAFT_PORT, addr};
-use crate::rng::Rng;
-use crate::sandbox;
 use crate::wait::sleep;
 use crate::world::{OUTSIDER, World};
 

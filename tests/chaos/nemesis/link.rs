@@ -1,11 +1,12 @@
 //! Slow, fragmented and half-closed connections between nodes.
 
+use test_support::error::{Error, Fallible};
+use test_support::network::{self, Fault, between};
+use test_support::rng::Rng;
+
 use super::{Nemesis, victim};
 use crate::cluster::TIMEOUT;
-use crate::error::{Error, Fallible};
-use crate::network::{self, Fault, between};
 use crate::proxy::{LinkFaults, LinkProxies, port};
-use crate::rng::Rng;
 use crate::wait::{poll, sleep};
 use crate::world::World;
 

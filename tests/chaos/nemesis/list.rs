@@ -1,9 +1,10 @@
 //! Operators who only edit lists and restart nodes (`--follow-list`), under load. They run no command.
 
+use test_support::error::{Error, Fallible};
+use test_support::rng::Rng;
+
 use super::{Nemesis, victim};
 use crate::cluster::{TIMEOUT, info, members};
-use crate::error::{Error, Fallible};
-use crate::rng::Rng;
 use crate::wait::{poll, sleep};
 use crate::world::World;
 

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use test_support::error::{Error, Fallible};
+use test_support::rng::Rng;
+
 use super::{Nemesis, victim};
 use crate::cluster::{TIMEOUT, client_addr};
-use crate::error::{Error, Fallible};
 use crate::resp::{Connection, Reply};
-use crate::rng::Rng;
 use crate::wait::sleep;
 use crate::world::World;
 

@@ -15,9 +15,10 @@ mod power;
 mod process;
 mod recovery;
 
+use test_support::error::Fallible;
+use test_support::rng::Rng;
+
 use crate::disks::Storage;
-use crate::error::Fallible;
-use crate::rng::Rng;
 use crate::world::World;
 
 pub(crate) trait Nemesis {

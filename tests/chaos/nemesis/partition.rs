@@ -1,9 +1,10 @@
 //! Network partitions and packet loss.
 
+use test_support::error::Fallible;
+use test_support::network::{self, Fault, between};
+use test_support::rng::Rng;
+
 use super::{Nemesis, victim};
-use crate::error::Fallible;
-use crate::network::{self, Fault, between};
-use crate::rng::Rng;
 use crate::wait::sleep;
 use crate::world::World;
 

@@ -6,10 +6,11 @@
 
 use std::path::PathBuf;
 
+use test_support::error::Fallible;
+use test_support::rng::Rng;
+
 use super::{Nemesis, victim};
 use crate::disks::Storage;
-use crate::error::Fallible;
-use crate::rng::Rng;
 use crate::wait::sleep;
 use crate::world::World;
 

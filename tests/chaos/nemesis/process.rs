@@ -1,8 +1,9 @@
 //! Killed and paused processes.
 
+use test_support::error::Fallible;
+use test_support::rng::Rng;
+
 use super::{Nemesis, victims};
-use crate::error::Fallible;
-use crate::rng::Rng;
 use crate::wait::sleep;
 use crate::world::World;
 

@@ -5,11 +5,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use test_support::error::{Error, Fallible};
+use test_support::rng::Rng;
+
 use super::{Nemesis, victim};
 use crate::cluster::{TIMEOUT, client_addr, info};
-use crate::error::{Error, Fallible};
 use crate::resp::Connection;
-use crate::rng::Rng;
 use crate::wait::{poll, sleep};
 use crate::world::World;
 

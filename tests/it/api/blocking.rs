@@ -4,9 +4,9 @@ use std::sync::mpsc;
 
 use ringraft::session::{Session, SessionError};
 use ringraft::{CapturedState, Driver, ProposeError, RequestError, SnapshotError};
+use test_support::ports::Ports;
 
 use super::*;
-use crate::ports::Ports;
 
 /// Heartbeats that must be answered while user code blocks.
 const ROUNDS: u64 = 50;

@@ -10,12 +10,12 @@ use ringraft::{
     Batch, CapturedState, Config, Consistency, Fault, Member, Node, NodeId, ProposeError,
     ReadError, Role, ShutdownError, StateMachine, Threads,
 };
+use test_support::ports::Ports;
 
 use crate::api::{
     Call, Journal, Machine, PLANS, Three, alone, answer, commit, hasty, number, read, small,
     start_alone,
 };
-use crate::ports::Ports;
 use crate::{DEADLINE, until, until_some};
 
 #[test]

@@ -10,9 +10,9 @@ use ringraft::{
     StartOptions, Status,
 };
 use tempfile::TempDir;
+use test_support::ports::Ports;
 
 use super::{Journal, Machine, answer, commit, read, small};
-use crate::ports::Ports;
 use crate::{until, until_some};
 
 /// Machines with fixed addresses, on which nodes are started with lists such as `1 2 3`.

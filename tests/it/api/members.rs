@@ -10,9 +10,9 @@ use ringraft::{
     Role,
 };
 use tempfile::TempDir;
+use test_support::ports::Ports;
 
 use crate::api::{Journal, Machine, answer, commit, small};
-use crate::ports::Ports;
 use crate::{DEADLINE, until, until_some};
 
 const CLUSTER: &str = "members";

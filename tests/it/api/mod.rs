@@ -49,8 +49,8 @@ use ringraft::{
     StartError, StateMachine, Term, Threads,
 };
 use tempfile::TempDir;
+use test_support::ports::Ports;
 
-use crate::ports::Ports;
 use crate::{DEADLINE, until, until_some};
 
 const MAX_ENTRY: usize = 64 << 10;

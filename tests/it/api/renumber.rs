@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use ringraft::{Config, Consistency, Member, Node, NodeId, StartError, StartOptions, StoredNode};
+use test_support::ports::Ports;
 
 use super::snapshots::Tally;
 use super::{commit, read, small};
-use crate::ports::Ports;
 
 fn start(dir: &Path, id: u32, list: &[(u32, u16)]) -> Result<Node, StartError> {
     let member = |(id, port): &(u32, u16)| Member::voter(NodeId(*id), format!("127.0.0.1:{port}"));

@@ -11,9 +11,9 @@ use ringraft::{
     Batch, CapturedState, Config, Driver, Member, Node, NodeId, ProposeError, Role, ShutdownError,
     StateMachine, Threads,
 };
+use test_support::ports::Ports;
 
 use crate::api::{Journal, Machine, PLANS, Three, alone, answer, commit, small};
-use crate::ports::Ports;
 use crate::{DEADLINE, until};
 
 /// Longer than any test needs.

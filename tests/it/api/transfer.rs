@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::RwLock;
 
 use ringraft::{ChangeError, NewLeader, TransferError};
+use test_support::ports::Ports;
 
 use super::*;
-use crate::ports::Ports;
 
 /// Clients, each with one request at a time.
 const CLIENTS: u64 = 4;

@@ -7,26 +7,10 @@
 //! The changes of each configuration and each instance have one order, which contains all that were acknowledged and none that was
 //! refused. No server shows an earlier state than before (`order.rs`).
 //!
-//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository, which has the tools.
+//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository.
 
-#[path = "../../../../tests/chaos/error.rs"]
-#[expect(dead_code, reason = "chaos uses the rest")]
-mod error;
-#[path = "../../../../tests/chaos/network.rs"]
-mod network;
 mod order;
 mod player;
-#[path = "../../../../tests/chaos/rng.rs"]
-#[expect(dead_code, reason = "chaos uses the rest")]
-mod rng;
-#[path = "../../../../tests/chaos/sandbox.rs"]
-mod sandbox;
-#[path = "../../../zookeeper/tests/histories/servers.rs"]
-mod servers;
-#[path = "../../../../tests/chaos/tools.rs"]
-mod tools;
-#[path = "../../../zookeeper/tests/histories/trial.rs"]
-mod trial;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -35,12 +19,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
 
-use crate::error::{Error, Fallible};
-use crate::network::{CLIENT_PORT, Network, RAFT_PORT, addr};
+use test_support::error::{Error, Fallible};
+use test_support::network::{CLIENT_PORT, Network, RAFT_PORT, addr};
+use test_support::servers::{SERVERS, Servers};
+use test_support::trial::{self, Options};
+
 use crate::order::Operation;
 use crate::player::{Game, Player, judge};
-use crate::servers::{SERVERS, Servers};
-use crate::trial::Options;
 
 fn main() -> ExitCode {
     trial::main(env!("CARGO_BIN_EXE_ringraft-nacos"), run)

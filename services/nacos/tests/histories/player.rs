@@ -7,11 +7,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use test_support::rng::Rng;
 use ureq::Agent;
 use ureq::http::Request;
 
 use crate::order::{Change, Operation, What, check, event};
-use crate::rng::Rng;
 
 const CONFIGURATIONS: usize = 4;
 /// After the last fault, everything has to work again within this time.

@@ -5,8 +5,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
 use serde_json::{Value, json};
-
-use crate::processes::DEADLINE;
+use test_support::processes::DEADLINE;
 
 pub(crate) struct Browser {
     process: Child,

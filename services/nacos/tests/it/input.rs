@@ -3,9 +3,9 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 
+use test_support::rng::Rng;
 use zip::write::SimpleFileOptions;
 
-use crate::rng::Rng;
 use crate::servers::{Servers, form};
 
 const CONFIGS: &str = "cs/configs";

@@ -6,11 +6,10 @@ use std::process::{Child, Command};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use test_support::ports::Ports;
+use test_support::processes::{DEADLINE, Processes};
 use ureq::http::{HeaderMap, Request, Response};
 use ureq::{Agent, Body};
-
-use crate::ports::Ports;
-use crate::processes::{DEADLINE, Processes};
 
 pub(crate) struct Servers {
     processes: Processes,

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use rcgen::DnType;
 use rustix::process::Signal;
+use test_support::authority::Authority;
 
-use crate::authority::Authority;
 use crate::servers::Servers;
 
 /// Writes `ca.pem`, and a certificate for `localhost` with its key to `NAME.pem` and `NAME.key`.

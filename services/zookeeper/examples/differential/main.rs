@@ -8,16 +8,12 @@
 //! the order of children; all else has to be equal. Watches are neither checked nor removed: ZooKeeper 3.8 takes those of other clients
 //! for the client's own. A difference is shown with the requests before it.
 
-#[path = "../../tests/it/client.rs"]
-#[allow(dead_code)]
-mod client;
-
 use std::collections::VecDeque;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use client::{Client, Packet, Session};
+use test_support::zookeeper::{Client, Packet, Session};
 
 /// Clients of each server.
 const CLIENTS: usize = 3;

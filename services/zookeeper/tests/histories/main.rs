@@ -8,29 +8,9 @@
 //! another server. A watch reports a change once, before the client sees it otherwise. In the end all servers have the same nodes, and no
 //! ephemeral node outlives its session.
 //!
-//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository, which has the tools.
+//! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository.
 
-#[path = "../it/client.rs"]
-#[expect(dead_code, reason = "the other tests use the rest")]
-mod client;
-#[path = "../../../../tests/chaos/error.rs"]
-#[expect(dead_code, reason = "chaos uses the rest")]
-mod error;
-#[path = "../../../../tests/chaos/history.rs"]
-#[expect(dead_code, reason = "chaos uses the rest")]
-mod history;
-#[path = "../../../../tests/chaos/network.rs"]
-mod network;
 mod player;
-#[path = "../../../../tests/chaos/rng.rs"]
-#[expect(dead_code, reason = "chaos uses the rest")]
-mod rng;
-#[path = "../../../../tests/chaos/sandbox.rs"]
-mod sandbox;
-mod servers;
-#[path = "../../../../tests/chaos/tools.rs"]
-mod tools;
-mod trial;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -38,12 +18,13 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io, thread};
 
-use crate::error::{Error, Fallible};
-use crate::history::Record;
-use crate::network::{CLIENT_PORT, Network, RAFT_PORT, addr};
+use test_support::error::{Error, Fallible};
+use test_support::history::{self, Record};
+use test_support::network::{CLIENT_PORT, Network, RAFT_PORT, addr};
+use test_support::servers::{SERVERS, Servers};
+use test_support::trial::{self, Options};
+
 use crate::player::Player;
-use crate::servers::{SERVERS, Servers};
-use crate::trial::Options;
 
 fn main() -> ExitCode {
     trial::main(env!("CARGO_BIN_EXE_ringraft-zookeeper"), run)

@@ -7,13 +7,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringraft::sim::linear::register::Kind;
-
-use crate::client::{self, CLOSE, Client, GET, Packet, SET, SYNC, Session};
-use crate::error::{Error, Fallible};
-use crate::history::{Operation, Record, event};
-use crate::network::{CLIENT_PORT, addr};
-use crate::rng::Rng;
-use crate::servers::SERVERS;
+use test_support::error::{Error, Fallible};
+use test_support::history::{Operation, Record, event};
+use test_support::network::{CLIENT_PORT, addr};
+use test_support::rng::Rng;
+use test_support::servers::SERVERS;
+use test_support::zookeeper::{self as client, CLOSE, Client, GET, Packet, SET, SYNC, Session};
 
 const NODES: usize = 5;
 const TIMEOUT_MS: i32 = 3000;

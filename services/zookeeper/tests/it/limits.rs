@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::client::{self, CREATE, Client, GET, Packet, SET, Session};
+use test_support::zookeeper::{self as client, CREATE, Client, GET, Packet, SET, Session};
+
 use crate::{Servers, path};
 
 const QUOTA_EXCEEDED: i32 = -125;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ringraft::admin::Hosts;
 use ringraft::{Guard, MemberChange, NodeId};
+use test_support::zookeeper::{Client, GET, PING, Packet, Session};
 
-use crate::client::{Client, GET, PING, Packet, Session};
 use crate::{Ports, Processes, Servers, path};
 
 /// Machines with fixed ports. The server at place `n` has the id `n`.

@@ -1,14 +1,8 @@
 //! Servers as processes, and clients that speak the protocol.
 
-#[path = "../../../../tests/it/authority.rs"]
-mod authority;
-mod client;
 mod limits;
 mod list;
 mod migration;
-#[path = "../../../../tests/it/ports.rs"]
-mod ports;
-mod processes;
 mod tls;
 
 use std::fs;
@@ -18,11 +12,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use client::{
-    ADD_WATCH, CLOSE, Client, DELETE, EXISTS, GET, PING, Packet, SET, SYNC, Session, create,
+use test_support::ports::Ports;
+use test_support::processes::Processes;
+use test_support::zookeeper::{
+    self as client, ADD_WATCH, CLOSE, Client, DELETE, EXISTS, GET, PING, Packet, SET, SYNC, Session,
 };
-use ports::Ports;
-use processes::Processes;
 
 const NO_NODE: i32 = -101;
 
@@ -363,7 +357,10 @@ fn impossible_requests_end_their_connection_and_no_other() {
     client.send(&ping).expect("sent");
     assert_eq!(client.receive().expect("a reply").next_int(), -2);
     assert_eq!(
-        client.call(1, create("/a//b", 0)).expect("a reply").0,
+        client
+            .call(1, client::create("/a//b", 0))
+            .expect("a reply")
+            .0,
         NO_NODE
     );
 }

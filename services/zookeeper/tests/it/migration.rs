@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::client::{Client, GET, GET_ACL, Packet, Session};
+use test_support::zookeeper::{Client, GET, GET_ACL, Packet, Session};
+
 use crate::{Servers, path};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/zookeeper-3.8");

@@ -12,9 +12,9 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion,
 };
+use test_support::authority::Authority;
+use test_support::zookeeper::{CREATE, Client, GET, Packet, Session};
 
-use crate::authority::Authority;
-use crate::client::{CREATE, Client, GET, Packet, Session};
 use crate::{Servers, path};
 
 const WHO_AM_I: i32 = 107;

@@ -2,13 +2,13 @@
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, Issuer, KeyPair};
 
-pub(crate) struct Authority {
-    pub(crate) certificate: Certificate,
+pub struct Authority {
+    pub certificate: Certificate,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new([]).expect("valid");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -19,7 +19,7 @@ impl Authority {
     }
 
     /// A certificate for a host name, and its key.
-    pub(crate) fn certify(
+    pub fn certify(
         &self,
         host: &str,
         change: impl FnOnce(&mut CertificateParams),

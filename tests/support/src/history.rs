@@ -13,36 +13,36 @@ const MAX_SEARCH_STEPS: u64 = 4_000_000;
 /// Orders calls and returns: if one operation returned before another was called, its number is smaller.
 static EVENTS: AtomicU64 = AtomicU64::new(1);
 
-pub(crate) fn event() -> u64 {
+pub fn event() -> u64 {
     EVENTS.fetch_add(1, Ordering::SeqCst)
 }
 
 /// An operation with its result; the result is `None` where the outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
     Increment(Option<u64>),
     ReadCounter(u64),
     Register(register::Kind),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
-    pub(crate) client: usize,
-    pub(crate) key: String,
-    pub(crate) call: u64,
+pub struct Record {
+    pub client: usize,
+    pub key: String,
+    pub call: u64,
     /// `u64::MAX` when the outcome is unknown.
-    pub(crate) ret: u64,
+    pub ret: u64,
     /// When the reply arrived.
-    pub(crate) at: Instant,
-    pub(crate) operation: Operation,
+    pub at: Instant,
+    pub operation: Operation,
 }
 
 impl Record {
-    pub(crate) fn is_known(&self) -> bool {
+    pub fn is_known(&self) -> bool {
         self.ret != u64::MAX
     }
 
-    pub(crate) fn is_write(&self) -> bool {
+    pub fn is_write(&self) -> bool {
         !matches!(
             self.operation,
             Operation::ReadCounter(_) | Operation::Register(register::Kind::Read(_))
@@ -51,7 +51,7 @@ impl Record {
 }
 
 /// Checks each key's history. The error names the first key that is not linearizable, and why.
-pub(crate) fn check(records: &[Record]) -> Result<(), String> {
+pub fn check(records: &[Record]) -> Result<(), String> {
     let mut keys: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in records {
         keys.entry(&record.key).or_default().push(record);
@@ -95,11 +95,7 @@ fn check_key(records: &[&Record]) -> Result<(), String> {
 }
 
 /// The longest time without an acknowledged write between `begin` and `end`.
-pub(crate) fn longest_write_gap(
-    records: &[Record],
-    begin: Instant,
-    end: Instant,
-) -> std::time::Duration {
+pub fn longest_write_gap(records: &[Record], begin: Instant, end: Instant) -> std::time::Duration {
     let writes = records
         .iter()
         .filter(|record| record.is_write() && record.is_known());
@@ -114,7 +110,7 @@ pub(crate) fn longest_write_gap(
 }
 
 /// One line per operation, ordered by call; `-` if the operation never returned.
-pub(crate) fn render(records: &[Record]) -> String {
+pub fn render(records: &[Record]) -> String {
     let mut sorted: Vec<&Record> = records.iter().collect();
     sorted.sort_unstable_by_key(|record| record.call);
     let mut text = "# key call return client operation\n".to_owned();

@@ -23,17 +23,17 @@ const NAMESPACES: [&str; 7] = [
     "--mount-proc",
 ];
 
-pub(crate) fn is_inside() -> bool {
+pub fn is_inside() -> bool {
     std::env::var_os(SERVER_VAR).is_some()
 }
 
 /// Path of the server binary.
-pub(crate) fn server() -> PathBuf {
+pub fn server() -> PathBuf {
     PathBuf::from(std::env::var_os(SERVER_VAR).unwrap_or_default())
 }
 
 /// Replaces this process with a copy of itself inside the sandbox. Returns only on failure.
-pub(crate) fn enter(server: Option<&Path>) -> ExitCode {
+pub fn enter(server: Option<&Path>) -> ExitCode {
     let needed = ["unshare", "nsenter", "ip"];
     let allowed = || {
         let mut try_it = Command::new("unshare");
@@ -88,7 +88,7 @@ fn build() -> Result<PathBuf, String> {
         cargo.arg("--release");
     }
     cargo.env("CARGO_TARGET_DIR", target);
-    cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
+    cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     match cargo.status() {
         Ok(status) if status.success() && path.exists() => Ok(path),
         Ok(status) => Err(format!("building the counter example failed: {status}")),

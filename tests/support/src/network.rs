@@ -10,15 +10,15 @@ use crate::error::Fallible;
 use crate::tools::{missing_program, run, run_with};
 
 /// Address of clients and proxies.
-pub(crate) const HUB: &str = "10.99.0.254";
+pub const HUB: &str = "10.99.0.254";
 /// Port for peer traffic, on every host.
-pub(crate) const RAFT_PORT: u16 = 7000;
+pub const RAFT_PORT: u16 = 7000;
 /// Port for client traffic, on every host.
-pub(crate) const CLIENT_PORT: u16 = 6379;
+pub const CLIENT_PORT: u16 = 6379;
 
 /// What happens to packets from one host to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     Cut,
     /// Drops this percentage of packets.
     Loss(u32),
@@ -29,24 +29,24 @@ pub(crate) enum Fault {
 }
 
 #[derive(Debug)]
-pub(crate) struct Network {
+pub struct Network {
     hosts: usize,
     faults: BTreeMap<(usize, usize), Fault>,
 }
 
-pub(crate) fn addr(host: usize) -> String {
+pub fn addr(host: usize) -> String {
     format!("10.99.0.{host}")
 }
 
 /// Starts building a command that runs on a host.
-pub(crate) fn on(host: usize) -> Command {
+pub fn on(host: usize) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/n{host}"));
     command
 }
 
 /// Why packet filtering is unavailable; `None` if it works.
-pub(crate) fn missing_requirement() -> Option<String> {
+pub fn missing_requirement() -> Option<String> {
     let try_it = || {
         let all = [Fault::Cut, Fault::Loss(1), Fault::Reset, Fault::Redirect(1)];
         // Covers the rules of both the receiver and the sender.
@@ -62,7 +62,7 @@ pub(crate) fn missing_requirement() -> Option<String> {
 
 impl Network {
     /// Creates hosts `1 ..= hosts`.
-    pub(crate) fn create(hosts: usize) -> Fallible<Self> {
+    pub fn create(hosts: usize) -> Fallible<Self> {
         std::fs::create_dir_all("/run/netns")?;
         // A private mount, so the names are visible only inside the sandbox.
         run(&["mount", "-t", "tmpfs", "chaos", "/run/netns"])?;
@@ -95,7 +95,7 @@ impl Network {
     }
 
     /// Replaces all current faults; each is keyed by `(from, to)`.
-    pub(crate) fn set(
+    pub fn set(
         &mut self,
         faults: impl IntoIterator<Item = ((usize, usize), Fault)>,
     ) -> Fallible<()> {
@@ -112,17 +112,13 @@ impl Network {
         Ok(())
     }
 
-    pub(crate) fn heal(&mut self) -> Fallible<()> {
+    pub fn heal(&mut self) -> Fallible<()> {
         self.set([])
     }
 }
 
 /// The fault in both directions for every pair across the two groups.
-pub(crate) fn between(
-    some: &[usize],
-    others: &[usize],
-    fault: Fault,
-) -> Vec<((usize, usize), Fault)> {
+pub fn between(some: &[usize], others: &[usize], fault: Fault) -> Vec<((usize, usize), Fault)> {
     let pairs = some
         .iter()
         .flat_map(|&a| others.iter().map(move |&b| (a, b)));

@@ -14,10 +14,10 @@ use crate::network::{self, Fault, Network, between};
 use crate::rng::Rng;
 use crate::{sandbox, tools};
 
-pub(crate) const SERVERS: usize = 3;
+pub const SERVERS: usize = 3;
 
 #[derive(Debug)]
-pub(crate) struct Servers {
+pub struct Servers {
     dir: TempDir,
     /// Of each server, the arguments of its command line.
     arguments: Vec<Vec<OsString>>,
@@ -26,9 +26,7 @@ pub(crate) struct Servers {
 
 impl Servers {
     /// Starts all servers. `prepare` gets a directory and the id of a server, and returns the arguments of its command line.
-    pub(crate) fn start(
-        prepare: impl Fn(&Path, usize) -> io::Result<Vec<OsString>>,
-    ) -> Fallible<Self> {
+    pub fn start(prepare: impl Fn(&Path, usize) -> io::Result<Vec<OsString>>) -> Fallible<Self> {
         let dir = tempfile::tempdir()?;
         let arguments = (1..=SERVERS).map(|id| prepare(dir.path(), id));
         let arguments = arguments.collect::<io::Result<_>>()?;
@@ -47,7 +45,7 @@ impl Servers {
         self.dir.path().join(format!("{id}.log"))
     }
 
-    pub(crate) fn start_one(&mut self, id: usize) -> Fallible<()> {
+    pub fn start_one(&mut self, id: usize) -> Fallible<()> {
         let log = File::options()
             .create(true)
             .append(true)
@@ -60,7 +58,7 @@ impl Servers {
     }
 
     /// With SIGKILL.
-    pub(crate) fn kill(&mut self, id: usize) -> Fallible<()> {
+    pub fn kill(&mut self, id: usize) -> Fallible<()> {
         if let Some(mut process) = self.processes[id - 1].take() {
             process.kill()?;
             process.wait()?;
@@ -68,7 +66,7 @@ impl Servers {
         Ok(())
     }
 
-    pub(crate) fn signal(&self, id: usize, signal: &str) -> Fallible<()> {
+    pub fn signal(&self, id: usize, signal: &str) -> Fallible<()> {
         let Some(process) = &self.processes[id - 1] else {
             return Ok(());
         };
@@ -76,7 +74,7 @@ impl Servers {
     }
 
     /// Kills, pauses or cuts off a server for a while, or kills all.
-    pub(crate) fn inject(&mut self, network: &mut Network, rng: &mut Rng) -> Fallible<()> {
+    pub fn inject(&mut self, network: &mut Network, rng: &mut Rng) -> Fallible<()> {
         let victim = 1 + rng.below(SERVERS);
         let others: Vec<usize> = (1..=SERVERS).filter(|other| *other != victim).collect();
         // Shorter and longer than an election.
@@ -111,7 +109,7 @@ impl Servers {
     }
 
     /// No server ends by itself.
-    pub(crate) fn check(&mut self) -> Fallible<()> {
+    pub fn check(&mut self) -> Fallible<()> {
         for id in 1..=SERVERS {
             let ended = match &mut self.processes[id - 1] {
                 Some(process) => process.try_wait()?,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::{env, fs};
 
 /// Checks all of `fuzz/corpus/TARGET`. With `UPDATE=1`, the seeds are written there before.
-pub(crate) fn replay(target: &str, seeds: &[Vec<u8>], check: impl Fn(&[u8]) + RefUnwindSafe) {
+pub fn replay(target: &str, seeds: &[Vec<u8>], check: impl Fn(&[u8]) + RefUnwindSafe) {
     let mut above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
     let corpus = above.find_map(|dir| Some(dir.join("fuzz/corpus")).filter(|it| it.is_dir()));
     let folder = corpus.expect("the repository").join(target);

@@ -3,7 +3,7 @@
 use std::fmt;
 
 #[derive(Debug)]
-pub(crate) enum Error {
+pub enum Error {
     /// SIGINT or SIGTERM.
     Interrupted,
     /// The product broke a promise.
@@ -12,7 +12,7 @@ pub(crate) enum Error {
     Harness(String),
 }
 
-pub(crate) type Fallible<T> = Result<T, Error>;
+pub type Fallible<T> = Result<T, Error>;
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

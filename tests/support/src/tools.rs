@@ -6,14 +6,14 @@ use std::process::{Command, Stdio};
 use crate::error::{Error, Fallible};
 
 /// Runs a command to completion and returns its standard output.
-pub(crate) fn run(command: &[&str]) -> Fallible<String> {
+pub fn run(command: &[&str]) -> Fallible<String> {
     let mut program = Command::new(command[0]);
     program.args(&command[1..]);
     run_with(program, "")
 }
 
 /// Like [`run`], with data for standard input.
-pub(crate) fn run_with(mut command: Command, input: &str) -> Fallible<String> {
+pub fn run_with(mut command: Command, input: &str) -> Fallible<String> {
     let shown = || {
         let words: Vec<String> = std::iter::once(command.get_program())
             .chain(command.get_args())
@@ -44,7 +44,7 @@ pub(crate) fn run_with(mut command: Command, input: &str) -> Fallible<String> {
 }
 
 /// Names the first of these programs that is not installed.
-pub(crate) fn missing_program(programs: &[&str]) -> Option<String> {
+pub fn missing_program(programs: &[&str]) -> Option<String> {
     let paths = std::env::var_os("PATH").unwrap_or_default();
     let found = |name: &str| std::env::split_paths(&paths).any(|dir| dir.join(name).is_file());
     programs

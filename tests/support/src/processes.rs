@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Limit for every wait; far longer than any of them takes.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+pub const DEADLINE: Duration = Duration::from_secs(60);
 
-pub(crate) struct Processes {
+pub struct Processes {
     dir: tempfile::TempDir,
-    pub(crate) running: BTreeMap<usize, Child>,
+    pub running: BTreeMap<usize, Child>,
 }
 
 impl Drop for Processes {
@@ -23,7 +23,7 @@ impl Drop for Processes {
 }
 
 impl Processes {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             dir: tempfile::tempdir().expect("a directory"),
             running: BTreeMap::new(),
@@ -31,11 +31,11 @@ impl Processes {
     }
 
     /// A file or a folder of the servers.
-    pub(crate) fn path(&self, name: impl ToString) -> PathBuf {
+    pub fn path(&self, name: impl ToString) -> PathBuf {
         self.dir.path().join(name.to_string())
     }
 
-    pub(crate) fn start(&mut self, at: usize, server: &mut Command) {
+    pub fn start(&mut self, at: usize, server: &mut Command) {
         let log = fs::File::options()
             .create(true)
             .append(true)
@@ -48,19 +48,19 @@ impl Processes {
     }
 
     /// With SIGKILL.
-    pub(crate) fn kill(&mut self, at: usize) {
+    pub fn kill(&mut self, at: usize) {
         if let Some(mut process) = self.running.remove(&at) {
             let _ = process.kill(); // It may have ended by itself.
             let _ = process.wait();
         }
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap_or_default()
     }
 
     /// Waits until there is a value.
-    pub(crate) fn until<T>(&self, what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+    pub fn until<T>(&self, what: &str, mut find: impl FnMut() -> Option<T>) -> T {
         let begin = Instant::now();
         loop {
             if let Some(found) = find() {

@@ -12,7 +12,7 @@ const BLOCK: u16 = 16;
 
 /// A block of ports reserved for this process.
 #[derive(Debug)]
-pub(crate) struct Ports {
+pub struct Ports {
     first: u16,
     taken: u16,
     _claim: TcpListener,
@@ -20,7 +20,7 @@ pub(crate) struct Ports {
 
 impl Ports {
     /// Claims a free block.
-    pub(crate) fn claim() -> Self {
+    pub fn claim() -> Self {
         let blocks = (LAST - FIRST) / BLOCK;
         // Processes start searching at different places; only the claim guarantees exclusion.
         let start = (std::process::id() as u16).wrapping_mul(31) % blocks;
@@ -38,7 +38,7 @@ impl Ports {
     }
 
     /// The next port of the block that is free right now.
-    pub(crate) fn next(&mut self) -> u16 {
+    pub fn next(&mut self) -> u16 {
         loop {
             self.taken += 1;
             assert!(self.taken < BLOCK, "a block has only {BLOCK} ports");

@@ -1,0 +1,31 @@
+//! What the tests of several crates share. It is never published.
+//!
+//! - For any test: certificates (`authority`), `ports`, servers as `processes`, the corpus of a fuzz target (`replay`), and a client for
+//!   `zookeeper`.
+//! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their `tools`, `error` and `rng`.
+//! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the clients' `history`.
+
+#![expect(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::new_without_default,
+    clippy::should_implement_trait,
+    reason = "rules for a published interface"
+)]
+
+pub mod authority;
+pub mod error;
+#[cfg(feature = "histories")]
+pub mod history;
+pub mod network;
+pub mod ports;
+pub mod processes;
+pub mod replay;
+pub mod rng;
+pub mod sandbox;
+#[cfg(feature = "histories")]
+pub mod servers;
+pub mod tools;
+#[cfg(feature = "histories")]
+pub mod trial;
+pub mod zookeeper;
