@@ -2,8 +2,8 @@
 //! in flight.
 //!
 //! Each sample keeps `inflight` commands of `payload` bytes in flight on the leader, with flushes.
-//! `README.md` lists the conditions of the published results. Set `BENCH_DATA` to put the data
-//! directories on another disk.
+//! `docs/performance.md` lists the conditions of the published results. Set `BENCH_DATA` to put
+//! the data directories on another disk.
 
 mod three_nodes;
 

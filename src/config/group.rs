@@ -148,7 +148,7 @@ pub struct GroupConfig {
     /// `max_batch_bytes`.
     pub max_uncommitted_bytes: usize,
     /// Takes a snapshot when this many bytes of the log were applied since the last one, if the state machine supports
-    /// snapshots. The directory then holds at most about three snapshots, three times this, and five segments (two of them kept
+    /// snapshots. The directory then holds at most about three snapshots, three times this, and seven segments (four of them kept
     /// for reuse), provided that each snapshot is finished before the next is due. `None`: not by size. Default: 256 MiB.
     pub snapshot_every_bytes: Option<u64>,
     /// Takes a snapshot when this many entries were applied since the last one. Default: `None`, not by number.

@@ -23,8 +23,8 @@ impl std::fmt::Display for Damage {
     }
 }
 
-/// Durable data that this directory has lost. Until it is refetched the node must not vote, campaign, or acknowledge
-/// entries that it does not have. It follows, and appends what the leader sends.
+/// Durable data that this directory has lost. Until it is refetched the node must not campaign, vote for a candidate
+/// that may lack the data, or acknowledge entries that it does not have. It follows, and appends what the leader sends.
 ///
 /// The log is complete again when one of these holds, both counted from this start on:
 /// - It reaches [`DataLoss::upto`], with entries from a leader whose term is at least [`DataLoss::term`].

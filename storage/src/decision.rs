@@ -102,7 +102,7 @@ pub enum Action {
     Erase,
     /// Cuts the log after its last intact record.
     Cut,
-    /// Cuts off, or gives up, data that was durable. The node does not vote until it has refetched it.
+    /// Cuts off, or gives up, data that was durable. The node does not campaign until it has refetched it.
     Heal,
     /// Writes the damaged part again, from intact data.
     Rewrite,
@@ -138,7 +138,7 @@ pub fn decide(found: &Found, heal: bool) -> Action {
         Found::MetaDamaged if heal => Action::Heal,
         Found::MetaDamaged => Action::Refuse,
         Found::SealDamaged { .. } | Found::CopyDamaged => Action::Rewrite,
-        // The file still says that something is missing: the node votes again once it has everything.
+        // The file still says that something is missing: the node campaigns again once it has everything.
         Found::HealDamaged => Action::Heal,
         Found::Covered { .. } | Found::AfterDamage => Action::Remove,
         Found::AfterTornSegment | Found::AfterTruncation => Action::Remove,

@@ -8,7 +8,8 @@
 //! The danger: a node acknowledges entry 100, its disk loses it, the node cuts its log back to 50 and votes as if
 //! nothing had happened. Together with a second node that never had entry 100 it elects a leader without it, and a
 //! committed entry is gone. So this file is durable before anything is cut off. Every start reads it, and while it
-//! exists the node neither votes nor campaigns. Only [`Log::healed`] removes it.
+//! exists the node does not campaign, and compares candidates with the log that it may have had. Only
+//! [`Log::healed`] removes it.
 //!
 //! A directory that replaces a lost one ([`Options::replaces`]) is created with the file: it knows nothing of what the
 //! old one acknowledged. A damaged file still says that data is missing, but not how much.

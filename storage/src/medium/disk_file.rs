@@ -24,7 +24,7 @@ use crate::medium::{File, FileId, Map};
 const MAX_INTERRUPTIONS: usize = 1000;
 
 /// Repeats a system call that a signal interrupted before it did anything. The standard library does the same for its
-/// own calls, flushes included. `docs/operating.md` describes the policy for all calls.
+/// own calls, flushes included. `docs/design.md` describes the policy for all calls.
 pub(crate) fn retry_interrupted<T>(
     mut call: impl FnMut() -> rustix::io::Result<T>,
 ) -> rustix::io::Result<T> {

@@ -34,8 +34,8 @@ pub struct Recovered {
     pub memberships: Vec<Membership>,
     /// What was found and done, file by file.
     pub decisions: Vec<Decision>,
-    /// Durable data that the directory has lost. Until [`Log::healed`](crate::Log::healed) the node neither votes nor
-    /// campaigns.
+    /// Durable data that the directory has lost. Until [`Log::healed`](crate::Log::healed) the node does not
+    /// campaign, and compares candidates with the log that it may have had.
     pub data_loss: Option<DataLoss>,
     /// A peer refused this directory. The node takes no part until the operator decides.
     pub excluded: Option<Exclusion>,

@@ -249,7 +249,7 @@ impl Connection {
         self.input = input;
     }
 
-    /// Reads what the socket has, up to `buffer`. Returns whether there may be more.
+    /// Reads what the socket has, up to `buffer`.
     pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         match self.stream.read(buffer) {
             Ok(0) => (self.is_readable, self.has_ended) = (false, true),
