@@ -146,9 +146,11 @@ impl Sandbox {
         let mut first = None;
         let (mut build, mut run) = match catcher {
             Catcher::Simulate(options) => {
-                let mut build = self.cargo("build", &["build", "--example", "simulate"]);
+                let mut build = self.cargo("simulate", &["build", "--example", "simulate"]);
+                // Thousands of seeds repay the longer build. A few tests do not.
+                build.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
                 build.args(["--features", "sim"]);
-                let mut run = Command::new(self.dir.join("build/debug/examples/simulate"));
+                let mut run = Command::new(self.dir.join("simulate/debug/examples/simulate"));
                 run.current_dir(&self.tree)
                     .args(options)
                     .arg("--seeds")
@@ -224,7 +226,7 @@ impl Sandbox {
         })
     }
 
-    /// Cargo with a profile that builds quickly and still runs fast enough.
+    /// Cargo in the copy, with this build directory.
     fn cargo(&self, target: &str, arguments: &[&str]) -> Command {
         let mut cargo = Command::new("cargo");
         cargo
@@ -232,8 +234,6 @@ impl Sandbox {
             .args(arguments)
             .arg("--locked")
             .env("CARGO_TARGET_DIR", self.dir.join(target))
-            .env("CARGO_PROFILE_DEV_OPT_LEVEL", "1")
-            .env("CARGO_PROFILE_DEV_DEBUG", "line-tables-only")
             .env("CARGO_INCREMENTAL", "1")
             .env("RUST_BACKTRACE", "0");
         cargo
