@@ -118,6 +118,8 @@ pub(crate) struct SessionWorkload {
     pub(crate) clients: usize,
     /// Each node is configured with limits of its own, and some restarts change them.
     pub(crate) are_unequal: bool,
+    /// Some nodes take longer commands than others.
+    pub(crate) has_unequal_lengths: bool,
 }
 
 impl SessionWorkload {
@@ -147,6 +149,7 @@ impl Workload {
             _ => rng.pick(&[1, 3]),
         };
         let sessions = (kind >= 70).then(|| SessionWorkload {
+            has_unequal_lengths: false,
             limits: SessionLimits::DEFAULT
                 .with_sessions(rng.pick(&[2, 4, 64]))
                 .with_window(rng.pick(&[1, 2, 8, 64]))
@@ -303,6 +306,9 @@ impl RunPlan {
         ]);
         plan.config.group.rest_after = rest_after;
         plan.has_unequal_limits = rng.clone().chance(300_000);
+        for sessions in plan.workloads.iter_mut().flat_map(|it| &mut it.sessions) {
+            sessions.has_unequal_lengths = plan.has_unequal_limits;
+        }
         plan
     }
 

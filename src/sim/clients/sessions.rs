@@ -285,7 +285,9 @@ impl SessionClients {
                     _ => "sessions: attempts after the outcome was known",
                 });
                 // A node with a higher limit may take what another one has refused for its length.
-                tracked.never &= tracked.state != State::Refused;
+                if self.workload.has_unequal_lengths && tracked.state == State::Refused {
+                    tracked.never = false;
+                }
                 tracked.attempts += 1;
                 tracked.open += 1;
                 return false;

@@ -19,6 +19,7 @@ impl Scenario {
             .with_window(4);
         let mut scenario = Self {
             session_clients: SessionClients::new(SessionWorkload {
+                has_unequal_lengths: false,
                 limits,
                 clients: 2,
                 are_unequal: false,
