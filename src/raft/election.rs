@@ -95,9 +95,12 @@ impl Core {
     /// Whether this node is in a state to lead: it votes, its disk works, and it lacks nothing that is known to be committed.
     pub(super) fn can_campaign(&self) -> bool {
         let is_disk_stalled = self.writes.stalled_us(self.now_us) >= self.config.disk_stall_us;
-        let lacks_committed = self.log.last() < self.known_committed;
-        let must_wait = self.is_healing() || self.awaits_refusal() || lacks_committed;
+        let must_wait = self.is_healing() || self.awaits_refusal() || self.lacks_committed();
         self.follower_role() != Role::Learner && !is_disk_stalled && !must_wait
+    }
+
+    fn lacks_committed(&self) -> bool {
+        self.log.last() < self.known_committed
     }
 
     /// Begins a pre-vote, if this node may campaign. Called when the election timer expires.
@@ -130,8 +133,7 @@ impl Core {
     /// A voter that lacks committed entries waits for a leader to bring them, and none would if it was removed. So it asks for
     /// pre-votes all the same, and counts none: the members answer a former one with `Removed`.
     fn ask_whether_removed(&mut self) {
-        let lacks_committed = self.log.last() < self.known_committed;
-        if lacks_committed && self.role == Role::Follower && !self.is_healing() {
+        if self.lacks_committed() && self.role == Role::Follower && !self.is_healing() {
             self.request_votes(true);
         }
     }
