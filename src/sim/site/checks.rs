@@ -5,7 +5,7 @@
 //! | *nodes agree*: all nodes of a history have the same states | a history that is rolled back (`histories.rs`): Raft cannot prevent that |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if the older has the other's node as a member, or the younger as a founder, by id and address | one of them began with a reset, whose operator has to stop the old members |
+//! | *one history serves* of two that have met, if the older has the other's node as a member, or the younger as a founder, by id and address | one of them began with a reset, whose operator has to stop the old members; a learner that the older has never reached, and that has joined the younger |
 //! | *no healthy node is excluded*: each exclusion has its cause | none |
 //! | *only a changed list changes the members*: on a majority of the voters; a founder counts for the list with which it was created | a change that an administrator has asked for; a reset; the address of a replaced directory |
 //! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
@@ -352,7 +352,11 @@ impl Site<'_> {
             let member = one.dir.members.member(other.id.0.into());
             let has = member.is_some_and(|member| member.address == other.address);
             let place = (other.id.0.into(), other.address.clone());
-            let has = has && (ours < theirs || self.histories[ours].founders.contains(&place));
+            let has_founded = |history: usize| self.histories[history].founders.contains(&place);
+            // Otherwise nothing was founded over it, and an administrator's wrong `add` would stop a healthy cluster.
+            let is_unreached =
+                member.is_some_and(|it| it.learner && it.incarnation == 0) && !has_founded(theirs);
+            let has = has && (ours < theirs && !is_unreached || has_founded(ours));
             let pair = [ours.min(theirs), ours.max(theirs)];
             let is_new = ours != theirs && !rivals.contains(&pair);
             if is_new && has && self.network.have_met(a, b) && counts(a) && counts(b) {
