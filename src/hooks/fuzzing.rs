@@ -37,6 +37,7 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
             let (kind, head) = wire::transfer::encode(message);
             (kind, head.as_ref().to_vec())
         }
+        Frame::EntryMark(message) => (kind, wire::entry_mark::encode(message).as_ref().to_vec()),
         Frame::Digest(message) => (kind, wire::digest::encode(message).as_ref().to_vec()),
         Frame::Refused { limit } => (kind, wire::forward(0, limit).as_ref().to_vec()),
     };

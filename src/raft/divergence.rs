@@ -8,6 +8,8 @@
 //! - **A node that has committed the lost entries**, if the loss has let a majority elect a leader without them. That cannot be undone.
 //!   The node excludes itself (`exclusion.rs`), and keeps its log for the operator.
 //! - **The copy itself**, if it was the only voter then and leads again, in a term that the group has given to a later voter.
+//! - **A follower with entries of a term that the copy has led again.** The core cannot tell these from the leader's, see
+//!   `flow/network/term_check.rs`.
 //!
 //! A conflict with a committed entry alone proves nothing: a deposed leader may still send entries that were never committed
 //! (figure 3.7). So such an append is ignored, and the node stops only if its sender has committed the conflicting entry too.

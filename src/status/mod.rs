@@ -368,7 +368,8 @@ pub enum ExclusionCause {
     OtherDirectory,
     /// The node's group was founded with a node that is a member of an older group.
     FoundedOver,
-    /// An entry that is committed here differs from the one that the peer has committed as the leader.
+    /// An entry that is committed here differs from the one that the peer has committed as the leader; or one has the same index
+    /// and term as another entry of the leader.
     Diverged {
         /// The entry.
         index: Index,
@@ -425,7 +426,7 @@ impl fmt::Display for Exclusion {
             ),
             ExclusionCause::Diverged { index } => write!(
                 f,
-                "entry {index} is committed here, and the leader, {peer}, has committed another one: a majority has lost acknowledged \
+                "entry {index} conflicts with that of the leader, {peer}, and cannot be replaced: a majority has lost acknowledged \
                  entries, for example by returning from earlier copies of their volumes. This node answers nothing any more. Stop it \
                  ({SAVE}). Then restore that backup on all nodes, or give up these entries and {RETURN}"
             ),

@@ -6,6 +6,7 @@ use storage::SnapshotId;
 
 use crate::types::StateDigest;
 use crate::wire::digest::{self, DIGEST, DigestMessage};
+use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
 use crate::wire::presence::{self, Announcement, GroupRefusal, Opening};
 use crate::wire::tests::every_message;
@@ -93,6 +94,14 @@ fn lines() -> String {
         asks: true,
     };
     add(DIGEST, digest::encode(message).as_ref(), &message);
+    let mark = EntryMark {
+        index: 9,
+        term: 4,
+        time_us: 1_000,
+        origin: 2 << 32,
+    };
+    let message = MarkMessage { mark, asks: true };
+    add(ENTRY_MARK, entry_mark::encode(message).as_ref(), &message);
     lines
 }
 

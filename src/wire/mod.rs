@@ -1,6 +1,7 @@
 //! Messages as bytes. Only this folder knows both forms; `docs/wire_format.md` draws each.
 
 pub(crate) mod digest;
+pub(crate) mod entry_mark;
 pub(crate) mod forward;
 pub(crate) mod host_heartbeat;
 pub(crate) mod level;
@@ -12,6 +13,7 @@ use std::fmt;
 
 use crate::raft::{Append, Message, Outcome};
 use crate::wire::digest::{DIGEST, DigestMessage};
+use crate::wire::entry_mark::{ENTRY_MARK, MarkMessage};
 use crate::wire::transfer::TransferMessage;
 
 const VOTE: u8 = 1;
@@ -250,6 +252,7 @@ pub(crate) enum Frame<'a> {
     },
     Transfer(TransferMessage),
     Digest(DigestMessage),
+    EntryMark(MarkMessage),
 }
 
 /// Why a head cannot be decoded.
@@ -307,6 +310,7 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         SNAPSHOT => transfer::decode_snapshot(head).map(Frame::Transfer),
         RECORDS => transfer::decode_records(head).map(Frame::Transfer),
         DIGEST => digest::decode(head).map(Frame::Digest),
+        ENTRY_MARK => entry_mark::decode(head).map(Frame::EntryMark),
         _ => Err(HeadError::Kind(kind)),
     }
 }

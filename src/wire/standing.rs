@@ -42,7 +42,8 @@ pub(crate) struct Standing {
     pub(crate) founding: u64,
     pub(crate) incarnation: u64,
     pub(crate) has_joined: bool,
-    /// When its directory was created, in µs since 1970; 0 if a version that did not record that created it.
+    /// When its directory was created, in µs since 1970; 0 if a version that did not record that created it. A node that has
+    /// joined has the time of the oldest peer that it has met in its group.
     pub(crate) created_us: u64,
     /// Its log has entries of a leader of its group, and it is not excluded.
     pub(crate) has_history: bool,

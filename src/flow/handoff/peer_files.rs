@@ -12,6 +12,7 @@
 //!    │  reports the peer to consensus     │
 //! ```
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use ringbuf::Waker;
@@ -33,13 +34,15 @@ pub(crate) enum NewGroup {
 }
 
 /// What must be on disk before it counts.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Update {
     pub(crate) group: Option<NewGroup>,
     /// Peers, each with the incarnation of its directory.
     pub(crate) incarnations: Vec<(u64, u64)>,
     /// This node takes no part any more.
     pub(crate) exclusion: Option<(Exclusion, ExclusionCause)>,
+    /// The directory counts as created at this time, like the group that it has joined.
+    pub(crate) created_us: Option<NonZeroU64>,
 }
 
 pub(crate) struct UpdateRequest {
@@ -160,6 +163,9 @@ impl<D: Dir> PeerFiles<D> {
             None => {}
         }
         self.known.record(&update.incarnations)?;
+        if let Some(created_us) = update.created_us {
+            self.origin.backdate(created_us.get())?;
+        }
         match &update.exclusion {
             Some((exclusion, cause)) => self.origin.exclude(exclusion, *cause),
             None => Ok(()),

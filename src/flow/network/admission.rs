@@ -49,7 +49,7 @@ impl Inbound {
             } => {
                 tracing::debug!(node, group, peer, incarnation = %format_args!("{incarnation:#x}"), "peer up");
                 self.shared.levels.set(peer, level);
-                self.standings.up(peer, level);
+                self.standings.up(peer, level, has_joined);
                 let said = self.shared.life_cycle.standing(peer);
                 if said.is_some_and(|said| said.incarnation != incarnation) {
                     self.set_standing(peer, None);
@@ -184,6 +184,7 @@ impl Inbound {
 
     fn report_up(&mut self, peer: u64) {
         self.digests.peer_up(peer);
+        self.term_check.peer_up(peer);
         let incarnation = self.peers.incarnation(peer);
         self.backlog.small(peer, PeerEvent::Up { incarnation }, &[]);
     }
@@ -263,7 +264,14 @@ impl Inbound {
 
     pub(super) fn tell_standing(&mut self, link: &mut impl Link) {
         if self.standings.has_work() {
+            self.inherit_age();
             self.standings.tell(link, &self.own, &self.peers);
+        }
+    }
+
+    fn inherit_age(&mut self) {
+        if let Some(created_us) = self.standings.inherit_age(&self.own, &self.peers) {
+            self.peers.backdate(created_us);
         }
     }
 
@@ -274,6 +282,7 @@ impl Inbound {
         };
         self.set_standing(peer, Some(theirs.clone()));
         self.judge((peer, self.shared.cluster(), false), &theirs);
+        self.inherit_age();
     }
 
     /// A node of another cluster has shown its standing. `from`: its id, its cluster, and whether this node has dialed it.
@@ -321,6 +330,23 @@ impl Inbound {
         }
     }
 
+    /// The entry at this index is another one than the leader's, although both have the same term.
+    pub(super) fn diverge(&mut self, leader: u64, index: u64) {
+        self.yield_to(Some(Outranked {
+            joins: None,
+            exclusion: self.divergence(leader, index),
+            cause: ExclusionCause::Diverged,
+        }));
+    }
+
+    fn divergence(&self, leader: u64, index: u64) -> Exclusion {
+        Exclusion {
+            by: leader,
+            known: index,
+            incarnation: self.own.incarnation,
+        }
+    }
+
     /// The status shows the exclusion once it also holds after a restart.
     fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
         if self.standings.exclude(cause) {
@@ -333,12 +359,7 @@ impl Inbound {
         match (order, self.outranked.as_deref().copied()) {
             (Order::Reset { founding }, _) => self.reset(founding),
             (Order::Diverged { leader, index }, _) => {
-                let exclusion = Exclusion {
-                    by: leader,
-                    known: index,
-                    incarnation: self.own.incarnation,
-                };
-                self.exclude(exclusion, ExclusionCause::Diverged);
+                self.exclude(self.divergence(leader, index), ExclusionCause::Diverged);
             }
             (Order::Yield { is_empty }, Some(outranked)) => match outranked.joins {
                 // The state was taken on trust for the group of the list, and this is another one.

@@ -1,7 +1,7 @@
 //! The network stage: messages leave for the peers (`send.rs`, rings 4, 5 and 11) and arrive from them (`receive.rs`, rings 6, 7
 //! and 12). `presence.rs` knows which groups the peers have open, `multiplexer.rs` shares the connections of a host among its groups, and
 //! `link.rs` is what passes between the two. `host_heartbeats.rs` notices a host that does not run its groups any more.
-//! `digests.rs` and `comparison.rs` compare the state with those of the peers.
+//! `digests.rs` and `comparison.rs` compare the state with those of the peers, and `term_check.rs` the log with the leader's.
 //! `admission.rs` decides who takes part in the group, by `peers.rs` and `standings.rs`.
 
 mod admission;
@@ -17,6 +17,7 @@ pub(crate) mod presence;
 pub(crate) mod receive;
 mod send;
 pub(crate) mod standings;
+mod term_check;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -128,6 +129,9 @@ impl Network {
         if self.inbound.digests.has_work(&self.shared) {
             sent += self.inbound.digests.send(&self.shared, link);
         }
+        if self.inbound.term_check.has_work() {
+            sent += self.inbound.term_check.send(&self.shared, link);
+        }
         for order in self.outbound.take_orders() {
             self.inbound.obey(order);
         }
@@ -158,7 +162,7 @@ impl Network {
 
     /// Takes a frame of the group, or a change of a connection.
     pub(crate) fn on(&mut self, event: LinkEvent<'_>) {
-        self.inbound.on(event);
+        self.inbound.on(event, self.outbound.reader());
     }
 
     /// A peer that the group refuses since the last event, and why.

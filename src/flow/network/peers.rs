@@ -18,6 +18,7 @@
 //! Invariant: nothing that a peer says counts before a restart of this node would remember who said it. Otherwise a peer that loses
 //! its directory could promise the opposite, and this node would not notice. The transfer stage writes the files (`handoff/peer_files.rs`).
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use storage::{Exclusion, ExclusionCause, Membership, StorageError};
@@ -130,6 +131,8 @@ pub(crate) struct Peers {
     group: u64,
     /// The same, if it is not on disk yet.
     new_group: Option<NewGroup>,
+    /// An earlier time of creation that is not on disk yet.
+    created_us: Option<NonZeroU64>,
     request: Arc<UpdateRequest>,
     /// An update has been requested and not answered.
     is_updating: bool,
@@ -151,6 +154,7 @@ impl Peers {
             exclusion: None,
             group,
             new_group: None,
+            created_us: None,
             request,
             is_updating: false,
         }
@@ -285,6 +289,12 @@ impl Peers {
         self.update();
     }
 
+    /// Records that this directory counts as created at this time.
+    pub(super) fn backdate(&mut self, created_us: u64) {
+        self.created_us = NonZeroU64::new(created_us);
+        self.update();
+    }
+
     /// Requests that everything new is recorded, unless an earlier update is still being written.
     fn update(&mut self) {
         let new = self.peers.iter().filter(|peer| !peer.is_recorded);
@@ -292,11 +302,10 @@ impl Peers {
             incarnations: new.map(|peer| (peer.id, peer.incarnation)).collect(),
             exclusion: self.exclusion,
             group: self.new_group,
+            created_us: self.created_us,
         };
-        let is_empty =
-            update.incarnations.is_empty() && update.exclusion.is_none() && update.group.is_none();
-        if !self.is_updating && !is_empty {
-            self.is_updating = true;
+        if !self.is_updating && update != Update::default() {
+            (self.is_updating, self.created_us) = (true, None);
             self.request.send(update);
         }
     }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringbuf::Sender;
-use storage::{Membership, record};
+use storage::{Membership, Reader, record};
 
 use crate::config::group::GroupConfig;
 use crate::entry::KIND_MEMBERSHIP;
@@ -19,6 +19,7 @@ use crate::flow::network::digests::DigestExchange;
 use crate::flow::network::link::LinkEvent;
 use crate::flow::network::peers::Peers;
 use crate::flow::network::standings::{Outranked, Standings};
+use crate::flow::network::term_check::TermCheck;
 use crate::flow::rings::{InBulkMessage, InTransfer, PeerEvent, RecordSummary};
 use crate::flow::shared::Shared;
 use crate::flow::shared::members::Own;
@@ -64,6 +65,7 @@ pub(crate) struct Inbound {
     /// Of the append that was verified last; swapped with that of a ring slot.
     pub(super) records: RecordSummary,
     pub(super) digests: DigestExchange,
+    pub(super) term_check: TermCheck,
 }
 
 impl Inbound {
@@ -95,12 +97,14 @@ impl Inbound {
             is_losing: false,
             records: RecordSummary::default(),
             digests: DigestExchange::default(),
+            term_check: TermCheck::default(),
         }
     }
 
     pub(super) fn has_work(&mut self) -> bool {
         self.peers.has_recorded()
             || self.standings.has_work()
+            || self.term_check.has_work()
             || self.backlog.can_advance()
             || !self.refused_forwards.is_empty()
     }
@@ -138,7 +142,7 @@ impl Inbound {
         self.refused.pop()
     }
 
-    pub(super) fn on(&mut self, event: LinkEvent<'_>) {
+    pub(super) fn on(&mut self, event: LinkEvent<'_>, log: &Reader) {
         match event {
             LinkEvent::Group(event) => self.on_group_event(event),
             LinkEvent::Refused {
@@ -182,18 +186,26 @@ impl Inbound {
                         self.peers.join(peer);
                     }
                 } else if counts || !promises(kind, head) {
-                    self.frame(peer, kind, head, body);
+                    self.frame(peer, (kind, head), body, log);
                 }
             }
         }
     }
 
-    fn frame(&mut self, peer: u64, kind: u8, head: &[u8], body: &[u8]) {
+    fn frame(&mut self, peer: u64, (kind, head): (u8, &[u8]), body: &[u8], log: &Reader) {
         match wire::decode(kind, head) {
             Ok(wire::Frame::Message {
-                message: Message::Append(append),
-                ..
-            }) if append.last > append.prev_index => self.append(peer, append, body),
+                message: message @ Message::Append(append),
+                attached,
+            }) => {
+                self.term_check.on_append(peer, append.term, log);
+                if append.last > append.prev_index {
+                    self.append(peer, append, body);
+                } else {
+                    self.backlog
+                        .small(peer, PeerEvent::Message(message), attached);
+                }
+            }
             Ok(wire::Frame::Message {
                 message: message @ Message::Paused { .. },
                 ..
@@ -225,6 +237,12 @@ impl Inbound {
                 });
             }
             Ok(wire::Frame::Digest(message)) => self.digests.receive(&self.shared, peer, message),
+            Ok(wire::Frame::EntryMark(message)) => {
+                let term = self.shared.term();
+                if let Some(index) = self.term_check.receive(peer, message, term, log) {
+                    self.diverge(peer, index);
+                }
+            }
             Err(error) => self.reject(peer, &error),
         }
     }

@@ -50,6 +50,10 @@ impl Outbound {
         }
     }
 
+    pub(super) fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
     pub(super) fn small(&mut self, link: &mut impl Link) -> usize {
         self.shared.ack_metadata.refresh(&mut self.ack_metadata);
         let (group, ack_metadata) = (self.group, &self.ack_metadata);

@@ -1,8 +1,8 @@
 //! The network stage's part in the life cycle of a group: it tells the peers this node's standing, takes theirs, and finds out whether
 //! one of them outranks this node (`life_cycle/evidence.rs`).
 //!
-//! A standing goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, so a
-//! host with many groups sends none when it connects.
+//! A standing goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, or if
+//! they have joined the group and take its age from it. So a host with many groups sends the other founders none when it connects.
 
 use std::sync::Arc;
 
@@ -49,6 +49,8 @@ struct Contact {
     state: ContactState,
     /// It has announced a level without standings.
     is_earlier_version: bool,
+    /// It did not found the group.
+    has_joined: bool,
     is_untold: bool,
     /// It knows this node with another directory, and its standing will show whether that counts.
     refusal: Option<Box<Exclusion>>,
@@ -147,6 +149,24 @@ impl Standings {
         }
     }
 
+    /// A node that has joined takes the age of the oldest peer of its group, so that a group keeps its age when it replaces its
+    /// founders. Returns the new time of creation. Only with history: until then the directory may still found another group.
+    pub(super) fn inherit_age(&mut self, own: &Own, peers: &Peers) -> Option<u64> {
+        if !own.has_joined || !self.version().has_history || self.is_excluded {
+            return None;
+        }
+        let standings = self.shared.life_cycle.standings();
+        let of_group = standings.iter().filter(|(id, theirs)| {
+            let is_of_group = theirs.has_history && theirs.founding == peers.group();
+            is_of_group && peers.counts(*id, theirs.incarnation)
+        });
+        // 0 would also say that an earlier version has created this directory.
+        let ages = of_group.map(|(_, theirs)| theirs.created_us.max(1));
+        let oldest = ages.min().filter(|it| *it < self.own.created_us)?;
+        (self.own.created_us, self.told) = (oldest, None);
+        Some(oldest)
+    }
+
     /// This node's standing.
     pub(super) fn own(&self, own: &Own, peers: &Peers) -> Standing {
         let version = self.version();
@@ -176,6 +196,7 @@ impl Standings {
                 id,
                 state,
                 is_earlier_version: false,
+                has_joined: false,
                 is_untold: false,
                 refusal: None,
             });
@@ -187,10 +208,11 @@ impl Standings {
     }
 
     /// A peer has announced the group.
-    pub(super) fn up(&mut self, id: u64, level: Level) {
+    pub(super) fn up(&mut self, id: u64, level: Level, has_joined: bool) {
         self.meet(id, ContactState::Up);
         let contact = self.contact(id).expect("it was just met");
         (contact.is_earlier_version, contact.refusal) = (level < Level::LIFE_CYCLE, None);
+        contact.has_joined = has_joined;
     }
 
     /// A peer of another cluster has refused this node, or was refused; `has_note`: and it has shown its standing.
@@ -231,7 +253,7 @@ impl Standings {
         let has_changed = std::mem::replace(&mut self.told, version) != version;
         let asks = self.own.replaces || self.own.is_founded_over;
         let listens = |contact: &Contact| match contact.state {
-            ContactState::Up => asks && !contact.is_earlier_version,
+            ContactState::Up => (asks || contact.has_joined) && !contact.is_earlier_version,
             ContactState::Refused => !contact.is_earlier_version,
             ContactState::Undecided | ContactState::Foreign => false,
         };

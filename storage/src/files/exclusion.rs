@@ -46,7 +46,8 @@ pub enum ExclusionCause {
     OtherDirectory,
     /// The node's group was founded over a member of an older one, to which the peer belongs.
     FoundedOver,
-    /// An entry that is committed here conflicts with one that the peer has committed as its leader.
+    /// An entry that is committed here conflicts with one that the peer has committed as its leader, or the two have different
+    /// entries with one index and one term.
     Diverged,
 }
 

@@ -50,6 +50,18 @@ impl<D: Dir> OriginFiles<D> {
         self.rewrite(cluster_id, Some(founding), None)
     }
 
+    /// Makes the directory count as created at this time, in µs since 1970: a node that has joined a group takes the group's age.
+    /// Durable when it returns.
+    ///
+    /// # Errors
+    /// The file `identity` could not be written. The directory is as before, or as after.
+    pub fn backdate(&self, created_us: u64) -> Result<(), StorageError> {
+        let (dir, sync) = self.snapshots.dir();
+        let ((file, _), mut origin) = (IdentityFile::read(dir)?, self.origin()?);
+        origin.created_us = created_us;
+        file.publish(dir, origin, sync)
+    }
+
     fn rewrite(
         &self,
         cluster_id: u64,

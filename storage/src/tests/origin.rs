@@ -66,6 +66,18 @@ fn a_directory_has_given_up_founding_as_a_whole_or_not_at_all() {
 }
 
 #[test]
+fn a_backdated_directory_keeps_its_identity() {
+    let identity = founder(&Memory::new(1)).identity();
+    let backdate = |log: &mut Log<Memory>| log.origin_files().backdate(33);
+    with_power_cuts(founder, backdate, |left, is_done| {
+        let (log, found) = reopen(left);
+        let created_us = log.origin_files().origin().expect("sound").created_us;
+        assert!(created_us == 33 || created_us == 77 && !is_done);
+        assert_eq!(found.identity, identity);
+    });
+}
+
+#[test]
 fn a_log_that_has_changed_its_cluster_keeps_its_records_and_snapshots() {
     let memory = Memory::new(1);
     let mut log = founder(&memory);

@@ -12,7 +12,7 @@ use ringraft::{
 use tempfile::TempDir;
 use test_support::ports::Ports;
 
-use super::{Journal, Machine, answer, commit, read, small};
+use super::{DEADLINE, Journal, Machine, answer, commit, read, small};
 use crate::{until, until_some};
 
 /// Machines with fixed addresses, on which nodes are started with lists such as `1 2 3`.
@@ -93,6 +93,25 @@ impl Site {
     fn wipe(&mut self, id: u32) {
         self.stop(id);
         std::fs::remove_dir_all(self.path(id)).expect("it has a directory");
+    }
+
+    /// Stops the leader last, so that it hands nothing over. Returns its term.
+    fn stop_all(&mut self) -> u64 {
+        let leader = self.leader();
+        let term = self.status(leader).term;
+        (1..=5)
+            .filter(|id| *id != leader)
+            .for_each(|id| self.stop(id));
+        self.stop(leader);
+        term
+    }
+
+    /// Gives a stopped node the directory at `other`, and moves its own there.
+    fn swap(&self, id: u32, other: &Path) {
+        let (own, between) = (self.path(id), self.dir.path().join("between"));
+        for (from, to) in [(&*own, &*between), (other, &*own), (&*between, other)] {
+            std::fs::rename(from, to).expect("both exist");
+        }
     }
 
     /// Copies the directory of a node, and starts it again.
@@ -251,6 +270,75 @@ fn a_group_that_was_founded_over_a_member_of_another_stops() {
     }
     site.until_members("1 2 3");
     site.until_all_have(1);
+}
+
+#[test]
+fn a_group_keeps_its_age_when_it_has_replaced_its_founders() {
+    let mut site = Site::new(false);
+    site.start(1, "1");
+    commit(site.node(1), b"first");
+    site.start(2, "2");
+    commit(site.node(2), b"stray");
+    site.stop(2);
+    let stray = site.dir.path().join("stray");
+    std::fs::create_dir(&stray).expect("a new name");
+    site.swap(2, &stray);
+    // Both directories are younger than the stray one.
+    site.start_all("2 3", "1 2 3");
+    [2, 3].into_iter().for_each(|id| site.until_waits(id));
+    site.change(&MemberChange::Set(site.list("1 2 3")));
+    site.change(&MemberChange::Set(site.list("2 3")));
+    site.until_members("2 3");
+    site.stop_all();
+
+    site.swap(2, &stray);
+    site.start(2, "2");
+    site.start(3, "2 3");
+    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
+    assert_eq!(site.status(3).excluded, None);
+}
+
+#[test]
+fn a_node_with_entries_of_a_term_that_was_led_twice_is_excluded() {
+    // On a slow machine an election may take more than one term.
+    let mut site = until_some("a term is led twice", || {
+        let mut site = Site::three(false);
+        site.stop_all();
+        let copy = site.copy(1, "1 2 3");
+        site.start(2, "1 2 3");
+        commit(site.node(1), b"with node 2");
+        let first = site.stop_all();
+        site.swap(1, &copy);
+        site.start_all("1 3", "1 2 3");
+        commit(site.node(1), b"with node 3");
+        (site.status(1).term == first).then_some(site)
+    });
+    site.start(2, "1 2 3");
+    let cause = site.until_excluded(2);
+    assert!(
+        matches!(cause, ExclusionCause::Diverged { .. }),
+        "{cause:?}"
+    );
+    commit(site.node(1), b"more");
+}
+
+#[test]
+fn groups_with_entries_that_share_no_member_only_refuse_each_other() {
+    let mut site = Site::new(false);
+    site.tune = |config| config.host.cluster = "one name".into();
+    for (id, commands) in [(1, 1), (2, 2)] {
+        site.start(id, &id.to_string());
+        (0..commands).for_each(|_| drop(commit(site.node(id), b"own")));
+    }
+    site.start(1, "1 2");
+    for (id, commands) in [(1, 1), (2, 2)] {
+        until("it says why", || {
+            let mut refusals = site.status(id).refusals.into_iter();
+            refusals.any(|refusal| refusal.reason.contains("founded twice"))
+        });
+        site.node(id).wait_for_leader(DEADLINE).expect("itself");
+        assert_eq!(read(site.node(id), Consistency::Linearizable), commands);
+    }
 }
 
 #[test]
