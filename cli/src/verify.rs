@@ -87,11 +87,11 @@ fn outcome(outcome: &Outcome) -> String {
             match lost {
                 None => format!("the node starts with {records}"),
                 Some(u64::MAX) => format!(
-                    "the node starts with {records}; it votes only after recovering what it lost, an unknown number of records"
+                    "the node starts with {records}; it campaigns only after recovering what it lost, an unknown number of records"
                 ),
                 Some(upto) => {
                     format!(
-                        "the node starts with {records}; it votes only after recovering those up to {upto}"
+                        "the node starts with {records}; it campaigns only after recovering those up to {upto}"
                     )
                 }
             }
