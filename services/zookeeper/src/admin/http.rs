@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use httparse::Status;
 use serde_json::{Map, Value, json};
 
 use crate::admin::four_letter::{Context, Details, TRACE_MASK, VERSION, port};
@@ -9,6 +10,8 @@ use crate::protocol::jute::Malformed;
 
 /// The header of a request is no longer.
 const MAX_HEADER: usize = 8 << 10;
+/// It has no more fields.
+const MAX_FIELDS: usize = 128;
 const PREFIX: &str = "/commands";
 /// Each command with the four-letter word that tells the same.
 const COMMANDS: [(&str, &str); 18] = [
@@ -46,17 +49,11 @@ pub(crate) fn word(path: &str) -> Option<&'static str> {
 
 /// The path that a request asks for; `None` if it is not complete.
 pub(crate) fn path(input: &[u8]) -> Result<Option<&str>, Malformed> {
-    let is_complete = input.windows(4).any(|end| end == b"\r\n\r\n");
-    if !is_complete {
-        return (input.len() <= MAX_HEADER).then_some(None).ok_or(Malformed);
-    }
-    let line = input
-        .split(|byte| *byte == b'\r')
-        .next()
-        .unwrap_or_default();
-    let mut words = std::str::from_utf8(line).map_err(|_| Malformed)?.split(' ');
-    match (words.next(), words.next()) {
-        (Some("GET"), Some(path)) => Ok(path.split('?').next()),
+    let mut headers = [httparse::EMPTY_HEADER; MAX_FIELDS];
+    let mut request = httparse::Request::new(&mut headers);
+    match (request.parse(input), request.method, request.path) {
+        (Ok(Status::Partial), ..) if input.len() <= MAX_HEADER => Ok(None),
+        (Ok(Status::Complete(_)), Some("GET"), Some(path)) => Ok(path.split('?').next()),
         _ => Err(Malformed),
     }
 }
@@ -258,5 +255,14 @@ mod tests {
         assert_eq!(path(request), Ok(Some("/commands/ruok")));
         assert_eq!(path(b"POST / HTTP/1.1\r\n\r\n"), Err(Malformed));
         assert_eq!(path(&[b'x'; 10_000]), Err(Malformed));
+        assert!((0..request.len()).all(|len| path(&request[..len]) == Ok(None)));
+    }
+
+    #[test]
+    fn a_request_may_be_typed_by_hand_but_has_to_be_http() {
+        assert_eq!(path(b"GET /commands HTTP/1.0\n\n"), Ok(Some("/commands")));
+        assert_eq!(path(b"GET / HTTP/1.1\r\nno field\r\n\r\n"), Err(Malformed));
+        // The beginning of a handshake of TLS.
+        assert_eq!(path(b"\x16\x03\x01"), Err(Malformed));
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
 
-use crate::migration::checksum::{Adler32, Summed};
+use crate::migration::checksum::{self, Summed};
 use crate::migration::transactions::{Data, VERSION};
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::path;
@@ -28,7 +28,7 @@ pub(super) fn read(bytes: &[u8], zxid: i64) -> Result<Data, String> {
     let mut input = Input(bytes);
     match parse(&mut input, zxid) {
         Ok(Some(data)) => {
-            let sum = Adler32::of(&bytes[..bytes.len() - input.0.len()]);
+            let sum = checksum::of(&bytes[..bytes.len() - input.0.len()]);
             match input.long() == Ok(sum) {
                 true => Ok(data),
                 false => Err("its checksum is wrong".into()),
@@ -84,10 +84,7 @@ fn parse(input: &mut Input<'_>, zxid: i64) -> Result<Option<Data>, Malformed> {
 }
 
 pub(super) fn write(state: &State, to: impl Write) -> io::Result<()> {
-    let mut to = Summed {
-        to: BufWriter::new(to),
-        sum: Adler32::new(),
-    };
+    let mut to = Summed::new(BufWriter::new(to));
     let mut out = Vec::new();
     out.int(MAGIC);
     out.int(VERSION);
@@ -135,7 +132,7 @@ pub(super) fn write(state: &State, to: impl Write) -> io::Result<()> {
     out.string("/");
     to.write_all(&out)?;
     let mut seal = Vec::new();
-    seal.long(to.sum.value());
+    seal.long(to.sum());
     seal.string("/");
     to.to.write_all(&seal)?;
     to.to.flush()

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::migration::checksum::Adler32;
+use crate::migration::checksum;
 use crate::protocol::jute::{Input, Malformed};
 use crate::protocol::path;
 use crate::protocol::records::{Acl, op};
@@ -56,7 +56,7 @@ pub(super) fn replay(bytes: &[u8], data: &mut Data) -> Result<usize, String> {
     let mut applied = 0;
     // What follows the last complete transaction was never acknowledged, or is space for further ones.
     while let Some((sum, record)) = next(&mut input) {
-        if Adler32::of(record) != sum {
+        if checksum::of(record) != sum {
             return Err(format!(
                 "the transaction after 0x{:x} has a wrong checksum. Use the files of another server",
                 data.zxid

@@ -1,9 +1,9 @@
 //! Java's own format of key stores, JKS, as `keytool` wrote it by default before Java 9.
 
 use sha1::{Digest, Sha1};
+use x509_parser::asn1_rs::{FromDer, Sequence};
 
 use super::Content;
-use super::der;
 use crate::protocol::jute::{Input, Malformed};
 
 const MAGIC: i32 = 0xfeed_feed_u32 as i32;
@@ -60,9 +60,10 @@ fn certificate(input: &mut Input<'_>, version: i32) -> Result<Vec<u8>, Malformed
 
 /// A key is combined with a stream of hashes, each of the password and the one before.
 fn decrypt(bytes: &[u8], password: &[u8]) -> Option<Vec<u8>> {
-    let mut input = der::expect(&mut &*bytes, der::SEQUENCE)?;
-    der::expect(&mut input, der::SEQUENCE)?;
-    let encrypted = der::expect(&mut input, der::OCTETS)?;
+    // An EncryptedPrivateKeyInfo of PKCS #8.
+    let (_, info) = Sequence::from_der(bytes).ok()?;
+    let (rest, _algorithm) = Sequence::from_der(&info.content).ok()?;
+    let (_, encrypted) = <&[u8]>::from_der(rest).ok()?;
     let (salt, rest) = encrypted.split_at_checked(HASH)?;
     let (encrypted, check) = rest.split_at_checked(rest.len().checked_sub(HASH)?)?;
     let (mut stream, mut key) = (salt.to_vec(), Vec::with_capacity(encrypted.len()));

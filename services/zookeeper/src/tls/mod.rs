@@ -1,6 +1,5 @@
 //! TLS for clients, from the key stores that ZooKeeper's configuration names: PEM files, or those of Java's `keytool`.
 
-mod der;
 mod jks;
 pub(crate) mod subject;
 
