@@ -87,6 +87,7 @@ mod guard;
 mod hello;
 mod identify;
 mod lifecycle;
+mod local;
 mod names;
 mod net;
 #[cfg(feature = "clap")]
@@ -114,6 +115,7 @@ pub use crate::event::{Event, Foreign, Reason, SendError, Stats, TlsProblem};
 pub use crate::frame::{FIRST_RESERVED_KIND, FrameError, HEADER_BYTES, MAX_HEAD_BYTES};
 pub use crate::guard::Guard;
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
+pub use crate::local::{all_addresses, wait_for_own_address};
 pub use crate::names::Resolver;
 pub use crate::net::Net;
 #[cfg(feature = "clap")]

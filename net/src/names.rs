@@ -29,6 +29,11 @@ impl Resolver {
     pub fn new(look_up: impl Fn(&str) -> LookupResult + Send + Sync + 'static) -> Self {
         Self(Arc::new(look_up))
     }
+
+    /// Looks up on the caller's thread.
+    pub(crate) fn look_up(&self, host_and_port: &str) -> LookupResult {
+        self.0(host_and_port)
+    }
 }
 
 impl Default for Resolver {

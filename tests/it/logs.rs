@@ -88,7 +88,8 @@ fn log_lines() -> Vec<LogLine> {
 }
 
 /// Code that runs for any node of the process.
-const WITHOUT_NODE: [&str; 4] = [
+const WITHOUT_NODE: [&str; 5] = [
+    "net/src/local.rs",
     "net/src/event_loop.rs",
     "net/src/waker.rs",
     "src/util/panic.rs",

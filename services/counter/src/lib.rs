@@ -42,7 +42,7 @@ use std::io::{IsTerminal, Write};
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -386,6 +386,11 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
     let access = args.access.load()?;
     guard::reload_on_signal(config.host.guard.clone(), access.clone())?;
     let clients_at = args.listen_clients.as_ref().unwrap_or(&own.client);
+    for addr in [args.listen.as_ref().unwrap_or(&own.raft), clients_at] {
+        if net::wait_for_own_address(&[addr], || stop.load(Ordering::Relaxed)).is_none() {
+            return Ok(());
+        }
+    }
     let client_addr = clients_at
         .to_socket_addrs()
         .map_err(|error| format!("resolving the client address {clients_at}: {error}"))?
