@@ -85,7 +85,7 @@ const LAYERS: &[Layers] = &[
             "listener protocol",
             "store tls",
             "clients config",
-            "admin start",
+            "admin own_address start",
             "migration server",
             "fuzzing main",
         ],

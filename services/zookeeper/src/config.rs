@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use crate::protocol::server_line::ServerLine;
+use ringraft::{Guard, TlsFiles};
+
+use crate::protocol::server_line::{ServerLine, is_wildcard};
 use crate::tls::{KeyStore, Tls};
 
 /// The options of a server.
@@ -67,6 +69,10 @@ pub struct Setup {
     pub follows_list: bool,
     /// The name of the ensemble (`clusterName`). Servers of ensembles with different names refuse each other at once.
     pub cluster_name: String,
+    /// The server listens for the others on all addresses, and not only on that of its line (`quorumListenOnAllIPs`).
+    pub listens_on_all_addresses: bool,
+    /// The port on which it does so, for either reason. A start sets it (`own_address.rs`).
+    pub(crate) wildcard_port: Option<u16>,
 }
 
 impl From<Config> for Setup {
@@ -75,6 +81,8 @@ impl From<Config> for Setup {
             config,
             follows_list: true,
             cluster_name: DEFAULT_NAME.into(),
+            listens_on_all_addresses: false,
+            wildcard_port: None,
         }
     }
 }
@@ -93,6 +101,7 @@ const MAX_REQUEST: usize = 0xf_ffff;
 /// The most that `jute.maxbuffer` may say: an entry of the log has up to 16 MiB, and holds more than the request.
 const LONGEST_REQUEST: usize = (16 << 20) - (64 << 10);
 const FOLLOWS_LIST: &str = "followServerList";
+const LISTENS_ON_ALL: &str = "quorumListenOnAllIPs";
 const CLUSTER_NAME: &str = "clusterName";
 /// The name of an ensemble without that option. The addresses cannot serve as one: each server may spell them in its own way.
 pub(crate) const DEFAULT_NAME: &str = "zookeeper";
@@ -114,12 +123,15 @@ impl Setup {
         let wrong = |why: String| format!("{}: {why}", file.display());
         let (mut config, text) = (Config::read(file)?, content(file)?);
         let mut options = Options::parse(&text).map_err(wrong)?;
-        let is_own = |key: &String| [FOLLOWS_LIST, CLUSTER_NAME].contains(&key.as_str());
+        let is_own =
+            |key: &String| [FOLLOWS_LIST, CLUSTER_NAME, LISTENS_ON_ALL].contains(&key.as_str());
         config.ignored.retain(|key| !is_own(key));
         Ok(Self {
             config,
             follows_list: options.switch(FOLLOWS_LIST).map_err(wrong)? != Some(false),
             cluster_name: options.take(CLUSTER_NAME).unwrap_or(DEFAULT_NAME).into(),
+            listens_on_all_addresses: options.is_on(LISTENS_ON_ALL).map_err(wrong)?,
+            wildcard_port: None,
         })
     }
 }
@@ -190,13 +202,53 @@ impl Config {
                     "there is no server.{id}, which is this server according to {myid}. Add its line; if it was removed, do not start it"
                 ))
             })?;
-            config.client_addr = config.client_addr.or_else(|| own.client_addr());
+            config.take_client_addrs(&own.clone()).map_err(wrong)?;
         }
         config.check().map_err(wrong)?;
         match config.client_addr.is_none() && config.tls.is_none() {
             true => Err(wrong("clientPort is missing".into())),
             false => Ok(config),
         }
+    }
+
+    /// As in ZooKeeper, an address in the server's line narrows the wildcard of an option with the same port.
+    fn take_client_addrs(&mut self, own: &ServerLine) -> Result<(), String> {
+        let [plain, secure] = own.client_addrs();
+        if secure.is_some() && self.tls.is_none() {
+            return Err(format!(
+                "server.{} has a port for clients with TLS; set secureClientPort to it too",
+                own.id
+            ));
+        }
+        self.client_addr = self.client_addr.take().or_else(|| plain.clone());
+        let secure_option = self.tls.as_mut().map(|tls| &mut tls.addr);
+        for (option, listed) in [(self.client_addr.as_mut(), plain), (secure_option, secure)] {
+            let (Some(option), Some(listed)) = (option, listed) else {
+                continue;
+            };
+            let is_same_port = option.rsplit(':').next() == listed.rsplit(':').next();
+            if !is_same_port || !is_wildcard(option) && !is_wildcard(&listed) && *option != listed {
+                self.ignored
+                    .push(format!("\";{listed}\" in server.{}", own.id));
+            } else if !is_wildcard(&listed) {
+                *option = listed;
+            }
+        }
+        Ok(())
+    }
+
+    /// What protects the connections between the servers.
+    pub(crate) fn peer_guard(&self) -> Result<Guard, String> {
+        let Some(PeerTls { keys, authorities }) = &self.peer_tls else {
+            return Ok(Guard::default());
+        };
+        let guard = Guard::tls(TlsFiles {
+            certificate: keys.clone(),
+            key: keys.clone(),
+            authorities: authorities.clone(),
+            cluster: None,
+        });
+        guard.map_err(|error| error.to_string())
     }
 
     /// The `dataLogDir` of a file, where ZooKeeper's own server keeps its transactions. Only an import has a use for it.
@@ -213,7 +265,7 @@ impl Config {
             .map(Into::into))
     }
 
-    /// Refuses numbers with which the server would fail later.
+    /// Refuses values with which the server would fail later.
     pub(crate) fn check(&self) -> Result<(), String> {
         let (tick, min, max) = (
             self.tick_time,
@@ -229,6 +281,14 @@ impl Config {
             return Err(format!(
                 "minSessionTimeout is {min} and maxSessionTimeout is {max}: the first has to be from 1 up to the second. Unless they \
                  are set, they are 2 and 20 times tickTime"
+            ));
+        }
+        let mut others = self.servers.iter().filter(|line| line.id != self.id);
+        if let Some(ServerLine { id, addr, .. }) = others.find(|line| is_wildcard(&line.addr)) {
+            return Err(format!(
+                "server.{id}: nobody can connect to {addr}. Only the line of this server, which is {} according to myid, may have a \
+                 wildcard; write the address of server {id}",
+                self.id
             ));
         }
         if self.max_request > LONGEST_REQUEST {
@@ -470,6 +530,9 @@ impl<'a> Options<'a> {
         let host = self.take(host).unwrap_or("0.0.0.0");
         match self.number::<i32>(port)?.or(default) {
             None | Some(-1) => Ok(None),
+            Some(number @ 0..=0xffff) if host.contains(':') && !host.starts_with('[') => {
+                Ok(Some(format!("[{host}]:{number}")))
+            }
             Some(number @ 0..=0xffff) => Ok(Some(format!("{host}:{number}"))),
             Some(number) => Err(format!("{port}: {number} is no port; -1 turns it off")),
         }
@@ -504,6 +567,50 @@ mod tests {
             fs::write(dir.path().join(name), content).expect("a writable directory");
         }
         Config::read(&dir.path().join("zoo.cfg"))
+    }
+
+    #[test]
+    fn a_client_address_in_the_own_line_narrows_that_of_the_options() {
+        for (options, clients, expected, ignored) in [
+            ("", "2181", "0.0.0.0:2181", 0),
+            ("", "[::1]:2181;", "[::1]:2181", 0),
+            ("clientPort=2181", "a:2181", "a:2181", 0),
+            (
+                "clientPort=2181\nclientPortAddress=::1",
+                "2181",
+                "[::1]:2181",
+                0,
+            ),
+            (
+                "clientPort=2181\nclientPortAddress=b",
+                "a:2181",
+                "b:2181",
+                1,
+            ),
+            ("clientPort=2182", "a:2181", "0.0.0.0:2182", 1),
+        ] {
+            let text = format!("dataDir=DIR\n{options}\nserver.1=a:1:2;{clients}");
+            let config = read(&text, &[("myid", "1")]).expect(&text);
+            let found = (config.client_addr.as_deref(), config.ignored.len());
+            assert_eq!(found, (Some(expected), ignored), "{text}");
+        }
+        let secure = "dataDir=DIR\nserver.1=a:1:2;;a:2281";
+        let error = read(secure, &[("myid", "1")]).expect_err("no TLS");
+        assert!(error.contains("set secureClientPort"), "{error}");
+        let tls = "secureClientPort=2281\nssl.clientAuth=none\nssl.keyStore.location=a.pem";
+        let config = read(&format!("{secure}\n{tls}"), &[("myid", "1")]).expect("TLS");
+        assert_eq!(
+            (config.client_addr, &*config.tls.expect("TLS").addr),
+            (None, "a:2281")
+        );
+    }
+
+    #[test]
+    fn only_the_own_line_may_have_a_wildcard() {
+        let text = "dataDir=DIR\nclientPort=1\nserver.1=0.0.0.0:1:2\nserver.2=b:1:2";
+        read(text, &[("myid", "1")]).expect("its own line");
+        let error = read(text, &[("myid", "2")]).expect_err("that of another");
+        assert!(error.contains("server.1: nobody can connect"), "{error}");
     }
 
     #[test]

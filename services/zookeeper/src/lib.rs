@@ -15,6 +15,7 @@ mod config;
 pub mod fuzzing;
 mod listener;
 mod migration;
+mod own_address;
 mod protocol;
 mod server;
 mod start;
@@ -65,6 +66,9 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
             config.data_dir.display()
         ));
     }
+    let Some(setup) = own_address::settle(setup, stop)? else {
+        return Ok(());
+    };
     let shared = Shared::default();
     run(setup, Machine::new(shared.clone()), shared, stop)
 }

@@ -43,6 +43,8 @@ impl Listener {
                     None => Stream::plain(socket),
                     Some(tls) => tls.accept(socket),
                 };
+                // A socket for both families reports a client on IPv4 as `::ffff:10.0.0.1`.
+                let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 Ok(Some((stream, peer)))
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {

@@ -2,14 +2,17 @@
 
 use std::net::TcpListener;
 
-use ringraft::{Guard, Member, Node, NodeId, StartOptions, StateMachine, TlsFiles};
+use ringraft::{Member, Node, NodeId, StartOptions, StateMachine};
 
-use crate::config::{self, Config, PeerTls, Setup};
+use crate::config::{self, Config, Setup};
 use crate::protocol::server_line::ServerLine;
 
 /// Starts the node of this server.
 pub(crate) fn start_node(setup: &Setup, machine: impl StateMachine) -> Result<Node, String> {
     let mut node = node_config(&setup.config)?;
+    node.host.listen = setup
+        .wildcard_port
+        .map(|port| net::all_addresses(port).to_string());
     // An existing directory knows its cluster.
     if setup.cluster_name != config::DEFAULT_NAME || !node.host.data_dir.exists() {
         node.host.cluster.clone_from(&setup.cluster_name);
@@ -39,14 +42,6 @@ fn node_config(config: &Config) -> Result<ringraft::Config, String> {
         .group
         .max_entry_bytes
         .max(config.max_request + (64 << 10));
-    if let Some(PeerTls { keys, authorities }) = &config.peer_tls {
-        let guard = Guard::tls(TlsFiles {
-            certificate: keys.clone(),
-            key: keys.clone(),
-            authorities: authorities.clone(),
-            cluster: None,
-        });
-        node.host.guard = guard.map_err(|error| error.to_string())?;
-    }
+    node.host.guard = config.peer_guard()?;
     Ok(node)
 }

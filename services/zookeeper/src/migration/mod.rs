@@ -10,12 +10,14 @@ mod transactions;
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use ringraft::{Consistency, Node, ProposeError, ReadError};
 
 use crate::config::{Config, Setup};
 use crate::migration::files::Files;
+use crate::own_address;
 use crate::protocol::jute::Output;
 use crate::start::start_node;
 use crate::store::command::{Command, Import};
@@ -150,8 +152,12 @@ fn with_node<T>(
     work: impl FnOnce(&Node, &Shared) -> Result<T, String>,
 ) -> Result<T, String> {
     setup.config.check()?;
+    // This work listens for no clients.
+    let mut setup = setup.clone();
+    (setup.config.client_addr, setup.config.tls) = (None, None);
+    let setup = own_address::settle(setup, &AtomicBool::new(false))?.ok_or("it was stopped")?;
     let shared = Shared::default();
-    let node = start_node(setup, Machine::new(shared.clone()))?;
+    let node = start_node(&setup, Machine::new(shared.clone()))?;
     let done = work(&node, &shared);
     let stopped = node.shutdown().map_err(|error| error.to_string());
     let done = done?;

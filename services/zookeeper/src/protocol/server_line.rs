@@ -1,5 +1,7 @@
 //! A server of the ensemble, as the configuration file and `/zookeeper/config` spell it.
 
+use std::net::SocketAddr;
+
 use ringraft::{Member, NodeId};
 
 /// A server of the ensemble: `server.1=host:port:electionPort:participant`.
@@ -73,12 +75,30 @@ impl ServerLine {
         }
     }
 
-    /// Where it takes clients, if that is part of the line.
-    pub(crate) fn client_addr(&self) -> Option<String> {
-        let (_, addr) = self.text.split_once(';')?;
-        Some(match addr.contains(':') {
-            true => addr.to_owned(),
-            false => format!("0.0.0.0:{addr}"),
+    /// The same line with another address for the other servers.
+    pub(crate) fn with_addr(&self, addr: &str) -> Self {
+        let host = self.addr.rsplit_once(':').map_or("", |(host, _)| host);
+        let ports = self.text.get(host.len() + 1..).unwrap_or_default();
+        let rest = ports.find([':', ';']).map_or("", |end| &ports[end..]);
+        Self {
+            addr: addr.to_owned(),
+            text: format!("{addr}{rest}"),
+            ..self.clone()
+        }
+    }
+
+    /// The port for the other servers; 0 if the address has none.
+    pub(crate) fn port(&self) -> u16 {
+        let port = self.addr.rsplit(':').next();
+        port.and_then(|port| port.parse().ok()).unwrap_or(0)
+    }
+
+    /// Where it takes clients without TLS, and with it, as far as that is part of the line.
+    pub(crate) fn client_addrs(&self) -> [Option<String>; 2] {
+        [1, 2].map(|at| match self.text.split(';').nth(at)?.trim() {
+            "" => None,
+            addr if addr.contains(':') => Some(addr.to_owned()),
+            port => Some(format!("0.0.0.0:{port}")),
         })
     }
 
@@ -89,6 +109,16 @@ impl ServerLine {
             false => Member::learner(id, &self.addr),
         }
     }
+}
+
+/// Whether a `host:port` means all addresses of a machine.
+pub(crate) fn is_wildcard(addr: &str) -> bool {
+    addr.parse()
+        .is_ok_and(|addr: SocketAddr| addr.ip().is_unspecified())
+}
+
+pub(crate) fn is_ipv6(addr: &str) -> bool {
+    addr.starts_with('[')
 }
 
 fn role(votes: bool) -> &'static str {

@@ -1,5 +1,6 @@
 //! Servers as processes, and clients that speak the protocol.
 
+mod addresses;
 mod limits;
 mod list;
 mod migration;
