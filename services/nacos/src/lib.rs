@@ -17,6 +17,7 @@ pub mod fuzzing;
 mod http;
 mod ids;
 mod options;
+mod own_address;
 mod server;
 mod store;
 mod tasks;

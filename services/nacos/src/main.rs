@@ -25,6 +25,9 @@ struct Args {
     /// Where it listens for clients [default: 127.0.0.1:8848]
     #[arg(long)]
     listen: Option<String>,
+    /// The host by which the list names it, if that is not where it listens [default: NACOS_SERVER_IP, or that of the file]
+    #[arg(long, value_name = "HOST")]
+    server_ip: Option<String>,
     /// The addresses of all servers for clients, separated by commas: the same list in the same order on each
     #[arg(long, value_delimiter = ',')]
     servers: Vec<String>,
@@ -88,5 +91,16 @@ fn setup(args: Args) -> Result<Setup, String> {
     options.client_tls = args.client_tls.load().map_err(unusable)?;
     let mut setup = Setup::from(options);
     setup.follows_list = !args.no_follow_list;
+    let of_file = args
+        .config
+        .as_deref()
+        .map(Options::read_server_ip)
+        .transpose()?;
+    let hosts = [
+        args.server_ip,
+        std::env::var("NACOS_SERVER_IP").ok(),
+        of_file.flatten(),
+    ];
+    setup.server_ip = hosts.into_iter().flatten().find(|host| !host.is_empty());
     Ok(setup)
 }

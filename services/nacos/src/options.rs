@@ -18,6 +18,9 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(5);
 /// As in Nacos, the port between the servers is that for clients, less this.
 const RAFT_PORT_OFFSET: u16 = 1_000;
 
+/// The host by which the list names this server. The first of these counts.
+pub(crate) const OWN_HOST_KEYS: [&str; 2] = ["nacos.server.ip", "nacos.inetutils.ip-address"];
+
 /// Makes clients log in.
 const LOGIN: &str = "nacos.core.auth.enabled";
 /// In Nacos 3, these make only operators log in.
@@ -180,6 +183,19 @@ impl Options {
         Ok(options)
     }
 
+    /// The host by which the list names this server, if the file has `nacos.server.ip` or `nacos.inetutils.ip-address`.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn read_server_ip(file: &Path) -> Result<Option<String>, String> {
+        let text =
+            fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+        let lines = text.trim_start_matches('\u{feff}').rsplit(['\n', '\r']);
+        let last = |key| lines.clone().filter_map(property).find(|it| it.0 == key);
+        let mut hosts = OWN_HOST_KEYS.into_iter().filter_map(last);
+        Ok(hosts.find(|it| !it.1.is_empty()).map(|it| it.1.into()))
+    }
+
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match key {
             "server.port" => {
@@ -187,7 +203,7 @@ impl Options {
                     .parse()
                     .map_err(|_| format!("server.port is {value}, and must be a port"))?;
             }
-            "server.address" => self.listen.host = value.into(),
+            "server.address" => self.listen.host = bracketed(value),
             "server.servlet.contextPath" | "server.servlet.context-path" => {
                 let path = value.trim_matches('/');
                 self.context_path = match path {
@@ -332,8 +348,8 @@ impl Options {
             (Some(own), _) => Ok((*own).clone()),
             (None, [own]) if is_any => Ok((*own).clone()),
             (None, [_, ..]) if is_any => Err(format!(
-                "{} servers of the list have port {}, so it is not clear which of them this is. Set server.address, or --listen, to its \
-                 address in the list",
+                "{} servers of the list have port {}, so it is not clear which of them this is. Set nacos.inetutils.ip-address, or \
+                 --server-ip, to its host in the list",
                 same_port.len(),
                 self.listen.port
             )),
@@ -368,6 +384,14 @@ fn property(line: &str) -> Option<(&str, &str)> {
     ))
 }
 
+/// A host as it stands before a port.
+pub(crate) fn bracketed(host: &str) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]"),
+        false => host.into(),
+    }
+}
+
 /// On or off, in the words that Spring knows.
 fn switch(key: &str, value: &str) -> Result<bool, String> {
     match &*value.to_ascii_lowercase() {
@@ -397,9 +421,16 @@ fn server(place: u32, line: &str) -> Result<Server, String> {
     let (clients, options) = line.split_once('?').unwrap_or((line, ""));
     // Nacos's default port.
     let clients: Address = match clients.parse() {
-        Err(_) if !clients.contains(':') => format!("{clients}:8848").parse()?,
+        Err(_) if !clients.contains(':') || clients.ends_with(']') => {
+            format!("{clients}:8848").parse()?
+        }
         address => address?,
     };
+    if clients.host != bracketed(&clients.host) {
+        return Err(format!(
+            "{line}: an IPv6 address needs brackets, as in [fd00::1]:8848"
+        ));
+    }
     let (mut id, mut raft_port) = (place, clients.port.checked_sub(RAFT_PORT_OFFSET));
     for option in options.split('&').filter(|option| !option.is_empty()) {
         let wrong = || format!("{line}: {option} is not a known option with a number");
@@ -472,6 +503,28 @@ mod tests {
         assert_eq!((own.id, own.raft_port), (2, 7858));
         let members = options.members(&own);
         assert_eq!((members[2].id.0, &*members[2].addr), (9, "127.0.0.1:7000"));
+    }
+
+    #[test]
+    fn a_file_names_the_own_host_apart_from_where_the_server_listens() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("application.properties");
+        for (text, expected) in [
+            ("nacos.inetutils.ip-address=", None),
+            (
+                "nacos.inetutils.ip-address=a\r\nnacos.inetutils.ip-address: b",
+                Some("b"),
+            ),
+            (
+                "\u{feff}nacos.server.ip=::2\nnacos.inetutils.ip-address=b",
+                Some("::2"),
+            ),
+        ] {
+            fs::write(&file, format!("{text}\nserver.address=::1")).expect("a file");
+            let host = Options::read_server_ip(&file).expect(text);
+            assert_eq!(host.as_deref(), expected);
+            assert_eq!(Options::read(&file).expect(text).listen.host, "[::1]");
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ use crate::app::App;
 use crate::http::connection::{self, HEAD_LIMIT};
 use crate::http::parameters::MAX_CONTENT;
 use crate::options::{Options, Server};
+use crate::own_address::{self, Listening};
 use crate::store::machine::{Machine, Shared};
 use crate::tasks::{self, readiness};
 use crate::{console, ids};
@@ -42,6 +43,8 @@ pub struct Setup {
     pub options: Options,
     /// The members follow the list of servers, and a lost directory heals by itself. On by default.
     pub follows_list: bool,
+    /// The host by which the list names this server, if that is not where it listens (`nacos.server.ip`).
+    pub server_ip: Option<String>,
 }
 
 impl From<Options> for Setup {
@@ -49,6 +52,7 @@ impl From<Options> for Setup {
         Self {
             options,
             follows_list: true,
+            server_ip: None,
         }
     }
 }
@@ -66,14 +70,20 @@ pub fn serve(options: Options) -> Result<(), String> {
 /// # Errors
 /// As [`serve`].
 pub fn serve_with(setup: &Setup) -> Result<(), String> {
-    let options = &setup.options;
+    let setup = &mut setup.clone();
+    let options = &mut setup.options;
     options.check(|name| Some(std::env::var_os(name)?.to_string_lossy().into()))?;
+    // No signal is caught yet, so each ends the wait.
+    let Some(listening) = own_address::settle(options, setup.server_ip.as_deref(), || false)?
+    else {
+        return Ok(());
+    };
     for option in &options.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }
     raise_open_files();
     let mut servers = ids::at_start(options, &options.own()?);
-    while let Some(revised) = run(setup, servers)? {
+    while let Some(revised) = run(setup, &listening, servers)? {
         tracing::info!("starting again: the listed servers have other ids than this one assumed");
         servers = revised;
     }
@@ -81,7 +91,11 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
 }
 
 /// Runs the server with these ids. Returns others if it has to begin again with them.
-fn run(setup: &Setup, servers: Vec<Server>) -> Result<Option<Vec<Server>>, String> {
+fn run(
+    setup: &Setup,
+    listening: &Listening,
+    servers: Vec<Server>,
+) -> Result<Option<Vec<Server>>, String> {
     let listed = Arc::new(setup.options.clone());
     let options = Options {
         servers,
@@ -91,7 +105,7 @@ fn run(setup: &Setup, servers: Vec<Server>) -> Result<Option<Vec<Server>>, Strin
         .enable_all()
         .build()
         .map_err(|error| format!("the runtime cannot start: {error}"))?;
-    let listen = options.listen.to_string();
+    let listen = &listening.clients;
     let listener = runtime
         .block_on(TcpListener::bind(&listen))
         .map_err(|error| format!("{listen}: {error}"))?;
@@ -100,7 +114,10 @@ fn run(setup: &Setup, servers: Vec<Server>) -> Result<Option<Vec<Server>>, Strin
     let node = StartOptions::new()
         .follow_list(setup.follows_list)
         .renumber(true)
-        .start(node_config(&options)?, Machine::new(shared.clone()))
+        .start(
+            node_config(&options, listening)?,
+            Machine::new(shared.clone()),
+        )
         .map_err(|error| error.to_string())?;
     let scheme = options.client_tls.as_ref().map_or("http", |_| "https");
     tracing::info!("listening on {scheme}://{listen}{}", options.context_path);
@@ -129,7 +146,7 @@ fn raise_open_files() {
     }
 }
 
-fn node_config(options: &Options) -> Result<ringraft::Config, String> {
+fn node_config(options: &Options, listening: &Listening) -> Result<ringraft::Config, String> {
     let own = options.own()?;
     let members = options.members(&own);
     let mut config = ringraft::Config::new(NodeId(own.id), &options.data_dir, members);
@@ -137,6 +154,7 @@ fn node_config(options: &Options) -> Result<ringraft::Config, String> {
     config.group.max_entry_bytes = MAX_CONTENT + (128 << 10);
     config.group.proposal_timeout = crate::options::LIMIT;
     config.group.rejoin_with_empty_dir = options.rejoin;
+    config.host.listen.clone_from(&listening.peers);
     config.host.guard = options.guard.clone();
     Ok(config)
 }

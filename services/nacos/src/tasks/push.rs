@@ -56,7 +56,8 @@ pub(crate) async fn run(app: Arc<App>) {
                 if let Ok((length, from)) = received
                     && let Some(number) = acknowledged(&answer[..length])
                 {
-                    subscribers.acknowledge(from, number);
+                    // A socket for both families reports a client on IPv4 as `::ffff:10.0.0.1`.
+                    subscribers.acknowledge((from.ip().to_canonical(), from.port()).into(), number);
                 }
             }
             _ = ticks.tick() => {

@@ -88,3 +88,17 @@ fn a_server_that_is_asked_to_end_sends_its_listeners_away() {
         (servers.send(0, "GET", &path, &[], b"")?.text == "1").then_some(())
     });
 }
+
+#[test]
+fn servers_that_are_listed_by_another_host_than_they_listen_on_form_a_cluster() {
+    let mut servers = Servers::prepare(2);
+    servers.list_at("localhost");
+    (0..2).for_each(|at| servers.restart_with(at, &["--server-ip", "localhost"]));
+    servers.leader();
+    let answer = servers.post(0, CONFIGS, &[A[0], A[1], ("content", "1")]);
+    assert_eq!(answer.text, "true");
+    servers.until("the other one has it", || {
+        let path = format!("{CONFIGS}?dataId=a&group=g");
+        (servers.send(1, "GET", &path, &[], b"")?.text == "1").then_some(())
+    });
+}

@@ -108,6 +108,13 @@ impl Servers {
         self.processes.path(at)
     }
 
+    /// Lists the servers with this host from now on. They listen where they did.
+    pub(crate) fn list_at(&mut self, host: &str) {
+        for line in &mut self.list {
+            *line = line.replace("127.0.0.1", host);
+        }
+    }
+
     /// Gives a stopped server other ports. Those that start later know them.
     pub(crate) fn move_away(&mut self, at: usize) {
         let (clients, raft) = (self.claim.next(), self.claim.next());
