@@ -128,6 +128,27 @@ impl Guard {
         Ok(())
     }
 
+    /// The files that [`reload`](Guard::reload) reads.
+    #[cfg(feature = "tls")]
+    pub fn files(&self) -> Vec<PathBuf> {
+        match self.0.as_ref().map(|secrets| &secrets.source) {
+            None => Vec::new(),
+            Some(Source::Keys(file)) => vec![file.clone()],
+            Some(Source::Tls(files)) => [&files.certificate, &files.key, &files.authorities]
+                .map(PathBuf::clone)
+                .into(),
+        }
+    }
+
+    /// The chain of certificates that new connections present, in DER. Empty without TLS.
+    #[cfg(feature = "tls")]
+    pub fn certificates(&self) -> Vec<Vec<u8>> {
+        match self.loaded() {
+            Loaded::None | Loaded::Keys(_) => Vec::new(),
+            Loaded::Tls(tls) => tls.chain.iter().map(|der| der.to_vec()).collect(),
+        }
+    }
+
     pub(crate) fn loaded(&self) -> Loaded {
         let Some(secrets) = &self.0 else {
             return Loaded::None;

@@ -49,7 +49,7 @@ pub(crate) struct Tls {
     server: Arc<ServerConfig>,
     /// The file of the certificate, and what it contained.
     file: PathBuf,
-    chain: Vec<CertificateDer<'static>>,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     cluster: Option<Arc<str>>,
 }

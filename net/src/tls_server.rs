@@ -24,7 +24,14 @@ pub struct TlsServer(Arc<Inner>);
 struct Inner {
     /// `None`: the certificate came from no file.
     files: Option<Files>,
-    loaded: RwLock<Arc<ServerConfig>>,
+    loaded: RwLock<Loaded>,
+}
+
+#[derive(Clone, Debug)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    /// The certificates that `config` presents, in DER.
+    chain: Arc<[Vec<u8>]>,
 }
 
 #[derive(Debug)]
@@ -35,15 +42,23 @@ struct Files {
 }
 
 impl Files {
-    fn load(&self) -> Result<Arc<ServerConfig>, GuardError> {
+    fn load(&self) -> Result<Loaded, GuardError> {
         let identity = Identity::read(&self.certificate, &self.key, self.authorities.as_deref())?;
         checked_config(identity).map_err(|problem| GuardError::new(&self.certificate, problem))
     }
 }
 
-fn checked_config(identity: Identity) -> Result<Arc<ServerConfig>, String> {
+fn checked_config(identity: Identity) -> Result<Loaded, String> {
     tls_check::of_server(&identity.certificates)?;
-    identity.config(VERSIONS).map_err(|error| error.to_string())
+    let chain = identity
+        .certificates
+        .iter()
+        .map(|der| der.to_vec())
+        .collect();
+    let config = identity
+        .config(VERSIONS)
+        .map_err(|error| error.to_string())?;
+    Ok(Loaded { config, chain })
 }
 
 impl TlsServer {
@@ -105,20 +120,46 @@ impl TlsServer {
     /// As [`load`](TlsServer::load). The certificate stays as it was.
     pub fn reload(&self) -> Result<(), GuardError> {
         if let Some(files) = &self.0.files {
-            let loaded = files.load()?;
-            *self
-                .0
-                .loaded
-                .write()
-                .unwrap_or_else(PoisonError::into_inner) = loaded;
+            self.set(files.load()?);
         }
         Ok(())
     }
 
+    /// Takes over the certificate and the authorities of `other`, for connections that begin from now on. This is the reload of a server
+    /// that was made by [`from_der`](TlsServer::from_der).
+    pub fn replace(&self, other: &Self) {
+        self.set(other.loaded());
+    }
+
+    /// The files that [`reload`](TlsServer::reload) reads.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let files = self.0.files.iter();
+        let files = files.flat_map(|of| {
+            [&of.certificate, &of.key]
+                .into_iter()
+                .chain(&of.authorities)
+        });
+        files.cloned().collect()
+    }
+
+    /// The chain of certificates that new connections present, in DER.
+    pub fn certificates(&self) -> Vec<Vec<u8>> {
+        self.loaded().chain.to_vec()
+    }
+
     /// What the next connection begins with, for servers that use rustls themselves.
     pub fn config(&self) -> Arc<ServerConfig> {
+        self.loaded().config
+    }
+
+    fn loaded(&self) -> Loaded {
         let loaded = self.0.loaded.read();
         loaded.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, loaded: Loaded) {
+        let place = self.0.loaded.write();
+        *place.unwrap_or_else(PoisonError::into_inner) = loaded;
     }
 
     /// Protects a connection that was accepted.

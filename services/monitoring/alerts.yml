@@ -1,5 +1,8 @@
 # Alert rules for Prometheus. `docs/metrics.md` explains the metrics, `docs/operating.md` what to do.
 # The first rule expects that the servers are scraped by a job named `ringraft`.
+#
+# Rules about a whole group tell clusters apart by the job and by the `cluster_id` of `ringraft_cluster_info`. The part after `or`
+# is for processes without that metric: give each of their clusters a job of its own.
 groups:
   - name: ringraft
     rules:
@@ -12,12 +15,45 @@ groups:
           description: The cluster tolerates one failure less. Start the server, or replace it (docs/operating.md, "Change the members").
 
       - alert: RingraftNoLeader
-        expr: max by (group) (ringraft_is_leader) == 0
+        expr: |
+          max by (job, cluster_id, group) (
+            ringraft_is_leader
+              * on (job, instance, group) group_left (cluster_id) ringraft_cluster_info
+            or on (job, instance, group) ringraft_is_leader
+          ) == 0
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} has no leader"
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} {{ $labels.cluster_id }} has no leader"
           description: No command is accepted. A majority of the members has to run and be connected. The log line "peer not connected" names the reason for each connection.
+
+      - alert: RingraftTwoLeaders
+        expr: |
+          sum by (job, cluster_id, group) (
+            ringraft_is_leader
+              * on (job, instance, group) group_left (cluster_id) ringraft_cluster_info
+            or on (job, instance, group) ringraft_is_leader
+          ) > 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} {{ $labels.cluster_id }} has {{ $value }} leaders"
+          description: A deposed leader steps down within seconds, so these nodes form separate clusters with one name, and clients may write to both. Compare their members with `ringraft admin status`. If they are meant to be separate, give them different names or jobs.
+
+      - alert: RingraftPeersRefused
+        expr: ringraft_refusals > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} refuses {{ $value }} peers of group {{ $labels.group }}, or is refused by them"
+          description: The log line "peer refused" or "peer refuses this node" names the reason, for example another cluster or another directory.
+
+      - alert: RingraftCertificateExpires
+        expr: ringraft_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of node {{ $labels.node }} for its {{ $labels.port }} expires within a week"
+          description: Replace its files; the server reads them again. If you have done so, the log line "secrets not replaced" names the reason.
 
       - alert: RingraftStoppedByFault
         expr: ringraft_failed == 1
@@ -103,14 +139,19 @@ groups:
           description: Its disk or its network is too slow for the load. If it falls behind the log that is kept, it needs a snapshot.
 
       - alert: RingraftManyElections
-        expr: sum by (group) (increase(ringraft_events_total{event="leads"}[15m])) > 4
+        expr: |
+          sum by (job, cluster_id, group) (
+            increase(ringraft_events_total{event="leads"}[15m])
+              * on (job, instance, group) group_left (cluster_id) ringraft_cluster_info
+            or on (job, instance, group) increase(ringraft_events_total{event="leads"}[15m])
+          ) > 4
         labels: { severity: warning }
         annotations:
-          summary: "Group {{ $labels.group }} changes its leader again and again"
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} {{ $labels.cluster_id }} changes its leader again and again"
           description: Look for slow flushes (ringraft_flush_seconds), for lost connections, and for an election timeout that is too short for the network.
 
       - alert: RingraftSlowDisk
-        expr: histogram_quantile(0.99, sum by (node, le) (rate(ringraft_flush_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (job, instance, node, le) (rate(ringraft_flush_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -118,7 +159,7 @@ groups:
           description: Each command waits for a majority of the disks. Move other programs to another disk, or replace it.
 
       - alert: RingraftSlowStateMachine
-        expr: histogram_quantile(0.99, sum by (node, group, le) (rate(ringraft_apply_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (job, instance, node, group, le) (rate(ringraft_apply_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -126,18 +167,28 @@ groups:
           description: Reads and replies wait meanwhile, and those of other groups on the same thread. Look for slow work in it.
 
       - alert: RingraftOverloaded
-        expr: sum by (group) (rate(ringraft_requests_failed_total{outcome="busy"}[5m])) > 1
+        expr: |
+          sum by (job, cluster_id, group) (
+            rate(ringraft_requests_failed_total{outcome="busy"}[5m])
+              * on (job, instance, group) group_left (cluster_id) ringraft_cluster_info
+            or on (job, instance, group) rate(ringraft_requests_failed_total{outcome="busy"}[5m])
+          ) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Group {{ $labels.group }} refuses requests: it is busy"
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} {{ $labels.cluster_id }} refuses requests: it is busy"
           description: There are more requests than it completes. `ringraft_hop_seconds` shows which part of their path takes the time.
 
       - alert: RingraftUnknownOutcomes
-        expr: sum by (group) (increase(ringraft_requests_failed_total{outcome="unknown"}[5m])) > 0
+        expr: |
+          sum by (job, cluster_id, group) (
+            increase(ringraft_requests_failed_total{outcome="unknown"}[5m])
+              * on (job, instance, group) group_left (cluster_id) ringraft_cluster_info
+            or on (job, instance, group) increase(ringraft_requests_failed_total{outcome="unknown"}[5m])
+          ) > 0
         labels: { severity: info }
         annotations:
-          summary: "Callers of group {{ $labels.group }} do not know whether their commands were applied"
+          summary: "Callers of group {{ $labels.group }} of {{ $labels.job }} {{ $labels.cluster_id }} do not know whether their commands were applied"
           description: A leader was lost, or the time limit of requests is too short for the load. A retry in a session counts once.
 
       - alert: RingraftSnapshotFailing

@@ -180,12 +180,13 @@ fn the_document_lists_exactly_the_metrics_that_servers_expose() {
             None => without_samples.push(name),
         }
     }
-    // No snapshot is on its way.
-    let transfers = [
+    // There is no TLS, and no snapshot is on its way.
+    let absent = [
+        "ringraft_certificate_expiry_timestamp_seconds",
         "ringraft_snapshot_transfer_bytes",
         "ringraft_snapshot_transfer_size_bytes",
     ];
-    assert_eq!(without_samples, transfers);
+    assert_eq!(without_samples, absent);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use clap::Args;
+use common::secrets::Secrets;
 use mio::net::TcpStream;
 use net::{Stream, TlsServer, TlsServerOptions};
 use subtle::ConstantTimeEq;
@@ -15,8 +16,8 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 
 #[derive(Args)]
 pub struct AccessArgs {
-    /// Clients have to send AUTH: a file with a line `USER PASSWORD` for each user. `AUTH PASSWORD` is for the user `default`. SIGHUP
-    /// reads it again.
+    /// Clients have to send AUTH: a file with a line `USER PASSWORD` for each user. `AUTH PASSWORD` is for the user `default`. It is
+    /// read again when it changes, and after SIGHUP.
     #[arg(long, value_name = "FILE")]
     users: Option<PathBuf>,
     #[command(flatten)]
@@ -47,11 +48,18 @@ impl Access {
         }
     }
 
-    /// Reads users and certificate again, each by itself: a certificate that has expired must not keep a removed user in.
-    pub fn reload(&self) -> Result<(), String> {
-        let tls = self.tls.as_ref().map_or(Ok(()), TlsServer::reload);
-        let users = self.users.as_ref().map_or(Ok(()), |users| users.reload());
-        tls.map_err(|error| error.to_string()).and(users)
+    /// Lets users and certificate be reloaded.
+    pub fn add_to(&self, secrets: &mut Secrets) {
+        if let Some(tls) = &self.tls {
+            secrets.add_tls(tls);
+        }
+        if let Some(users) = self.users.clone() {
+            secrets.add(vec![users.path.clone()], move || users.reload());
+        }
+    }
+
+    pub fn tls(&self) -> Option<&TlsServer> {
+        self.tls.as_ref()
     }
 
     pub fn needs_password(&self) -> bool {
@@ -223,7 +231,9 @@ mod tests {
         };
         write("pem", "");
         write("users", "ann a\n");
-        access.reload().expect_err("there is no certificate");
+        let mut secrets = Secrets::new(&ringraft::Guard::default());
+        access.add_to(&mut secrets);
+        assert!(!secrets.reload_all(), "there is no certificate");
         assert_eq!(access.check(&[b"bob", b"b"]), Err(WRONG_PASSWORD));
     }
 }

@@ -1,10 +1,8 @@
-//! How the connections to the other servers are protected, and how their secrets are replaced.
+//! How the connections to the other servers are protected.
 
 use clap::Args;
 use net::GuardOptions;
 use ringraft::{Guard, GuardError};
-
-use crate::access::Access;
 
 #[derive(Args)]
 pub struct GuardArgs {
@@ -19,22 +17,4 @@ impl GuardArgs {
     pub fn load(&self) -> Result<Guard, GuardError> {
         self.options.load(self.tls_cluster.as_deref())
     }
-}
-
-/// Reads the secrets again after each SIGHUP.
-pub fn reload_on_signal(guard: Guard, access: Access) -> std::io::Result<()> {
-    let mut signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGHUP])?;
-    let reload = move || {
-        for _ in signals.forever() {
-            let guard = guard.reload().map_err(|error| error.to_string());
-            match guard.and(access.reload()) {
-                Ok(()) => tracing::info!("secrets read again: new connections use them"),
-                Err(error) => tracing::error!("secrets not replaced: {error}"),
-            }
-        }
-    };
-    std::thread::Builder::new()
-        .name("reload".into())
-        .spawn(reload)?;
-    Ok(())
 }

@@ -17,10 +17,8 @@ mod info;
 mod join;
 mod limits;
 mod local;
-mod log;
 mod machine;
 mod members;
-mod metrics;
 mod own_node;
 mod reply;
 mod resp;
@@ -38,7 +36,7 @@ pub mod fuzzing {
     pub use crate::resp::{MAX_ARGS, Parser, ProtocolError, number};
 }
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -46,13 +44,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use monitoring::Endpoint;
+use common::log::{Log, LogOptions};
+use common::monitor::{Endpoint, Monitor, MonitorOptions};
+use common::process;
+use common::secrets::Secrets;
 use ringraft::session::{SessionLimits, SessionMetrics, Sessions};
 use ringraft::{Config, Flush, Lease, Member, Node, NodeId, StartError, StartOptions, Threads};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use tracing::Level;
 
-use crate::log::Log;
 use crate::server::{Exit, Server};
 
 #[derive(Parser)]
@@ -62,6 +61,8 @@ struct Cli {
     command: Option<Action>,
     #[command(flatten)]
     demo: DemoArgs,
+    #[command(flatten)]
+    log: LogOptions,
 }
 
 #[derive(Args)]
@@ -72,9 +73,6 @@ struct DemoArgs {
     /// Demonstration: where to create the data directories, which are removed at the end.
     #[arg(long)]
     data: Option<PathBuf>,
-    /// Log filter in the syntax of `tracing`, such as `info` or `ringraft=debug`.
-    #[arg(long, default_value = "error", global = true)]
-    log: String,
 }
 
 #[derive(Subcommand)]
@@ -117,9 +115,8 @@ struct ServeArgs {
     /// Where to listen for clients, if not on CLIENT_HOST:PORT.
     #[arg(long, value_name = "HOST:PORT")]
     listen_clients: Option<String>,
-    /// Where to serve metrics and health over HTTP: /metrics for Prometheus, /healthz and /readyz.
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_addr)]
-    metrics: Option<String>,
+    #[command(flatten)]
+    metrics: MonitorOptions,
     #[command(flatten)]
     guard: guard::GuardArgs,
     #[command(flatten)]
@@ -301,65 +298,27 @@ fn parse_addr(text: &str) -> Result<String, String> {
     }
 }
 
-/// Reads `--log`. A single word that is no level would be the name of a module, and turn all others off.
-fn log_filter(text: &str) -> Result<EnvFilter, Box<dyn std::error::Error>> {
-    for part in text.split(',').filter(|part| !part.contains('=')) {
-        part.trim().parse::<LevelFilter>().map_err(|_| {
-            format!(
-                "{part:?} is no level; use off, error, warn, info, debug, trace or MODULE=LEVEL"
-            )
-        })?;
-    }
-    Ok(EnvFilter::try_new(text)?)
-}
-
 /// Runs the program with the arguments of this process, and returns its exit code. `program` is its name in
 /// `--version` and in error messages.
 ///
 /// Call it once, from `main`: it installs signal handlers and the global `tracing` subscriber, and it exits the
 /// process after `--help` or an invalid argument.
 pub fn run(program: &'static str) -> ExitCode {
-    let mut command = Cli::command().name(program);
+    let mut command = Cli::command()
+        .name(program)
+        .mut_arg("log", |arg| arg.global(true))
+        .mut_arg("log_format", |arg| arg.global(true));
     let cli = Cli::from_arg_matches(&command.get_matches_mut())
         .unwrap_or_else(|error| error.format(&mut command).exit());
-    let filter = match log_filter(&cli.demo.log) {
-        Ok(filter) => filter,
-        Err(error) => {
-            // If standard error is closed, the exit code has to do.
-            let _ = writeln!(std::io::stderr(), "--log {:?}: {error}", cli.demo.log);
-            return ExitCode::from(2);
-        }
-    };
-    let log = match Log::start() {
-        Ok(log) => log,
-        Err(error) => {
-            let _ = writeln!(
-                std::io::stderr(),
-                "{program}: cannot start the log thread: {error}"
-            );
-            return ExitCode::FAILURE;
-        }
-    };
-    let lines = log.lines();
-    let colours = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(colours)
-        .with_writer(move || lines.clone())
-        // Otherwise it reports its own errors with a macro that panics if standard error is closed.
-        .log_internal_errors(false)
-        .init();
-    let done = match &cli.command {
-        None => demo::run(cli.demo.seconds, cli.demo.data.as_deref()),
-        Some(Action::Serve(args)) => serve(args, &log),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            log.line(&format!("{program}: {error}"));
-            ExitCode::FAILURE
-        }
-    }
+    // The demonstration kills a leader on purpose, and tells its own story.
+    let level = cli.command.as_ref().map_or(Level::ERROR, |_| Level::INFO);
+    cli.log.run(program, level, |log| {
+        let done = match &cli.command {
+            None => demo::run(cli.demo.seconds, cli.demo.data.as_deref()),
+            Some(Action::Serve(args)) => serve(args, log),
+        };
+        done.map_err(|error| error.to_string())
+    })
 }
 
 fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -372,19 +331,21 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
     });
     let monitoring = args
         .metrics
-        .as_ref()
+        .addr()
         .map_or(0, |_| Endpoint::MAX_DESCRIPTORS as u64);
-    let open_files = raise_open_files().map(|limit| limit.saturating_sub(monitoring));
+    let open_files = process::raise_open_files().map(|limit| limit.saturating_sub(monitoring));
     let max_clients = limits::max_clients(
         open_files,
         args.members.len().max(limits::MIN_MEMBERS) - 1,
         args.max_clients as usize,
     )?;
-    let stop = server::stop_on_signals()?;
+    let stop = process::handle_signals()?;
     let mut config = args.config(own);
     config.host.guard = args.guard.load()?;
     let access = args.access.load()?;
-    guard::reload_on_signal(config.host.guard.clone(), access.clone())?;
+    let mut secrets = Secrets::new(&config.host.guard);
+    access.add_to(&mut secrets);
+    let _watcher = secrets.watch()?;
     let clients_at = args.listen_clients.as_ref().unwrap_or(&own.client);
     for addr in [args.listen.as_ref().unwrap_or(&own.raft), clients_at] {
         if net::wait_for_own_address(&[addr], || stop.load(Ordering::Relaxed)).is_none() {
@@ -402,12 +363,12 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
         max_entry_bytes: config.group.max_entry_bytes,
     };
     let guard = config.host.guard.clone();
-    let metrics = args.metrics.as_deref().map(Endpoint::start).transpose()?;
+    let metrics = args.metrics.addr().map(Endpoint::start).transpose()?;
     let Some((node, sessions)) = start(config, args, &stop, log)? else {
         return Ok(());
     };
     if let Some(endpoint) = &metrics {
-        metrics::report(endpoint, &node);
+        Monitor::new(&node, &args.data, &guard, access.tls()).report(endpoint);
     }
     // Most elections complete within two or three election timeouts.
     let retry_timeout = args.election_timeout * 5;
@@ -433,6 +394,7 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
     std::thread::Builder::new()
         .name("register".into())
         .spawn(move || administration::register(&registered, &addr))?;
+    process::notify_ready();
     let end = server.run(&stop)?;
     let left = node.shutdown();
     server.finish();
@@ -470,19 +432,4 @@ fn start(
     };
     config.host.cluster = cluster;
     start(config).map(Some)
-}
-
-/// Raises the limit of open files to the maximum: each client needs a descriptor. Returns the limit; `None` if
-/// unlimited.
-fn raise_open_files() -> Option<u64> {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        maximum: limit.maximum,
-    };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!("open files limit not raised: {error}");
-    }
-    getrlimit(Resource::Nofile).current
 }

@@ -3,8 +3,6 @@
 //! The node has priority: without a descriptor for its next segment it stops, while a client without one is merely
 //! rejected. So [`reserved`] descriptors are never given to clients.
 
-use std::time::{Duration, Instant};
-
 /// Maximum number of concurrent connections that completion tags can distinguish.
 pub const MAX_CLIENTS: usize = 1 << 16;
 /// Descriptors for the log, snapshots, locks, wake-ups of threads and standard streams.
@@ -15,8 +13,6 @@ const RESERVED_PER_PEER: u64 = 4;
 pub const MIN_MEMBERS: usize = 5;
 /// The minimum for a node, which uses about 20 when idle.
 const LEAST_OPEN_FILES: u64 = 48;
-/// Minimum interval between log lines of one kind that clients can cause.
-const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits for clients.
 #[derive(Clone, Copy, Debug)]
@@ -58,26 +54,6 @@ pub struct ClientStats {
     pub rejected: u64,
     /// Disconnected because the buffers of all clients exceeded their limit.
     pub evicted: u64,
-}
-
-/// Limits log lines that clients can cause to one per second, and counts the suppressed ones.
-#[derive(Debug, Default)]
-pub struct LogRate {
-    last: Option<Instant>,
-    suppressed: u64,
-}
-
-impl LogRate {
-    /// If a line is due: the number of lines suppressed since the last one.
-    pub fn due(&mut self) -> Option<u64> {
-        let now = Instant::now();
-        if self.last.is_some_and(|last| now - last < LOG_INTERVAL) {
-            self.suppressed += 1;
-            return None;
-        }
-        self.last = Some(now);
-        Some(std::mem::take(&mut self.suppressed))
-    }
 }
 
 #[cfg(test)]

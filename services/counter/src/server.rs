@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use common::clients;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 use ringraft::session::SessionMetrics;
@@ -23,7 +24,7 @@ use crate::administration::Administration;
 use crate::client::Context;
 use crate::commands::{Action, dispatch, write_reply};
 use crate::connection::{Connection, NUMBER_BITS};
-use crate::limits::{ClientStats, Limits, LogRate, MAX_CLIENTS};
+use crate::limits::{ClientStats, Limits, MAX_CLIENTS};
 use crate::local::not_member;
 use crate::members;
 use crate::resp::Writer;
@@ -103,10 +104,6 @@ pub struct Server {
     spare: Option<File>,
     stats: ClientStats,
     commands: u64,
-    http_log: LogRate,
-    accept_log: LogRate,
-    reject_log: LogRate,
-    evict_log: LogRate,
 }
 
 impl Server {
@@ -157,10 +154,6 @@ impl Server {
             spare: reserve_descriptor(),
             stats: ClientStats::default(),
             commands: 0,
-            http_log: LogRate::default(),
-            accept_log: LogRate::default(),
-            reject_log: LogRate::default(),
-            evict_log: LogRate::default(),
         })
     }
 
@@ -314,7 +307,7 @@ impl Server {
                 }
                 Ok((stream, from)) => {
                     if let Err(error) = self.admit(stream, from) {
-                        tracing::debug!("client {from}: {error}");
+                        clients::failed(from, &error);
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -327,7 +320,7 @@ impl Server {
                         io::ErrorKind::Interrupted | io::ErrorKind::ConnectionAborted
                     ) => {}
                 Err(error) => {
-                    if let Some(suppressed) = self.accept_log.due() {
+                    if let Some(suppressed) = clients::due("accept") {
                         tracing::warn!(suppressed, "client not accepted: {error}");
                     }
                     if !(is_out_of_descriptors(&error) && self.reject_with_spare()) {
@@ -359,7 +352,7 @@ impl Server {
     /// Sends a client the error for too many connections and disconnects it.
     fn reject(&mut self, mut stream: TcpStream, from: SocketAddr) {
         self.stats.rejected += 1;
-        if let Some(suppressed) = self.reject_log.due() {
+        if let Some(suppressed) = clients::due("reject") {
             tracing::warn!(
                 client = %from,
                 connected = self.connected(),
@@ -420,7 +413,7 @@ impl Server {
                 }
                 Ok(false) => self.close(connection, index),
                 Err(error) => {
-                    tracing::debug!("client {}: {error}", connection.peer);
+                    clients::failed(connection.peer, &error);
                     self.close(connection, index);
                 }
             }
@@ -444,7 +437,7 @@ impl Server {
             return false;
         };
         self.stats.evicted += 1;
-        if let Some(suppressed) = self.evict_log.due() {
+        if let Some(suppressed) = clients::due("evict") {
             tracing::warn!(
                 client = %connection.peer,
                 bytes = connection.accounted_bytes,
@@ -510,7 +503,7 @@ impl Server {
                 Ok(Some(used)) => used,
                 Ok(None) => return true,
                 Err(error) => {
-                    tracing::debug!("client {}: {error}", connection.peer);
+                    clients::cut_off_with(connection.peer, "protocol error", &error);
                     let resp3 = connection.client.resp3;
                     connection.reply(|out| {
                         Writer { out, resp3 }.error(&format!("ERR Protocol error: {error}"));
@@ -584,6 +577,7 @@ impl Server {
         if !is_about_server && let Some(error) = not_member(&self.node) {
             let resp3 = connection.client.resp3;
             connection.reply(|out| Writer { out, resp3 }.error(&error));
+            clients::cut_off(connection.peer, "this server is no member");
             connection.closing = true; // So that the client turns to another server.
             return true;
         }
@@ -596,7 +590,7 @@ impl Server {
             }
             Action::Http => {
                 connection.closing = true;
-                if let Some(suppressed) = self.http_log.due() {
+                if let Some(suppressed) = clients::due("http") {
                     tracing::warn!(
                         client = %connection.peer,
                         suppressed,
@@ -809,15 +803,6 @@ fn write_outcome(
         ) => Writer { out, resp3 }.error(&format!("ERR {error}")),
         Err(error) => Writer { out, resp3 }.error(&format!("TRYAGAIN {error}")),
     }
-}
-
-/// A flag that SIGTERM and SIGINT set.
-pub fn stop_on_signals() -> io::Result<Arc<AtomicBool>> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
-        signal_hook::flag::register(signal, stop.clone())?;
-    }
-    Ok(stop)
 }
 
 #[cfg(test)]

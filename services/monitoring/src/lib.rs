@@ -23,9 +23,13 @@ mod endpoint;
 mod families;
 mod metrics;
 mod readiness;
+mod server;
 mod values;
 
 pub use endpoint::Endpoint;
 pub use metrics::Metrics;
+/// Writes the metrics of a [`Registry`] in the text format, for a server that has an HTTP port of its own.
+pub use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 pub use prometheus_client::registry::Registry;
 pub use readiness::readiness;
+pub use server::{ServerMetrics, ServerStatus};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use monitoring::{Metrics as Collector, Registry};
+use monitoring::{Metrics as Collector, Registry, ServerMetrics};
 use prometheus_client::encoding::prometheus_text;
 use promql_parser::parser::{self, Expr, VectorSelector};
 use promql_parser::util::{ExprVisitor, walk_expr};
@@ -15,6 +15,7 @@ type Metrics = Vec<(String, String)>;
 fn metrics() -> Metrics {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Collector::new(Vec::new)));
+    registry.register_collector(Box::new(ServerMetrics::new(Vec::new)));
     let mut text = String::new();
     prometheus_text::encode(&mut text, &registry).expect("a string takes everything");
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
@@ -110,4 +111,21 @@ fn the_alert_rules_query_metrics_that_exist() {
         }
     }
     assert!(alerts > 8, "only {alerts} alerts");
+}
+
+#[test]
+fn no_alert_mixes_the_series_of_two_clusters() {
+    let text = file("alerts.yml");
+    let groupings = text.split(" by (").skip(1);
+    let groupings: Vec<&str> = groupings
+        .filter_map(|rest| rest.split(')').next())
+        .collect();
+    assert!(groupings.len() > 5, "{groupings:?}");
+    for labels in groupings {
+        let starts = ["job, cluster_id,", "job, instance,"];
+        assert!(
+            starts.iter().any(|start| labels.starts_with(start)),
+            "by ({labels})"
+        );
+    }
 }

@@ -1,14 +1,15 @@
 //! The server's command line.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
+use common::log::LogOptions;
+use common::monitor::MonitorOptions;
 use nacos::{Options, Setup};
 use net::{GuardOptions, TlsServerOptions};
 use ringraft::GuardError;
-use tracing_subscriber::EnvFilter;
+use tracing::Level;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -41,32 +42,28 @@ struct Args {
     /// Answer only clients that have logged in
     #[arg(long)]
     auth: bool,
+    #[command(flatten)]
+    log: LogOptions,
+    #[command(flatten)]
+    metrics: MonitorOptions,
     #[command(
         flatten,
-        next_help_heading = "Protection (SIGHUP reads the files again)"
+        next_help_heading = "Protection (changed files are read again)"
     )]
     guard: GuardOptions,
     /// Accept a certificate only from the server that it names: `node-ID.NAME`
     #[arg(long, value_name = "NAME", requires = "tls_cert")]
     tls_cluster: Option<String>,
-    #[command(flatten, next_help_heading = "HTTPS (SIGHUP reads the files again)")]
+    #[command(flatten, next_help_heading = "HTTPS (changed files are read again)")]
     client_tls: TlsServerOptions,
 }
 
 fn main() -> ExitCode {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .init();
-    match setup(Args::parse()).and_then(|setup| nacos::serve_with(&setup)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("ringraft-nacos: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    let args = Args::parse();
+    let log = args.log.clone();
+    log.run("ringraft-nacos", Level::INFO, |_| {
+        nacos::serve_with(&setup(args)?)
+    })
 }
 
 fn setup(args: Args) -> Result<Setup, String> {
@@ -102,5 +99,6 @@ fn setup(args: Args) -> Result<Setup, String> {
         of_file.flatten(),
     ];
     setup.server_ip = hosts.into_iter().flatten().find(|host| !host.is_empty());
+    setup.metrics_addr = args.metrics.addr().map(Into::into);
     Ok(setup)
 }

@@ -1,24 +1,25 @@
 //! Starts the node and the HTTP server, and ends them in order.
 
-use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
 use axum::middleware;
+use common::monitor::{self, Endpoint, Monitor};
+use common::secrets::Secrets;
+use common::{clients, process};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use net::TlsServer;
 use ringraft::{NodeId, StartOptions};
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpListener;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::api::{access, config, naming, raftcore};
+use crate::api::{access, config, monitoring, naming, raftcore};
 use crate::app::App;
 use crate::http::connection::{self, HEAD_LIMIT};
 use crate::http::parameters::MAX_CONTENT;
@@ -34,6 +35,8 @@ const MAX_CONNECTIONS: usize = 50_000;
 const END_LIMIT: Duration = Duration::from_secs(5);
 /// An empty server asks the others for their ids so often.
 const SURVEY: Duration = Duration::from_secs(1);
+/// The server looks for a signal to stop so often.
+const STOP_CHECK: Duration = Duration::from_millis(50);
 
 /// All options of a server: [`Options`], and those that came after its fields were fixed.
 #[derive(Clone, Debug)]
@@ -45,6 +48,8 @@ pub struct Setup {
     pub follows_list: bool,
     /// The host by which the list names this server, if that is not where it listens (`nacos.server.ip`).
     pub server_ip: Option<String>,
+    /// Where to serve `/metrics`, `/healthz` and `/readyz` without a login, as `host:port`.
+    pub metrics_addr: Option<String>,
 }
 
 impl From<Options> for Setup {
@@ -53,6 +58,7 @@ impl From<Options> for Setup {
             options,
             follows_list: true,
             server_ip: None,
+            metrics_addr: None,
         }
     }
 }
@@ -73,17 +79,25 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
     let setup = &mut setup.clone();
     let options = &mut setup.options;
     options.check(|name| Some(std::env::var_os(name)?.to_string_lossy().into()))?;
-    // No signal is caught yet, so each ends the wait.
-    let Some(listening) = own_address::settle(options, setup.server_ip.as_deref(), || false)?
+    process::raise_open_files();
+    let stop = process::handle_signals()?;
+    let mut secrets = Secrets::new(&options.guard);
+    if let Some(tls) = &options.client_tls {
+        secrets.add_tls(tls);
+    }
+    let _watcher = secrets.watch()?;
+    let is_stopped = || stop.load(Ordering::Relaxed);
+    let Some(listening) = own_address::settle(options, setup.server_ip.as_deref(), is_stopped)?
     else {
         return Ok(());
     };
     for option in &options.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }
-    raise_open_files();
+    let metrics = setup.metrics_addr.as_deref().map(Endpoint::start);
+    let metrics = metrics.transpose().map_err(|error| error.to_string())?;
     let mut servers = ids::at_start(options, &options.own()?);
-    while let Some(revised) = run(setup, &listening, servers)? {
+    while let Some(revised) = run(setup, &listening, servers, metrics.as_ref(), &stop)? {
         tracing::info!("starting again: the listed servers have other ids than this one assumed");
         servers = revised;
     }
@@ -95,6 +109,8 @@ fn run(
     setup: &Setup,
     listening: &Listening,
     servers: Vec<Server>,
+    metrics: Option<&Endpoint>,
+    stop: &AtomicBool,
 ) -> Result<Option<Vec<Server>>, String> {
     let listed = Arc::new(setup.options.clone());
     let options = Options {
@@ -121,7 +137,17 @@ fn run(
         .map_err(|error| error.to_string())?;
     let scheme = options.client_tls.as_ref().map_or("http", |_| "https");
     tracing::info!("listening on {scheme}://{listen}{}", options.context_path);
+    let monitor = Monitor::new(
+        &node,
+        &options.data_dir,
+        &options.guard,
+        options.client_tls.as_ref(),
+    );
+    if let Some(endpoint) = metrics {
+        monitor.report(endpoint);
+    }
     let app = App {
+        monitor,
         node: node.clone(),
         shared,
         options,
@@ -130,20 +156,15 @@ fn run(
         passwords: Default::default(),
         readiness: Default::default(),
     };
-    let served = runtime.block_on(accept(listener, Arc::new(app), listed));
+    process::notify_ready();
+    let revised = runtime.block_on(accept(listener, Arc::new(app), listed, stop));
+    if let Some(endpoint) = metrics {
+        monitor::withdraw(endpoint);
+    }
     // Ends what is left of the connections, and with them the other handles of the node.
     runtime.shutdown_timeout(Duration::from_secs(1));
     node.shutdown().map_err(|error| error.to_string())?; // The fault, if it had stopped.
-    served.map_err(|error| format!("{listen}: {error}"))
-}
-
-/// Allows as many open files as the process may have: each client has a connection.
-fn raise_open_files() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!("the limit of open files stays as it is: {error}");
-    }
+    Ok(revised)
 }
 
 fn node_config(options: &Options, listening: &Listening) -> Result<ringraft::Config, String> {
@@ -164,6 +185,7 @@ fn routes(app: Arc<App>) -> Router {
         .merge(config::routes())
         .merge(naming::routes())
         .merge(raftcore::routes())
+        .merge(monitoring::routes())
         .merge(console::routes())
         .merge(access::routes());
     let v1 = match app.options.auth {
@@ -172,6 +194,7 @@ fn routes(app: Arc<App>) -> Router {
     };
     let context_path = &app.options.context_path;
     console::pages(context_path)
+        .merge(monitoring::beside_v1(&app))
         .nest(&format!("{context_path}/v1"), v1)
         .with_state(app)
 }
@@ -194,36 +217,44 @@ async fn accept(
     listener: TcpListener,
     app: Arc<App>,
     listed: Arc<Options>,
-) -> io::Result<Option<Vec<Server>>> {
-    let mut terminated = signal(SignalKind::terminate())?;
+    stop: &AtomicBool,
+) -> Option<Vec<Server>> {
+    let signalled = async {
+        while !stop.load(Ordering::Relaxed) {
+            sleep(STOP_CHECK).await;
+        }
+    };
     let mut watch = app.node.watch();
     let stopped = async move { while watch.changed().await.is_some() {} };
     let over = async {
         tokio::select! {
             () = stopped => None,
-            _ = terminated.recv() => None,
-            _ = tokio::signal::ctrl_c() => None,
+            () = signalled => None,
             revised = revise_ids(app.clone(), listed) => Some(revised),
         }
     };
     tokio::pin!(over);
     // All end with the runtime.
-    tokio::spawn(reload(signal(SignalKind::hangup())?, app.clone()));
     tokio::spawn(readiness::keep(app.clone()));
     tokio::spawn(tasks::run(app.clone()));
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let graceful = GracefulShutdown::new();
     let service = TowerToHyperService::new(routes(app.clone()));
     let revised = loop {
-        let (stream, permit) = tokio::select! {
+        let (stream, client, permit) = tokio::select! {
             revised = &mut over => break revised,
             accepted = listener.accept() => match (accepted, connections.clone().try_acquire_owned()) {
-                (Ok((stream, _)), Ok(permit)) => (stream, permit),
+                (Ok((stream, client)), Ok(permit)) => (stream, client, permit),
                 // The client sees a closed connection, and tries another server.
-                (Ok(_), Err(_)) => continue,
+                (Ok((_, client)), Err(_)) => {
+                    clients::cut_off_with(client, "the server has its maximum of connections", MAX_CONNECTIONS);
+                    continue;
+                }
                 (Err(error), _) => {
                     // Usually too many open files: those that close make room.
-                    tracing::warn!("no connection accepted: {error}");
+                    if let Some(suppressed) = clients::due("accept") {
+                        tracing::warn!(suppressed, "no connection accepted: {error}");
+                    }
                     sleep(Duration::from_millis(100)).await;
                     continue;
                 }
@@ -236,12 +267,16 @@ async fn accept(
         let tls = app.options.client_tls.as_ref().map(TlsServer::config);
         tokio::spawn(async move {
             match tls {
-                None => connection::serve(stream, peer, service, watcher).await,
+                None => connection::serve(stream, client, peer, service, watcher).await,
                 Some(tls) => {
                     let accepted = timeout(HEAD_LIMIT, TlsAcceptor::from(tls).accept(stream));
                     // A client without TLS, or without the certificate that it needs, finds the connection closed.
-                    if let Ok(Ok(stream)) = accepted.await {
-                        connection::serve(stream, peer, service, watcher).await;
+                    match accepted.await {
+                        Ok(Ok(stream)) => {
+                            connection::serve(stream, client, peer, service, watcher).await
+                        }
+                        Ok(Err(error)) => clients::failed(client, &error),
+                        Err(_) => clients::cut_off(client, "its TLS handshake has timed out"),
                     }
                 }
             }
@@ -251,19 +286,5 @@ async fn accept(
     drop(listener);
     app.shared.listeners.end();
     let _ = tokio::time::timeout(END_LIMIT, graceful.shutdown()).await;
-    Ok(revised)
-}
-
-/// Reads the files with secrets again after each SIGHUP.
-async fn reload(mut hangup: Signal, app: Arc<App>) {
-    let Options {
-        guard, client_tls, ..
-    } = &app.options;
-    while hangup.recv().await.is_some() {
-        let clients = client_tls.as_ref().map_or(Ok(()), TlsServer::reload);
-        match guard.reload().and(clients) {
-            Ok(()) => tracing::info!("secrets read again: new connections use them"),
-            Err(error) => tracing::error!("secrets not replaced: {error}"),
-        }
-    }
+    revised
 }

@@ -24,11 +24,11 @@ mod store;
 mod tests;
 mod tls;
 
-use std::io;
 use std::sync::atomic::AtomicBool;
 
-use monitoring::{Endpoint, Metrics, Registry, readiness};
-use ringraft::Node;
+use common::monitor::{Endpoint, Monitor};
+use common::process;
+use common::secrets::Secrets;
 
 pub use config::{Config, PeerTls, Setup};
 pub use migration::{Moved, export, find_log_dir, import};
@@ -37,7 +37,7 @@ pub use tls::{KeyStore, Tls};
 
 use crate::listener::Listener;
 use crate::server::{Exit, Server};
-use crate::start::start_node;
+use crate::start::start_guarded;
 use crate::store::machine::Machine;
 use crate::store::notifications::Shared;
 
@@ -75,12 +75,19 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
 
 fn run(setup: Setup, machine: Machine, shared: Shared, stop: &AtomicBool) -> Result<(), String> {
     let config = &setup.config;
+    let guard = config.peer_guard()?;
+    let mut secrets = Secrets::new(&guard);
+    let client_tls = config.tls.as_ref().map(|tls| tls.load_into(&mut secrets));
+    let client_tls = client_tls.transpose()?;
+    let _watcher = secrets.watch()?;
+    let metrics = config.metrics_addr.as_deref().map(Endpoint::start);
+    let metrics = metrics.transpose().map_err(|error| error.to_string())?;
     let mut listening = Vec::new();
     listening.extend(config.client_addr.as_ref().map(|addr| (addr, None)));
     if let Some(tls) = &config.tls {
-        listening.push((&tls.addr, Some(tls.load()?)));
+        listening.push((&tls.addr, client_tls.clone()));
     }
-    let node = start_node(&setup, machine)?;
+    let node = start_guarded(&setup, guard.clone(), machine)?;
     let listeners = listening.into_iter();
     let listeners = listeners.map(|(addr, tls)| Listener::bind(addr, tls));
     let mut listeners = listeners.collect::<Result<Vec<_>, _>>()?;
@@ -94,13 +101,13 @@ fn run(setup: Setup, machine: Machine, shared: Shared, stop: &AtomicBool) -> Res
             Err(why) => tracing::warn!("admin server not started: {why}"),
         }
     }
-    let metrics = config.metrics_addr.as_ref().map(|addr| {
-        let metrics = metrics(addr, &node);
-        metrics.map_err(|error| format!("metrics on {addr}: {error}"))
-    });
-    let _metrics = metrics.transpose()?; // Served until it is dropped.
+    if let Some(endpoint) = &metrics {
+        let monitor = Monitor::new(&node, &config.node_dir(), &guard, client_tls.as_ref());
+        monitor.named(&setup.cluster_name).report(endpoint);
+    }
     let server = Server::bind(setup.config, node.clone(), shared, listeners);
     let mut server = server.map_err(|error| error.to_string())?;
+    process::notify_ready();
     let exit = server.run(stop).map_err(|error| error.to_string())?;
     drop(server);
     node.shutdown().map_err(|error| error.to_string())?;
@@ -108,12 +115,4 @@ fn run(setup: Setup, machine: Machine, shared: Shared, stop: &AtomicBool) -> Res
         Exit::Asked => Ok(()),
         Exit::Fault(why) => Err(why),
     }
-}
-
-fn metrics(addr: &str, node: &Node) -> io::Result<Endpoint> {
-    let (endpoint, mut registry) = (Endpoint::start(addr)?, Registry::default());
-    let (monitored, ready) = (node.clone(), node.clone());
-    registry.register_collector(Box::new(Metrics::new(move || vec![monitored.status()])));
-    endpoint.report(registry, move || readiness(&ready));
-    Ok(endpoint)
 }

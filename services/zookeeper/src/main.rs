@@ -1,13 +1,14 @@
 //! The server's command line.
 
-use std::io::IsTerminal;
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use clap::Parser;
-use tracing_subscriber::EnvFilter;
+use common::log::LogOptions;
+use common::monitor::MonitorOptions;
+use common::process;
+use tracing::Level;
 use zookeeper::{Config, Moved, Setup};
 
 /// A server for ZooKeeper's clients: durable, and replicated if its configuration names several servers
@@ -18,6 +19,10 @@ struct Args {
     work: Option<Work>,
     #[command(flatten)]
     server: Server,
+    #[command(flatten)]
+    log: LogOptions,
+    #[command(flatten)]
+    metrics: MonitorOptions,
 }
 
 #[derive(clap::Subcommand)]
@@ -56,19 +61,9 @@ struct Server {
 }
 
 fn main() -> ExitCode {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .init();
-    match run(Args::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("ringraft-zookeeper: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    let args = Args::parse();
+    let log = args.log.clone();
+    log.run("ringraft-zookeeper", Level::INFO, |_| run(args))
 }
 
 impl Server {
@@ -82,7 +77,7 @@ impl Server {
 
 fn run(args: Args) -> Result<(), String> {
     let (verb, moved) = match args.work {
-        None => return serve(args.server.setup()?),
+        None => return serve(args.server.setup()?, &args.metrics),
         Some(Work::Import { from, log, server }) => {
             let configured = server.config.as_deref().map(Config::read_log_dir);
             let configured = configured.transpose()?.flatten();
@@ -97,15 +92,19 @@ fn run(args: Args) -> Result<(), String> {
         sessions,
         zxid,
     } = moved;
-    println!("{verb} {nodes} nodes and {sessions} sessions, up to zxid 0x{zxid:x}");
+    // The work is done, also if nobody reads this.
+    let _ = writeln!(
+        std::io::stdout(),
+        "{verb} {nodes} nodes and {sessions} sessions, up to zxid 0x{zxid:x}"
+    );
     Ok(())
 }
 
-fn serve(setup: Setup) -> Result<(), String> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
-        let registered = signal_hook::flag::register(signal, stop.clone());
-        registered.map_err(|error| format!("signal {signal}: {error}"))?;
+fn serve(mut setup: Setup, metrics: &MonitorOptions) -> Result<(), String> {
+    let stop = process::handle_signals()?;
+    process::raise_open_files();
+    if let Some(addr) = metrics.addr() {
+        setup.config.metrics_addr = Some(addr.into());
     }
     zookeeper::serve_with(setup, &stop)
 }

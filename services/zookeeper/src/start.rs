@@ -2,17 +2,27 @@
 
 use std::net::TcpListener;
 
-use ringraft::{Member, Node, NodeId, StartOptions, StateMachine};
+use ringraft::{Guard, Member, Node, NodeId, StartOptions, StateMachine};
 
 use crate::config::{self, Config, Setup};
 use crate::protocol::server_line::ServerLine;
 
 /// Starts the node of this server.
 pub(crate) fn start_node(setup: &Setup, machine: impl StateMachine) -> Result<Node, String> {
+    start_guarded(setup, setup.config.peer_guard()?, machine)
+}
+
+/// [`start_node`] with the result of [`Config::peer_guard`], for a caller that reloads it.
+pub(crate) fn start_guarded(
+    setup: &Setup,
+    guard: Guard,
+    machine: impl StateMachine,
+) -> Result<Node, String> {
     let mut node = node_config(&setup.config)?;
     node.host.listen = setup
         .wildcard_port
         .map(|port| net::all_addresses(port).to_string());
+    node.host.guard = guard;
     // An existing directory knows its cluster.
     if setup.cluster_name != config::DEFAULT_NAME || !node.host.data_dir.exists() {
         node.host.cluster.clone_from(&setup.cluster_name);
@@ -42,6 +52,5 @@ fn node_config(config: &Config) -> Result<ringraft::Config, String> {
         .group
         .max_entry_bytes
         .max(config.max_request + (64 << 10));
-    node.host.guard = config.peer_guard()?;
     Ok(node)
 }

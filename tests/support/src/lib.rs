@@ -4,6 +4,7 @@
 //!   `zookeeper`.
 //! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their `tools`, `error` and `rng`.
 //! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the clients' `history`.
+//! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
 
 #![expect(
     missing_docs,
@@ -25,6 +26,8 @@ pub mod rng;
 pub mod sandbox;
 #[cfg(feature = "histories")]
 pub mod servers;
+#[cfg(feature = "suite")]
+pub mod suite;
 pub mod tools;
 #[cfg(feature = "histories")]
 pub mod trial;

@@ -2,5 +2,6 @@
 
 pub(crate) mod access;
 pub(crate) mod config;
+pub(crate) mod monitoring;
 pub(crate) mod naming;
 pub(crate) mod raftcore;

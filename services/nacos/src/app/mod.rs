@@ -11,6 +11,7 @@ pub(crate) mod token;
 
 use std::sync::Arc;
 
+use common::monitor::Monitor;
 use ringraft::Node;
 
 use self::beats::Beats;
@@ -25,6 +26,7 @@ use crate::store::machine::Shared;
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) node: Node,
+    pub(crate) monitor: Monitor,
     pub(crate) shared: Arc<Shared>,
     /// With the ids that the servers of the list really have.
     pub(crate) options: Options,

@@ -55,6 +55,10 @@ pub(crate) fn pages(context_path: &str) -> Router<Arc<App>> {
             get(|| async { file("index.html") }),
         )
         .route(
+            &format!("{context_path}/index.html"),
+            get(|| async { file("index.html") }),
+        )
+        .route(
             &format!("{context_path}/console/{{name}}"),
             get(|Path(name): Path<String>| async move { file(&name) }),
         );

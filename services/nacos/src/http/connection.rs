@@ -4,8 +4,10 @@
 //! closed the connection then, the bytes that still come would make the operating system reset it, and the client would never read the
 //! answer. So the server ends only its own side, and drops what comes until the client has closed the other.
 
+use std::error::Error;
 use std::io;
 use std::mem::MaybeUninit;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,6 +18,7 @@ use axum::Router;
 use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
+use common::clients;
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -54,6 +57,7 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<Peer> {
 /// Answers the requests of a client.
 pub(crate) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    client: SocketAddr,
     peer: Peer,
     (app, service): (Arc<App>, TowerToHyperService<Router>),
     watcher: Watcher,
@@ -64,6 +68,7 @@ pub(crate) async fn serve(
         unread: unread.clone(),
         end: None,
     };
+    let at_end = unread.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(|body| Body::new(body, unread.clone()));
         request.extensions_mut().insert(peer);
@@ -76,11 +81,21 @@ pub(crate) async fn serve(
                 None => None,
             };
             let mut answer = match refusal {
-                Some(refusal) => refusal,
+                Some(refusal) => {
+                    if refusal.headers().contains_key(header::CONNECTION) {
+                        clients::cut_off(client, "this server is no member");
+                    }
+                    refusal
+                }
                 None => answer.await?,
             };
             forbid_scripts(answer.headers_mut());
             if unread.body.load(Relaxed) {
+                clients::cut_off_with(
+                    client,
+                    "its request was answered before its body was read",
+                    answer.status(),
+                );
                 let close = HeaderValue::from_static("close");
                 answer.headers_mut().insert(header::CONNECTION, close);
             }
@@ -92,7 +107,20 @@ pub(crate) async fn serve(
         .header_read_timeout(HEAD_LIMIT)
         .max_buf_size(64 << 10)
         .serve_connection(TokioIo::new(stream), service);
-    let _ = watcher.watch(connection).await; // Its client has gone, or has sent no HTTP.
+    if let Err(error) = watcher.watch(connection).await {
+        log_end(client, &error, at_end.bytes.load(Relaxed));
+    }
+}
+
+/// Logs why a connection has ended. Clients that leave, or are idle between two requests, are no reason for a warning.
+fn log_end(client: SocketAddr, error: &hyper::Error, has_begun_request: bool) {
+    if error.is_parse() {
+        clients::cut_off_with(client, "it has sent what is no request", error);
+    } else if error.is_timeout() && has_begun_request {
+        clients::cut_off(client, "the head of its request has timed out");
+    } else if let Some(error) = error.source().and_then(|source| source.downcast_ref()) {
+        clients::failed(client, error);
+    }
 }
 
 /// Keeps a browser from running an answer. Answers contain what users have stored, also as HTML and XML, and they have the origin of the

@@ -13,7 +13,10 @@ fn is_about_server(path: &str) -> bool {
     matches!(
         path,
         "/console/cluster"
+            | "/console/health/liveness"
+            | "/console/health/readiness"
             | "/console/server/state"
+            | "/core/cluster/nodes"
             | "/ns/health/server"
             | "/ns/operator/metrics"
             | "/ns/operator/servers"
@@ -27,7 +30,7 @@ fn is_about_server(path: &str) -> bool {
 /// as long as a change waits for a leader.
 pub(crate) async fn refusal(app: &App, path: &str) -> Option<Response> {
     let path = path.strip_prefix(&app.options.context_path)?;
-    if is_about_server(path.strip_prefix("/v1")?) {
+    if path != "/prometheus" && is_about_server(path.strip_prefix("/v1")?) {
         return None;
     }
     let has_caught_up = app.readiness.has_caught_up.notified();

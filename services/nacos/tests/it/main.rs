@@ -8,6 +8,7 @@ mod console;
 mod histories;
 mod input;
 mod list;
+mod monitoring;
 mod naming;
 #[path = "../histories/order.rs"]
 mod order;

@@ -9,6 +9,7 @@ use std::collections::hash_map::Entry;
 use std::net::IpAddr;
 use std::time::Instant;
 
+use common::clients::{cut_off, cut_off_with};
 use ringraft::{Index, RequestError};
 
 use crate::clients::connection::{Asked, Attached, Connection, MAX_UNSENT, Pending, Phase};
@@ -26,6 +27,8 @@ const PLACE_BITS: u32 = 20;
 pub(crate) const MAX_CLIENTS: usize = (1 << PLACE_BITS) - 1;
 /// Bytes of the password of a session.
 const PASSWORD: usize = 16;
+/// A reason for ending a connection.
+const EXPIRED: &str = "its session has expired";
 
 #[derive(Debug, Default)]
 struct Place {
@@ -193,8 +196,16 @@ impl Clients {
         }
     }
 
+    /// [`close`](Self::close), with a line in the log.
+    fn cut(&mut self, id: ConnectionId, reason: &'static str) {
+        if let Some((_, connection)) = self.get(id).filter(|(_, it)| !it.is_cut) {
+            cut_off(connection.peer, reason);
+        }
+        self.close(id);
+    }
+
     /// Closes a connection without a word: the client has to find out what became of its requests.
-    fn cut(&mut self, id: ConnectionId) {
+    fn close(&mut self, id: ConnectionId) {
         if let Some((at, connection)) = self.get(id) {
             (connection.is_closing, connection.is_cut) = (true, true);
             connection.pending.clear();
@@ -202,11 +213,11 @@ impl Clients {
         }
     }
 
-    pub(crate) fn cut_all(&mut self, which: impl Fn(&Connection) -> bool) {
+    pub(crate) fn cut_all(&mut self, reason: &'static str, which: impl Fn(&Connection) -> bool) {
         let all = 0..self.places.len();
         let which = |at: &usize| self.places[*at].connection.as_deref().is_some_and(&which);
         let ids: Vec<ConnectionId> = all.filter(which).map(|at| self.id(at)).collect();
-        ids.into_iter().for_each(|id| self.cut(id));
+        ids.into_iter().for_each(|id| self.cut(id, reason));
     }
 
     /// Takes the news of an entry.
@@ -219,14 +230,14 @@ impl Clients {
                     let is_too_slow = connection.unsent() > MAX_UNSENT;
                     self.mark_ready(at);
                     if is_too_slow {
-                        self.cut(to);
+                        self.cut(to, "it does not read its events");
                     }
                 }
             }
             // The reply to the new connection comes afterwards.
             News::Connected { session, .. } => {
                 if let Some(earlier) = self.by_session.remove(&session) {
-                    self.cut(earlier);
+                    self.cut(earlier, "its session has another connection");
                 }
             }
             News::Ended { session } => {
@@ -235,11 +246,14 @@ impl Clients {
                     connection.is_closing = true;
                     // Without a request under way, the client has not closed it, but was silent for too long: it may never read.
                     connection.is_cut = connection.pending.is_empty();
+                    if connection.is_cut {
+                        cut_off(connection.peer, EXPIRED);
+                    }
                     self.mark_ready(at);
                 }
             }
             News::Configured(node) => self.servers = node,
-            News::Replaced => self.cut_all(|_| true),
+            News::Replaced => self.cut_all("a snapshot has replaced the state", |_| true),
         }
     }
 
@@ -273,8 +287,8 @@ impl Clients {
         let applied = match result {
             Ok(applied) => applied,
             Err(error) => {
-                tracing::debug!(client = %connection.peer, "client disconnected: {error}");
-                return self.cut(id);
+                cut_off_with(connection.peer, "its request has failed", error);
+                return self.close(id);
             }
         };
         connection.release_events(applied);
@@ -293,7 +307,7 @@ impl Clients {
                 let input = &mut Input(fields);
                 let fields = (input.long(), input.int(), input.int());
                 let (Ok(session), Ok(number), Ok(timeout)) = fields else {
-                    return self.cut(id);
+                    return self.cut(id, "its session was not opened");
                 };
                 connected(connection, session, timeout);
                 connection.phase = Phase::Up(Attached {
@@ -303,18 +317,27 @@ impl Clients {
                 });
                 let earlier = self.by_session.insert(session, id);
                 if let Some(earlier) = earlier.filter(|earlier| *earlier != id) {
-                    self.cut(earlier);
+                    self.cut(earlier, "its session has another connection");
                 }
                 if !self.leases.has(session) {
                     // It has ended meanwhile.
-                    return self.cut(id);
+                    return self.cut(id, EXPIRED);
                 }
             }
             Some((Reply::Expired, _)) => {
+                cut_off(
+                    connection.peer,
+                    "its session is unknown, or its password wrong",
+                );
                 connected(connection, 0, 0);
                 connection.is_closing = true;
             }
-            Some((Reply::Close, _)) | None => return self.cut(id),
+            Some((Reply::Close, _)) | None => {
+                return self.cut(
+                    id,
+                    "its request is out of order or malformed, or an import runs",
+                );
+            }
         }
         if let Some((_, connection)) = self.get(id) {
             connection.release_if_idle();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ringraft::Consistency;
 
-use super::{CHECK, EXPIRED_NODES, IGNORED, Server};
+use super::{CHECK, EXPIRED_NODES, IGNORED, NO_LEADER, NO_MEMBER, Server};
 use crate::clients::connection::Phase;
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Ids, op};
@@ -28,16 +28,20 @@ impl Server {
     pub(super) fn check_leader(&mut self, is_known: bool) {
         if !self.node.is_member() {
             self.clients
-                .cut_all(|connection| connection.phase != Phase::New);
+                .cut_all(NO_MEMBER, |connection| connection.phase != Phase::New);
         }
         let limit = Duration::from_millis(self.config.tick_time.max(0) as u64);
         match is_known {
             true if self.alone_since.take().is_some() => {
-                self.clients.cut_all(|connection| connection.is_read_only);
+                self.clients
+                    .cut_all("read-only mode has ended", |connection| {
+                        connection.is_read_only
+                    });
             }
             true => {}
             false if self.alone_since.get_or_insert_with(Instant::now).elapsed() > limit => {
-                self.clients.cut_all(|connection| !connection.is_read_only);
+                self.clients
+                    .cut_all(NO_LEADER, |connection| !connection.is_read_only);
             }
             false => {}
         }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use common::clients::{cut_off, due, failed};
 use mio::{Events, Interest, Poll, Token, Waker};
 use net::Stream;
 use ringraft::{CompletionQueue, Index, Node, Role, Watch};
@@ -42,6 +43,9 @@ const CHECK: Duration = Duration::from_millis(50);
 const SCAN: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 << 10;
 const MAX_ACCEPTS: usize = 256;
+/// Reasons for ending a connection.
+const NO_LEADER: &str = "this server knows no leader";
+const NO_MEMBER: &str = "this server is no member";
 
 /// Why [`Server::run`] has ended.
 #[derive(Debug)]
@@ -271,7 +275,9 @@ impl Server {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::warn!("client not accepted: {error}");
+                    if let Some(suppressed) = due("accept") {
+                        tracing::warn!(suppressed, "client not accepted: {error}");
+                    }
                     break;
                 }
             }
@@ -282,7 +288,10 @@ impl Server {
     fn admit(&mut self, mut stream: Stream, peer: SocketAddr, is_admin: bool) {
         let (same, most) = (self.clients.from(peer.ip()), self.config.max_connections);
         if most > 0 && same >= most || self.clients.len() >= MAX_CLIENTS {
-            tracing::warn!(client = %peer, "client rejected: it has {same} connections (maxClientCnxns)");
+            if let Some(suppressed) = due("reject") {
+                let connected = self.clients.len();
+                tracing::warn!(client = %peer, connected, suppressed, "client rejected: it has {same} connections (maxClientCnxns)");
+            }
             return;
         }
         let (at, both) = (
@@ -291,7 +300,8 @@ impl Server {
         );
         let socket = &mut stream.socket;
         let registered = self.poll.registry().register(socket, Token(at), both);
-        if registered.and_then(|()| socket.set_nodelay(true)).is_err() {
+        if let Err(error) = registered.and_then(|()| socket.set_nodelay(true)) {
+            failed(peer, &error);
             return self.clients.give_back(at);
         }
         let mut connection = Connection::new(stream, peer);
@@ -316,6 +326,7 @@ impl Server {
             if connection.is_alive && !was_alive {
                 self.clients.heard.push(*at);
             }
+            let goes_on = goes_on.inspect_err(|error| failed(connection.peer, error));
             if goes_on.is_ok_and(|goes_on| goes_on) {
                 self.clients.put(*at, connection);
             } else {
@@ -341,7 +352,7 @@ impl Server {
                 Ok(Taken::Yes) if connection.is_readable => connection.read(&mut self.buffer)?,
                 Ok(Taken::Yes) => break,
                 Err(Malformed) => {
-                    tracing::debug!(client = %connection.peer, "client disconnected: it has sent what is no request");
+                    cut_off(connection.peer, "it has sent what is no request");
                     return Ok(false);
                 }
             }

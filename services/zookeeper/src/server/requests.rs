@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use common::clients::{cut_off, cut_off_with};
 use ringraft::{Consistency, ProposeError, ReadError};
 
-use super::{Server, Taken};
+use super::{NO_LEADER, NO_MEMBER, Server, Taken};
 use crate::clients;
 use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase, address};
 use crate::protocol::jute::{Input, Malformed, Output};
@@ -59,7 +60,15 @@ impl Server {
         let len = i32::from_be_bytes(*first);
         let len = usize::try_from(len).map_err(|_| Malformed)?;
         if len > self.config.max_request {
-            return Err(Malformed);
+            let most = self.config.max_request;
+            let reason = "its request is longer than jute.maxbuffer";
+            cut_off_with(
+                connection.peer,
+                reason,
+                format_args!("{len} bytes, the limit is {most}"),
+            );
+            (connection.is_closing, connection.is_cut) = (true, true);
+            return Ok((0, Taken::Yes));
         }
         let Some(packet) = rest.get(..len) else {
             return Ok((0, Taken::Yes));
@@ -84,6 +93,7 @@ impl Server {
     ) -> Result<Taken, Malformed> {
         if !self.node.is_member() {
             // Its state says nothing about the ensemble's. The client tries another server.
+            cut_off(connection.peer, NO_MEMBER);
             connection.is_closing = true;
             return Ok(Taken::Yes);
         }
@@ -173,6 +183,9 @@ impl Server {
             _ => {
                 let taken = refuse(connection, number, Code::UNIMPLEMENTED);
                 connection.is_closing = matches!(taken, Taken::Yes);
+                if connection.is_closing {
+                    cut_off_with(connection.peer, "its operation is unknown", operation);
+                }
                 Ok(taken)
             }
         }
@@ -213,6 +226,14 @@ impl Server {
         }
         if is_alone || seen > known {
             // The client tries another server: this one serves nobody, or would show it an earlier state.
+            match is_alone {
+                true => cut_off(connection.peer, NO_LEADER),
+                false => cut_off_with(
+                    connection.peer,
+                    "it has seen a later zxid than this server",
+                    format_args!("{seen:#x}, here {known:#x}"),
+                ),
+            }
             connection.is_closing = true;
             return Ok(Taken::Yes);
         }
@@ -272,6 +293,7 @@ impl Server {
                 0
             }
             None => {
+                cut_off(connection.peer, "its authentication has failed");
                 connection.is_closing = true;
                 Code::AUTH_FAILED.0
             }

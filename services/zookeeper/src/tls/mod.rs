@@ -6,6 +6,7 @@ pub(crate) mod subject;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use common::secrets::Secrets;
 use net::TlsServer;
 
 /// A file with certificates, or with a key and its certificates.
@@ -37,6 +38,16 @@ struct Content {
 }
 
 impl Tls {
+    /// Loads the stores, and lets `secrets` load them again.
+    pub(crate) fn load_into(&self, secrets: &mut Secrets) -> Result<TlsServer, String> {
+        let stores = [&self.key_store].into_iter().chain(&self.trust_store);
+        let files = stores.map(|store| store.path.clone()).collect();
+        let server = self.load()?;
+        let (tls, running) = (self.clone(), server.clone());
+        secrets.add(files, move || tls.load().map(|new| running.replace(&new)));
+        Ok(server)
+    }
+
     pub(crate) fn load(&self) -> Result<TlsServer, String> {
         let (keys, trusted) = (&self.key_store, self.trust_store.as_ref());
         let stores = [Some(keys), trusted];

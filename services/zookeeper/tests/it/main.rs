@@ -4,6 +4,7 @@ mod addresses;
 mod limits;
 mod list;
 mod migration;
+mod suite;
 mod tls;
 
 use std::fs;

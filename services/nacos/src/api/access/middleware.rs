@@ -39,6 +39,23 @@ pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: N
     }
 }
 
+/// [`guard`] for routes outside of `/v1`, which are for administrators.
+pub(crate) async fn guard_for_admins(
+    State(app): State<Arc<App>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (mut head, body) = request.into_parts();
+    let admitted = match Parameters::of_head(&mut head) {
+        Ok(parameters) => admit(&app, &parameters, Need::Admin).await,
+        Err(refusal) => Err(refusal),
+    };
+    match admitted {
+        Ok(_) => next.run(Request::from_parts(head, body)).await,
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
 /// An error page as Nacos's clients get it, because its filter for rights has no other answer.
 fn page(app: &App, refusal: &Refusal, path: &str) -> Response {
     #[derive(Serialize)]

@@ -4,5 +4,5 @@ mod middleware;
 mod rights;
 mod routes;
 
-pub(crate) use middleware::guard;
+pub(crate) use middleware::{guard, guard_for_admins};
 pub(crate) use routes::routes;

@@ -60,7 +60,9 @@ pub(crate) fn routes() -> Router<Arc<App>> {
             "/operator/switches",
             get(operator::switches).put(operator::set_switch),
         );
-    Router::new().nest("/ns", ns)
+    Router::new()
+        .nest("/ns", ns)
+        .route("/core/cluster/nodes", get(operator::nodes))
 }
 
 impl From<Rejection> for Refusal {

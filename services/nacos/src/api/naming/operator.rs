@@ -14,6 +14,7 @@ use crate::app::App;
 use crate::app::subscribers::Totals;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
+use crate::http::responses::RestResult;
 use crate::options::Address;
 use crate::store::naming::service::HealthChecker;
 use crate::store::naming::state::Change;
@@ -92,17 +93,27 @@ pub(super) async fn servers(
         servers: Vec<Server>,
     }
 
-    #[derive(Serialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Server {
-        ip: String,
-        port: u16,
-        state: &'static str,
-        extend_info: BTreeMap<&'static str, &'static str>,
-        address: String,
-        fail_access_cnt: u32,
-    }
+    let servers = list_servers(&app, Fields(&parameters).is_set("healthy"));
+    json(&Servers { servers })
+}
 
+/// All servers, for operators.
+pub(super) async fn nodes(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    json(&RestResult::success(list_servers(&app, false)))
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Server {
+    ip: String,
+    port: u16,
+    state: &'static str,
+    extend_info: BTreeMap<&'static str, &'static str>,
+    address: String,
+    fail_access_cnt: u32,
+}
+
+fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
     let status = app.node.status();
     // Only the leader knows who is silent.
     let is_up = |id: u32| {
@@ -116,7 +127,6 @@ pub(super) async fn servers(
         let clients: Address = app.addresses(member).clients.parse().ok()?;
         Some((is_up(member.id.0), clients))
     });
-    let only_healthy = Fields(&parameters).is_set("healthy");
     let wanted = all.filter(|(is_up, _)| *is_up || !only_healthy);
     let servers = wanted.map(|(is_up, clients)| Server {
         address: clients.to_string(),
@@ -126,9 +136,7 @@ pub(super) async fn servers(
         extend_info: BTreeMap::new(),
         fail_access_cnt: 0,
     });
-    json(&Servers {
-        servers: servers.collect(),
-    })
+    servers.collect()
 }
 
 /// How many pushes were answered since the start of this server.

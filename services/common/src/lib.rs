@@ -1,0 +1,16 @@
+//! What the servers of ringraft share, so that an operator runs all of them in the same way.
+//!
+//! - [`log`]: log lines as text or JSON, which never block or end the process.
+//! - [`clients`]: rate-limited lines about clients.
+//! - [`process`]: signals, the limit of open files, notifications for systemd.
+//! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
+//! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
+
+#![warn(unreachable_pub)]
+
+pub mod clients;
+pub mod log;
+pub mod monitor;
+pub mod process;
+mod queue;
+pub mod secrets;

@@ -1,0 +1,65 @@
+//! The process of a server: its signals, its limit of open files, and what it tells systemd.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+use sd_notify::NotifyState;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use crate::secrets;
+
+/// The server is the whole program. A program that merely embeds one decides by itself when it is ready.
+static OWNS_PROCESS: AtomicBool = AtomicBool::new(false);
+
+/// Takes over the signals of the process. SIGTERM and SIGINT set the returned flag; SIGHUP reloads the [`secrets`].
+///
+/// # Errors
+/// The process has no thread or descriptor left.
+pub fn handle_signals() -> Result<Arc<AtomicBool>, String> {
+    let failed = |error: io::Error| format!("handling signals: {error}");
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(failed)?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let flag = stop.clone();
+    let handle = move || {
+        for signal in signals.forever() {
+            if signal == SIGHUP {
+                secrets::request_reload();
+            } else {
+                notify(NotifyState::Stopping);
+                flag.store(true, Ordering::Relaxed);
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("signals".into());
+    thread.spawn(handle).map_err(failed)?;
+    OWNS_PROCESS.store(true, Ordering::Relaxed);
+    Ok(stop)
+}
+
+/// Tells systemd that the server accepts clients, if [`handle_signals`] was called. Do not wait for a leader: the first server of a
+/// cluster has none until others are started.
+pub fn notify_ready() {
+    if OWNS_PROCESS.load(Ordering::Relaxed) {
+        notify(NotifyState::Ready);
+    }
+}
+
+/// Does nothing without `NOTIFY_SOCKET`.
+fn notify(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!("systemd not notified: NOTIFY_SOCKET: {error}");
+    }
+}
+
+/// Raises the limit of open files to the maximum: each client needs a descriptor. Returns the limit; `None` if unlimited.
+pub fn raise_open_files() -> Option<u64> {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!("open files limit not raised: {error}");
+    }
+    getrlimit(Resource::Nofile).current
+}

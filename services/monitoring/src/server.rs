@@ -1,0 +1,92 @@
+//! The metrics that only the server around a node knows: the name of its cluster, the size of its log, its certificates.
+
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType::Gauge;
+use ringraft::Status;
+
+use crate::values::LabelValue::Name;
+use crate::values::Values;
+
+/// The values of [`ServerMetrics`] for one group.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerStatus {
+    /// The status of the node.
+    pub node: Status,
+    /// The name of the cluster. Without one, its id is shown.
+    pub cluster_name: Option<String>,
+    /// The size of the log's files.
+    pub log_bytes: u64,
+    /// For each port with TLS: its name, and when its certificate expires, in seconds since 1970.
+    pub expiries: Vec<(&'static str, u64)>,
+}
+
+impl From<Status> for ServerStatus {
+    fn from(node: Status) -> Self {
+        Self {
+            node,
+            cluster_name: None,
+            log_bytes: 0,
+            expiries: Vec::new(),
+        }
+    }
+}
+
+/// A collector for a [`Registry`](crate::Registry), beside [`Metrics`](crate::Metrics).
+pub struct ServerMetrics {
+    status: Box<dyn Fn() -> Vec<ServerStatus> + Send + Sync>,
+}
+
+impl ServerMetrics {
+    /// `status` is called at every scrape.
+    pub fn new(status: impl Fn() -> Vec<ServerStatus> + Send + Sync + 'static) -> Self {
+        Self {
+            status: Box::new(status),
+        }
+    }
+}
+
+impl fmt::Debug for ServerMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerMetrics").finish_non_exhaustive()
+    }
+}
+
+type Write = fn(&ServerStatus, &mut Values<'_, '_>) -> fmt::Result;
+
+#[rustfmt::skip] // A line for the name, a line for the value.
+const GAUGES: [(&str, &str, Write); 3] = [
+    ("ringraft_cluster_info", "1, with the id and the name of the cluster as labels",
+        write_cluster),
+    ("ringraft_log_disk_bytes", "Size of the log on disk",
+        |status, out| out.value(status.log_bytes)),
+    ("ringraft_certificate_expiry_timestamp_seconds", "When the certificate in use expires, or one of its chain",
+        |status, out| status.expiries.iter().try_for_each(|(port, at)| out.labelled(&[("port", Name(port))], *at))),
+];
+
+fn write_cluster(status: &ServerStatus, out: &mut Values<'_, '_>) -> fmt::Result {
+    let id = format!("{:#x}", status.node.cluster);
+    // A quote in a name must not end its label.
+    let name = status.cluster_name.as_ref().unwrap_or(&id);
+    let name = name.replace(['"', '\\', '\n'], "_");
+    out.labelled(
+        &[("cluster_id", Name(&id)), ("cluster_name", Name(&name))],
+        1,
+    )
+}
+
+impl Collector for ServerMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let all = (self.status)();
+        for (name, help, write) in GAUGES {
+            let mut encoder = encoder.encode_descriptor(name, help, None, Gauge)?;
+            for status in &all {
+                write(status, &mut Values::new(&mut encoder, Gauge, &status.node))?;
+            }
+        }
+        Ok(())
+    }
+}

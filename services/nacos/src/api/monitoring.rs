@@ -1,0 +1,104 @@
+//! The paths at which probes and Prometheus ask Nacos.
+//!
+//! Probes are open to everybody, and give no reason. If clients have to log in, metrics and targets are for administrators.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Router, middleware};
+use common::monitor::CONTENT_TYPE;
+use serde::Serialize;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::access;
+use crate::app::App;
+use crate::error::Refusal;
+
+/// How long a server may take to show that it has caught up. Probes usually wait for a second.
+const PROBE_LIMIT: Duration = Duration::from_millis(800);
+
+/// The routes below `/v1`.
+pub(crate) fn routes() -> Router<Arc<App>> {
+    Router::new()
+        .route("/console/health/liveness", get("OK"))
+        .route("/console/health/readiness", get(readiness))
+}
+
+/// The routes directly below the context path.
+pub(crate) fn beside_v1(app: &Arc<App>) -> Router<Arc<App>> {
+    let path = |path: &str| format!("{}{path}", app.options.context_path);
+    let mut routes = Router::new()
+        .route(&path("/actuator/prometheus"), get(metrics))
+        .route(&path("/prometheus"), get(targets));
+    if app.options.auth {
+        let guard = middleware::from_fn_with_state(app.clone(), access::guard_for_admins);
+        routes = routes.route_layer(guard);
+    }
+    routes.route(&path("/actuator/health"), get(health))
+}
+
+/// Deployments use it as a liveness probe, so it does not depend on a leader.
+async fn health(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    app.json(&BTreeMap::from([("status", "UP")]))
+}
+
+async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, &'static str) {
+    let has_caught_up =
+        async { matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(()))) };
+    match app.is_serving() && has_caught_up.await {
+        true => (StatusCode::OK, "OK"),
+        false => (StatusCode::INTERNAL_SERVER_ERROR, "not ready"),
+    }
+}
+
+async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    let text = spawn_blocking(move || app.monitor.text()).await;
+    let text = text
+        .map_err(Refusal::internal)?
+        .map_err(Refusal::internal)?;
+    Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response())
+}
+
+/// All registered instances, for the HTTP service discovery of Prometheus.
+async fn targets(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    struct Group<'a> {
+        targets: [String; 1],
+        labels: BTreeMap<String, &'a str>,
+    }
+
+    let list = move || {
+        let state = app.shared.state().naming.clone();
+        let services = state.services.iter();
+        let instances = services.flat_map(|(_, service)| service.instances.iter());
+        let groups = instances.map(|(key, instance)| {
+            let metadata = instance.metadata.iter();
+            let mut labels: BTreeMap<_, _> = metadata
+                .map(|(name, value)| (label_name(name), value.as_str()))
+                .collect();
+            labels.insert("__meta_clusterName".into(), &*key.cluster);
+            let targets = match key.ip.contains(':') && !key.ip.starts_with('[') {
+                true => [format!("[{}]:{}", key.ip, key.port)],
+                false => [format!("{}:{}", key.ip, key.port)],
+            };
+            Group { targets, labels }
+        });
+        app.json(&groups.collect::<Vec<_>>())
+    };
+    spawn_blocking(list).await.map_err(Refusal::internal)?
+}
+
+/// Prometheus refuses the whole list if one name has other characters, or begins with a digit.
+fn label_name(key: &str) -> String {
+    let name = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    match name.starts_with(|c: char| !c.is_ascii_digit()) {
+        true => name,
+        false => format!("_{name}"),
+    }
+}
