@@ -189,6 +189,8 @@ impl Sandbox {
                 // The process tests start this example, but cargo does not build it for a filtered test.
                 if of_cargo.iter().any(|word| word == "it") {
                     first = Some(self.cargo("build", &["build", "--example", "counter"]));
+                    // They build the tool only if it is missing. It may well be.
+                    let _ = fs::remove_file(self.dir.join("build/debug/ringraft"));
                 }
                 (build, run)
             }
