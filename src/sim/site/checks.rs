@@ -145,12 +145,13 @@ impl Site<'_> {
                 places.extend(own.iter().flat_map(|own| histories[*own].places.clone()));
                 places.push((server.id.0.into(), server.address.clone()));
                 // A reset continues a directory, which may be older than those of its former peers.
+                // Empty directories may also wait for a majority while younger ones found a group.
+                let is_earlier = |it: usize, own: usize| {
+                    let is_older = histories[it].created_us.0 < histories[own].created_us.1;
+                    it < own || it > own && (histories[it].begin == Begin::Reset || is_older)
+                };
                 let mut earlier = (0..histories.len())
-                    .filter(|it| {
-                        own.is_none_or(|own| {
-                            *it < own || *it > own && histories[*it].begin == Begin::Reset
-                        })
-                    })
+                    .filter(|it| own.is_none_or(|own| is_earlier(*it, own)))
                     .map(|it| &histories[it]);
                 let overlaps = earlier.any(|it| places.iter().any(|one| it.places.contains(one)));
                 ("path: excluded, founded over a member", overlaps)

@@ -25,6 +25,8 @@ pub(super) struct History {
     pub(super) begin: Begin,
     /// It has begun on the servers beside the operator's.
     pub(super) is_beside: bool,
+    /// When the oldest and the youngest of the directories that began it were created.
+    pub(super) created_us: (u64, u64),
     /// By count: the hash of each state that a node has had.
     pub(super) hashes: BTreeMap<u64, u64>,
     /// When a client first saw a count; both rise.
@@ -63,10 +65,15 @@ impl Site<'_> {
         if number > 0 && begin == Begin::Founded && at < OWN {
             self.counts.add("path: second history founded");
         }
+        let dirs = self.servers.iter().map(|server| &server.dir);
+        let founders = dirs.filter(|dir| dir.members.founding == founding);
+        let times = founders.filter_map(|dir| dir.created_us);
+        let created_us = times.fold((u64::MAX, 0), |(min, max), it| (it.min(min), it.max(max)));
         self.histories.push(History {
             key,
             begin,
             is_beside: at >= OWN,
+            created_us,
             hashes: BTreeMap::new(),
             answered: Vec::new(),
             places: BTreeSet::new(),

@@ -41,6 +41,8 @@ pub(super) struct Directory {
     /// What the file `host` would record: the cluster, and whether that has a name. `None`: the directory is empty.
     pub(super) host: Option<(u64, bool)>,
     pub(super) incarnation: u64,
+    /// The wall clock of its server at its first start.
+    pub(super) created_us: Option<u64>,
     /// The history of which it has applied something last.
     pub(super) history: Option<usize>,
     /// These four are as of [`Server::look`].
@@ -60,6 +62,7 @@ impl Directory {
             disk: Memory::new(seed),
             host: None,
             incarnation: 0,
+            created_us: None,
             history: None,
             durable: Position::default(),
             written: Position::default(),
@@ -287,6 +290,8 @@ impl Site<'_> {
         // The wall clock of each server is off by another amount.
         let offset_us = (at as i64 * 7 % 5 - 2) * self.plan.skew_us + at as i64;
         let clock = NodeClock::new(self.now_us, TRUE_RATE, offset_us);
+        let created_us = clock.unix_us();
+        dir.created_us.get_or_insert(created_us);
         let started = Process::start(ProcessConfig {
             config,
             options: StartOptions::new().follow_list(self.plan.follows),
@@ -295,7 +300,7 @@ impl Site<'_> {
                 is_named,
                 is_own: true,
             },
-            created_us: clock.unix_us(),
+            created_us,
             rings: RingSizes::of(&config.group),
             disk: &dir.disk,
             machine,
