@@ -91,7 +91,8 @@ impl fmt::Display for GroupRefusal {
                  list, a node with an empty directory gets its place back by itself. Otherwise, if the \
                  directory is gone for good and no process runs on a copy of it, start the node once with an empty one and its \
                  consent to that: --rejoin for the counter and Nacos servers, followServerList=true for the ZooKeeper server, \
-                 GroupConfig::rejoin_with_empty_dir in the library"
+                 GroupConfig::rejoin_with_empty_dir in the library. If both sides refuse each other, a line of the list leads to \
+                 another cluster with the same name: correct it"
             ),
             Self::Kind { ours, theirs } => write!(
                 f,

@@ -136,9 +136,12 @@ impl Inbound {
         }
         self.shared.report.set_refusal(peer, by_peer, refusal);
         let (node, group) = self.shared.ids();
+        // A wrong line of the list may be the cause.
+        let nodes = self.dialed();
+        let addr = nodes.member(peer).map(|member| member.address.as_str());
         match by_peer {
-            true => tracing::warn!(node, group, peer, "peer refuses this node: {refusal}"),
-            false => tracing::warn!(node, group, peer, "peer refused: {refusal}"),
+            true => tracing::warn!(node, group, peer, addr, "peer refuses this node: {refusal}"),
+            false => tracing::warn!(node, group, peer, addr, "peer refused: {refusal}"),
         }
     }
 

@@ -157,7 +157,11 @@ fn a_line_that_leads_to_another_ensemble_changes_neither() {
     }
     let right = std::mem::replace(&mut site.peer_ports[2], other.peer_ports[2]);
     site.start(&[1], &[1, 2]);
-    let is_named = |log: &String| log.contains("refuse");
+    let wrong = format!("127.0.0.1:{}", site.peer_ports[2]);
+    let is_named = |log: &String| {
+        let mut warnings = log.lines().filter(|line| line.contains("WARN"));
+        log.contains("refuse") && warnings.any(|line| line.contains(&wrong))
+    };
     let log = || Some(site.servers.processes.log()).filter(is_named);
     site.servers.until("the refusal is logged", log);
     site.peer_ports[2] = right;
