@@ -10,7 +10,7 @@ use storage::{Member, Membership};
 use crate::flow::consensus::Engine;
 use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::life_cycle::dialed::Dialed;
-use crate::flow::life_cycle::reconcile::{Group, Step};
+use crate::flow::life_cycle::reconcile::{Group, Step, lost_quorum};
 use crate::flow::life_cycle::wish::{Wish, is_as_listed};
 use crate::flow::shared::Stop;
 use crate::request::token::Token;
@@ -258,17 +258,9 @@ impl Engine {
         let wish = follower.wish.as_ref().filter(|wish| wish.is_pending());
         let is_dropped =
             |id| wish.is_some_and(|wish| wish.list().member(id).is_none()) && !(group.is_up)(id);
-        let is_gone = |one: &&Member| is_dropped(one.id) || group.has_lost_directory(one);
-        let (all, ids) = (group.members.members(), |one: &Member| one.id.to_string());
-        // A leader may have begun a change before it noticed. That needs a majority of the outgoing voters too.
-        let roles: [fn(&&Member) -> bool; 2] = [|one| one.outgoing, |one| one.voter];
-        let mut lost = roles.into_iter().filter_map(|votes| {
-            let voters = all.iter().filter(votes);
-            let gone: Vec<String> = voters.clone().filter(is_gone).map(ids).collect();
-            let voters: Vec<String> = voters.map(ids).collect();
-            (!gone.is_empty() && 2 * gone.len() >= voters.len()).then_some((voters, gone))
-        });
-        lost.next().filter(|_| self.core.votes()).map(|(voters, gone)| {
+        let is_gone = |one: &Member| is_dropped(one.id) || group.has_lost_directory(one);
+        let lost = lost_quorum(group.members.members(), is_gone);
+        lost.filter(|_| self.core.votes()).map(|(voters, gone)| {
             format!(
                 "no change of the members is possible, and this node does not serve: the voters are {}, and a majority of them needs \
                  the directories of {}. Start these nodes as they were. If they are gone for good, stop the node with the most recent \

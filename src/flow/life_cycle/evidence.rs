@@ -15,6 +15,8 @@
 //! "Has as a member" needs the id *and* the address, by the log. So a typing error in a list, which makes a node dial a stranger, stops
 //! no cluster. Clusters with different names never outrank each other once they have history.
 
+use storage::Member;
+
 use crate::wire::standing::Standing;
 
 /// This node.
@@ -111,6 +113,12 @@ pub(crate) fn is_same_group(own: &Own<'_>, peer: u64, theirs: &Standing) -> bool
     );
     let is_known = we_have != Has::Not || own.is_sole_founder;
     is_known && (we_have.max(they_have) == Has::Member || we_have.min(they_have) == Has::Listed)
+}
+
+/// Whether this member is believed when it says that the group was founded over another. Any directory may connect as a learner that the
+/// log does not name, also one of the group that has to stop.
+pub(crate) fn speaks_for_group(member: &Member, theirs: &Standing) -> bool {
+    member.voter || member.incarnation == theirs.incarnation
 }
 
 #[cfg(test)]
@@ -254,6 +262,23 @@ mod tests {
             ..own(&ours, true)
         };
         assert_eq!(judge(&own, &other(&theirs)), None);
+    }
+
+    #[test]
+    fn a_learner_stops_its_group_only_if_the_log_names_its_directory() {
+        let theirs = Standing {
+            incarnation: 7,
+            ..Standing::default()
+        };
+        let learner = |incarnation| Member {
+            voter: false,
+            learner: true,
+            incarnation,
+            ..Member::voter(1, "a")
+        };
+        assert!(speaks_for_group(&Member::voter(1, "a"), &theirs));
+        assert!(speaks_for_group(&learner(7), &theirs));
+        assert!(!speaks_for_group(&learner(0), &theirs));
     }
 
     #[test]

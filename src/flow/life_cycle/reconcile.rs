@@ -222,6 +222,22 @@ impl Group<'_> {
     }
 }
 
+/// The ids of a set of voters of which no majority is left, and of those among them that are gone.
+pub(crate) fn lost_quorum(
+    members: &[Member],
+    is_gone: impl Fn(&Member) -> bool,
+) -> Option<(Vec<String>, Vec<String>)> {
+    let ids = |one: &Member| one.id.to_string();
+    // A leader may have begun a change before it noticed. That needs a majority of the outgoing voters too.
+    let roles: [fn(&&Member) -> bool; 2] = [|one| one.outgoing, |one| one.voter];
+    roles.into_iter().find_map(|votes| {
+        let voters = members.iter().filter(votes);
+        let gone: Vec<String> = voters.clone().filter(|one| is_gone(one)).map(ids).collect();
+        let voters: Vec<String> = voters.map(ids).collect();
+        (!gone.is_empty() && 2 * gone.len() >= voters.len()).then_some((voters, gone))
+    })
+}
+
 /// Whether a node's members have the ids and the addresses of a list.
 fn has_members(theirs: &Standing, list: &Membership) -> bool {
     let members = theirs.places.iter().filter(|place| place.is_member);
@@ -264,6 +280,24 @@ mod tests {
             ..(*node(id, list, false).1).clone()
         };
         (id, Arc::new(standing))
+    }
+
+    #[test]
+    fn a_joint_change_is_stuck_without_a_majority_of_either_side() {
+        // From 1, 2 and 3 to 3, 4 and 5.
+        let member = |id| Member {
+            outgoing: id <= 3,
+            voter: id >= 3,
+            ..Member::voter(id, "")
+        };
+        let joint: Vec<Member> = (1..=5).map(member).collect();
+        let voters = |gone: [u64; 2]| {
+            let lost = lost_quorum(&joint, |one| gone.contains(&one.id));
+            lost.map(|(voters, _)| voters.join(" "))
+        };
+        assert_eq!(voters([1, 2]).as_deref(), Some("1 2 3"));
+        assert_eq!(voters([4, 5]).as_deref(), Some("3 4 5"));
+        assert_eq!(voters([1, 5]), None);
     }
 
     fn step(members: &Membership, standings: &[(u64, Arc<Standing>)], behind: u64) -> Step {

@@ -367,8 +367,7 @@ impl Standings {
             was_met: peers.incarnation(id) == theirs.incarnation,
             is_founder: member.is_some_and(|it| self.founders.contains(&place_of(it))),
         };
-        // Any directory may connect as a learner that the log does not name, also one of the group that has to stop.
-        let is_named = member.is_some_and(|one| one.voter || one.incarnation == theirs.incarnation);
+        let is_named = member.is_some_and(|one| evidence::speaks_for_group(one, theirs));
         let is_own_side = is_same_cluster && is_named && peers.counts(id, theirs.incarnation);
         let verdict = match theirs.is_founded_over && is_own_side {
             true => Verdict::FoundedOver,
