@@ -320,10 +320,10 @@ impl Standings {
             .member(exclusion.by)
             .is_some();
         let theirs = self.shared.life_cycle.standing(exclusion.by);
-        // A younger peer may belong to a group that was founded over this node.
+        // A younger peer may belong to a group that was founded over this node. One of the same age has it from this directory.
         let is_younger = theirs
             .as_ref()
-            .is_some_and(|it| it.created_us > standing.created_us);
+            .is_some_and(|it| it.created_us >= standing.created_us);
         let contact = self.contact(exclusion.by);
         let counts = match (contact.filter(|one| !one.is_earlier_version), theirs) {
             _ if !judged.has_entries => is_member || judged.is_sole_founder || standing.replaces,
