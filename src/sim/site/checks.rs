@@ -59,7 +59,9 @@ impl Site<'_> {
     fn check_state(&mut self, at: usize, state: State) -> CheckResult {
         let number = self.history_of(at, state.origin);
         self.servers[at].state = state;
-        if self.servers[at].dir.history.replace(number) != Some(number) {
+        let former = self.servers[at].dir.history.replace(number);
+        if former != Some(number) {
+            former.into_iter().for_each(|it| self.leave_history(at, it));
             self.note_places(at);
         }
         let history = &mut self.histories[number];

@@ -94,6 +94,14 @@ impl Site<'_> {
         }
     }
 
+    /// A server's directory goes on with another history, after a reset. For the former one it is lost.
+    pub(super) fn leave_history(&mut self, at: usize, former: usize) {
+        let server = &mut self.servers[at];
+        server.look();
+        let lost = (server.id, server.dir.written);
+        self.histories[former].lost.push(lost);
+    }
+
     /// Gives a server another directory, and returns the one that it had. The server is stopped.
     pub(super) fn swap_directory(
         &mut self,

@@ -7,7 +7,7 @@
 //! | two processes use one id | stops the cluster beside |
 //! | a node is excluded, or has stopped for its digest | empties its directory. Without `follow_list`, or a list that leads to the group, it joins by the cluster's id |
 //! | a node is refused as one of another cluster or group than the one to keep | the same |
-//! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter down for good, or after a rollback | resets the members on the node with the most recent log |
+//! | a node says that the majority is lost; or there is no leader, without `follow_list`, or with a voter down for good; or nobody serves after a rollback | resets the members on the node with the most recent log |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 
@@ -171,9 +171,15 @@ impl Site<'_> {
             let problem = self.status(at).and_then(|status| status.list_problem);
             problem.is_some_and(|it| it.contains("--unsafe-reset-members"))
         };
-        let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
+        let Some((history, at)) = self.kept() else {
             return Ok(false);
         };
+        // A leader commits nothing if its log contradicts what its followers have committed.
+        let is_stuck =
+            self.histories[history].is_rolled_back && !self.served.contains(&Some(history));
+        if self.leader().is_some() && !is_stuck {
+            return Ok(false);
+        }
         // No node can know that a voter is down for good, or that its own members are of long ago.
         let is_down = |member: &storage::Member| {
             self.servers.get(member.id as usize - 1).is_none_or(|it| {
@@ -182,7 +188,7 @@ impl Site<'_> {
             })
         };
         let mut members = self.servers[at].dir.members.members().iter();
-        let is_untold = members.any(|one| !one.learner && is_down(one))
+        let is_untold = members.any(|one| (one.voter || one.outgoing) && is_down(one))
             || self.histories[history].is_rolled_back;
         if self.plan.follows && !is_untold && !(0..OWN).any(says) {
             return Ok(false);
