@@ -7,7 +7,8 @@
 //! | two processes use one id | stops the cluster beside |
 //! | a node is excluded, or has stopped for its digest | empties its directory. Without `follow_list`, or a list that leads to the group, it joins by the cluster's id |
 //! | a node is refused as one of another cluster or group than the one to keep | the same |
-//! | a node says that the majority is lost; or there is no leader, without `follow_list`, or with a voter down for good; or nobody serves after a rollback | resets the members on the node with the most recent log |
+//! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter down for good, or after a rollback | resets the members on the node with the most recent log |
+//! | after a rollback and several attempts, there is a leader and nobody serves | empties the leader's directory |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 
@@ -26,11 +27,12 @@ type Applied = Result<bool, Violation>;
 impl Site<'_> {
     pub(super) fn put_right(&mut self) -> CheckResult {
         let mut wrong = String::new();
-        for _ in 0..MAX_ATTEMPTS {
+        for attempt in 0..MAX_ATTEMPTS {
             let has_applied = self.correct_lists()?
                 || self.stop_namesakes()?
                 || self.empty_strangers()?
                 || self.reset_members()?
+                || attempt >= MAX_ATTEMPTS / 2 && self.empty_stuck_leader()?
                 || self.rejoin()?
                 || self.set_members()?;
             match self.check_calm_site()? {
@@ -171,15 +173,9 @@ impl Site<'_> {
             let problem = self.status(at).and_then(|status| status.list_problem);
             problem.is_some_and(|it| it.contains("--unsafe-reset-members"))
         };
-        let Some((history, at)) = self.kept() else {
+        let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);
         };
-        // A leader commits nothing if its log contradicts what its followers have committed.
-        let is_stuck =
-            self.histories[history].is_rolled_back && !self.served.contains(&Some(history));
-        if self.leader().is_some() && !is_stuck {
-            return Ok(false);
-        }
         // No node can know that a voter is down for good, or that its own members are of long ago.
         let is_down = |member: &storage::Member| {
             self.servers.get(member.id as usize - 1).is_none_or(|it| {
@@ -200,6 +196,17 @@ impl Site<'_> {
         self.run_for(super::ELECTION_US)?;
         drop(pending);
         Ok(true)
+    }
+
+    /// A leader commits nothing if its log contradicts what its followers have committed.
+    fn empty_stuck_leader(&mut self) -> Applied {
+        let stuck = self.wanted_if(|at, status| {
+            let is_stuck =
+                |it: usize| self.histories[it].is_rolled_back && !self.served.contains(&Some(it));
+            status.role == Role::Leader && self.servers[at].dir.history.is_some_and(is_stuck)
+        });
+        let has_applied = self.remedy("remedy: stuck leader emptied", &stuck);
+        self.empty_all(&stuck).map(|()| has_applied)
     }
 
     fn rejoin(&mut self) -> Applied {
