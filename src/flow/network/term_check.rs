@@ -12,8 +12,8 @@
 //!    │  is excluded if it has another entry there    │
 //! ```
 //!
-//! The last term is enough: the follower has checked each earlier one with the leader that followed it. Appends do not wait for the
-//! check. A lost message is not repeated, and entries that the leader has compacted are not compared; digests cover these.
+//! Appends do not wait for the check, and a lost message is not repeated. Only the follower's last term is compared, and only if the leader
+//! has not compacted it. Any other difference shows only in the digests.
 
 use net::Lane;
 use storage::{Reader, record};
