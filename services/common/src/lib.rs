@@ -5,6 +5,7 @@
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
+//! - [`properties`]: reads Java's properties files.
 
 #![warn(unreachable_pub)]
 
@@ -12,5 +13,6 @@ pub mod clients;
 pub mod log;
 pub mod monitor;
 pub mod process;
+pub mod properties;
 mod queue;
 pub mod secrets;

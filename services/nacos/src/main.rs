@@ -67,10 +67,11 @@ fn main() -> ExitCode {
 }
 
 fn setup(args: Args) -> Result<Setup, String> {
-    let mut options = match &args.config {
-        Some(file) => Options::read(file)?,
-        None => Options::default(),
+    let mut setup = match &args.config {
+        Some(file) => Setup::read(file)?,
+        None => Options::default().into(),
     };
+    let options = &mut setup.options;
     if let Some(data) = args.data {
         options.data_dir = data;
     }
@@ -86,17 +87,11 @@ fn setup(args: Args) -> Result<Setup, String> {
     let guard = args.guard.load(args.tls_cluster.as_deref());
     options.guard = guard.map_err(unusable)?;
     options.client_tls = args.client_tls.load().map_err(unusable)?;
-    let mut setup = Setup::from(options);
     setup.follows_list = !args.no_follow_list;
-    let of_file = args
-        .config
-        .as_deref()
-        .map(Options::read_server_ip)
-        .transpose()?;
     let hosts = [
         args.server_ip,
         std::env::var("NACOS_SERVER_IP").ok(),
-        of_file.flatten(),
+        setup.server_ip.take(),
     ];
     setup.server_ip = hosts.into_iter().flatten().find(|host| !host.is_empty());
     setup.metrics_addr = args.metrics.addr().map(Into::into);

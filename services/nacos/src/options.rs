@@ -1,7 +1,6 @@
 //! The server's options, also from Nacos's own files: `application.properties`, and the `cluster.conf` beside it.
 
 use std::fmt;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -9,6 +8,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use common::properties::{self, Property};
 use net::TlsServer;
 use ringraft::{Guard, Member, NodeId};
 
@@ -146,31 +146,30 @@ impl Options {
     /// # Errors
     /// Names the file and the line.
     pub fn read(file: &Path) -> Result<Self, String> {
-        let text =
-            fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+        Self::from_file(file, &properties::read(file)?)
+    }
+
+    /// [`read`](Self::read) with the entries of the file.
+    pub(crate) fn from_file(file: &Path, entries: &[Property]) -> Result<Self, String> {
         let mut options = Self::default();
         options.listen.host = "0.0.0.0".into(); // As Nacos does.
         let (mut wants_https, mut has_key_store) = (None, false);
-        // Editors write a byte order mark, and Java ends a line at a carriage return, too.
-        let text = text.trim_start_matches('\u{feff}');
-        for (number, line) in (1..).zip(text.lines()) {
-            let wrong = |error| format!("{}, line {number}: {error}", file.display());
-            for (key, value) in line.split('\r').filter_map(property) {
-                has_key_store |= HTTPS_KEYS.contains(&key);
-                match key {
-                    HTTPS => wants_https = Some(switch(key, value).map_err(wrong)?),
-                    _ => options.set(key, value).map_err(wrong)?,
-                }
+        for entry in entries {
+            let wrong = |error| format!("{}, line {}: {error}", file.display(), entry.line);
+            let (key, value) = (&*entry.key, entry.value.as_deref().unwrap_or_default());
+            has_key_store |= HTTPS_KEYS.contains(&key);
+            match key {
+                HTTPS => wants_https = Some(switch(key, value).map_err(wrong)?),
+                _ => options.set(key, value).map_err(wrong)?,
             }
         }
         if wants_https.unwrap_or(has_key_store) {
             options.ignored.push(HTTPS.into());
         }
         let cluster = file.with_file_name("cluster.conf");
-        match fs::read_to_string(&cluster) {
+        match properties::read_text(&cluster) {
             Ok(text) => {
-                let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-                let lines = text.split(['\n', '\r']);
+                let lines = text.lines();
                 let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim());
                 let lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
                 options
@@ -184,16 +183,12 @@ impl Options {
     }
 
     /// The host by which the list names this server, if the file has `nacos.server.ip` or `nacos.inetutils.ip-address`.
+    /// [`Setup::read`](crate::Setup::read) returns it together with the options.
     ///
     /// # Errors
     /// The file cannot be read.
     pub fn read_server_ip(file: &Path) -> Result<Option<String>, String> {
-        let text =
-            fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let lines = text.trim_start_matches('\u{feff}').rsplit(['\n', '\r']);
-        let last = |key| lines.clone().filter_map(property).find(|it| it.0 == key);
-        let mut hosts = OWN_HOST_KEYS.into_iter().filter_map(last);
-        Ok(hosts.find(|it| !it.1.is_empty()).map(|it| it.1.into()))
+        Ok(server_ip(&properties::read(file)?))
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
@@ -369,19 +364,11 @@ impl Options {
     }
 }
 
-/// The name and the value in a line. As in Java, `=`, `:` or white space is between them.
-fn property(line: &str) -> Option<(&str, &str)> {
-    let line = line.trim();
-    if line.is_empty() || line.starts_with(['#', '!']) {
-        return None;
-    }
-    let end = line.find(|char: char| "=:".contains(char) || char.is_whitespace());
-    let (key, rest) = line.split_at(end.unwrap_or(line.len()));
-    let rest = rest.trim_start();
-    Some((
-        key,
-        rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start(),
-    ))
+/// The host by which the list names this server, if these entries have one.
+pub(crate) fn server_ip(entries: &[Property]) -> Option<String> {
+    let last = |key| entries.iter().rfind(|it| it.key == key)?.value.clone();
+    let mut hosts = OWN_HOST_KEYS.into_iter().filter_map(last);
+    hosts.find(|host| !host.is_empty())
 }
 
 /// A host as it stands before a port.
@@ -401,20 +388,15 @@ fn switch(key: &str, value: &str) -> Result<bool, String> {
     }
 }
 
-/// Whether Nacos may take this name for that of the login: Spring ignores case and punctuation, and Java reads escapes and continued
-/// lines.
+/// Whether Nacos may take this name for that of the login: Spring ignores case and punctuation.
 fn may_be_login(key: &str) -> bool {
     let letters = |text: &str| {
         text.to_ascii_lowercase()
             .replace(|char: char| !char.is_ascii_alphanumeric(), "")
     };
     let (name, login) = (letters(key), letters(LOGIN));
-    let unescaped = key.split_once('\\').map(|(before, _)| letters(before));
-    let unescaped = unescaped.filter(|before| !before.is_empty() || key.starts_with("\\u"));
     // Also without its last letter, as the variable of the container image has it.
-    name == login
-        || name == login[..login.len() - 1]
-        || unescaped.is_some_and(|before| login.starts_with(&before))
+    name == login || name == login[..login.len() - 1]
 }
 
 fn server(place: u32, line: &str) -> Result<Server, String> {
@@ -484,6 +466,8 @@ impl FromStr for Address {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -589,6 +573,9 @@ mod tests {
             ("KEY=TRUE", true),
             ("KEY = yes\r\n", true),
             ("KEY true", true),
+            ("KEY=\\\n  true", true),
+            ("nacos.core.\\\n  auth.enabled=true", true),
+            ("# C:\\users\n\\u006eacos.core.auth.enabled=true\\", true),
             ("KEY\t: 1", true),
             ("\u{feff}KEY=true", true),
             ("# Login\rKEY=on\r", true),
@@ -620,8 +607,6 @@ mod tests {
             ("KEY=", "true or false"),
             ("KEY=ture", "true or false"),
             ("KEY=true # for all", "true or false"),
-            ("KEY=\\\n  true", "true or false"),
-            ("nacos.core.\\\n  auth.enabled=true", "not understood"),
             ("NACOS_CORE_AUTH_ENABLED=true", "not understood"),
             ("nacos.core.auth.enable=true", "not understood"),
             ("a=b\n\u{feff}KEY=true", "not understood"),

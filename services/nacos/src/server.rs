@@ -1,5 +1,6 @@
 //! Starts the node and the HTTP server, and ends them in order.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use axum::Router;
 use axum::middleware;
 use common::monitor::{self, Endpoint, Monitor};
 use common::secrets::Secrets;
-use common::{clients, process};
+use common::{clients, process, properties};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use net::TlsServer;
@@ -23,7 +24,7 @@ use crate::api::{access, config, monitoring, naming, raftcore};
 use crate::app::App;
 use crate::http::connection::{self, HEAD_LIMIT};
 use crate::http::parameters::MAX_CONTENT;
-use crate::options::{Options, Server};
+use crate::options::{Options, Server, server_ip};
 use crate::own_address::{self, Listening};
 use crate::store::machine::{Machine, Shared};
 use crate::tasks::{self, readiness};
@@ -50,6 +51,20 @@ pub struct Setup {
     pub server_ip: Option<String>,
     /// Where to serve `/metrics`, `/healthz` and `/readyz` without a login, as `host:port`.
     pub metrics_addr: Option<String>,
+}
+
+impl Setup {
+    /// As [`Options::read`], with the [`server_ip`](Self::server_ip) of the file.
+    ///
+    /// # Errors
+    /// Names the file and the line.
+    pub fn read(file: &Path) -> Result<Self, String> {
+        let entries = properties::read(file)?;
+        Ok(Self {
+            server_ip: server_ip(&entries),
+            ..Options::from_file(file, &entries)?.into()
+        })
+    }
 }
 
 impl From<Options> for Setup {

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use common::properties::{self, Property};
 use ringraft::{Guard, TlsFiles};
 
 use crate::protocol::server_line::{ServerLine, is_wildcard};
@@ -121,15 +122,15 @@ impl Setup {
     /// A text that says what is wrong, and in which line.
     pub fn read(file: &Path) -> Result<Self, String> {
         let wrong = |why: String| format!("{}: {why}", file.display());
-        let (mut config, text) = (Config::read(file)?, content(file)?);
-        let mut options = Options::parse(&text).map_err(wrong)?;
+        let mut options = Options::read(file)?;
+        let mut config = Config::from_file(file, options.clone())?;
         let is_own =
             |key: &String| [FOLLOWS_LIST, CLUSTER_NAME, LISTENS_ON_ALL].contains(&key.as_str());
         config.ignored.retain(|key| !is_own(key));
         Ok(Self {
             config,
             follows_list: options.switch(FOLLOWS_LIST).map_err(wrong)? != Some(false),
-            cluster_name: options.take(CLUSTER_NAME).unwrap_or(DEFAULT_NAME).into(),
+            cluster_name: options.take_or(CLUSTER_NAME, DEFAULT_NAME),
             listens_on_all_addresses: options.is_on(LISTENS_ON_ALL).map_err(wrong)?,
             wildcard_port: None,
         })
@@ -179,18 +180,19 @@ impl Config {
     /// # Errors
     /// A text that says what is wrong, and in which line.
     pub fn read(file: &Path) -> Result<Self, String> {
+        Self::from_file(file, Options::read(file)?)
+    }
+
+    fn from_file(file: &Path, mut options: Options) -> Result<Self, String> {
         let wrong = |why: String| format!("{}: {why}", file.display());
-        let text = content(file)?;
-        let mut options = Options::parse(&text).map_err(wrong)?;
-        let dynamic = options
-            .take("dynamicConfigFile")
-            .map(|file| content(file.as_ref()));
-        let dynamic = dynamic.transpose()?.unwrap_or_default();
-        options.0.extend(Options::parse(&dynamic).map_err(wrong)?.0);
+        if let Some(dynamic) = options.take("dynamicConfigFile") {
+            options.0.extend(Options::read(dynamic.as_ref())?.0);
+        }
         let mut config = Self::from_options(options).map_err(wrong)?;
         if !config.servers.is_empty() {
             let myid = config.data_dir.join("myid");
-            let id = content(&myid)?;
+            let id = properties::read_text(&myid)
+                .map_err(|error| format!("{}: {error}", myid.display()))?;
             let id = id.trim();
             config.id = id
                 .parse()
@@ -256,10 +258,7 @@ impl Config {
     /// # Errors
     /// The file cannot be read.
     pub fn read_log_dir(file: &Path) -> Result<Option<PathBuf>, String> {
-        let text = content(file)?;
-        let mut options =
-            Options::parse(&text).map_err(|why| format!("{}: {why}", file.display()))?;
-        Ok(options
+        Ok(Options::read(file)?
             .take("dataLogDir")
             .filter(|dir| !dir.is_empty())
             .map(Into::into))
@@ -300,7 +299,7 @@ impl Config {
         Ok(())
     }
 
-    fn from_options(mut options: Options<'_>) -> Result<Self, String> {
+    fn from_options(mut options: Options) -> Result<Self, String> {
         let mut config = Self::alone("", "");
         let data_dir = options.take("dataDir").ok_or("dataDir is missing")?;
         config.data_dir = data_dir.into();
@@ -330,7 +329,7 @@ impl Config {
         }
         config.max_memory = options.number("maxMemory")?;
 
-        let words = options.take("4lw.commands.whitelist").unwrap_or("srvr"); // As in ZooKeeper.
+        let words = options.take_or("4lw.commands.whitelist", "srvr"); // As in ZooKeeper.
         config.words = words
             .split(',')
             .map(|word| word.trim().to_owned())
@@ -339,12 +338,11 @@ impl Config {
         config.may_reconfigure = options.is_on("reconfigEnabled")?;
         config.enforces_quotas = options.is_on("enforceQuota")?;
         config.has_time_limits = options.is_on("extendedTypesEnabled")?;
-        if options.take("skipACL") == Some("yes") {
+        if options.take("skipACL").as_deref() == Some("yes") {
             return Err("skipACL: this server always checks access lists".into());
         }
-        let mut owned = |key| options.take(key).map(str::to_owned);
-        config.super_digest = owned("DigestAuthenticationProvider.superDigest");
-        config.super_certificate = owned("X509AuthenticationProvider.superUser");
+        config.super_digest = options.take("DigestAuthenticationProvider.superDigest");
+        config.super_certificate = options.take("X509AuthenticationProvider.superUser");
         config.refuse_unsupported(&mut options)?;
         for (key, value) in options.0 {
             if key.starts_with("group.") || key.starts_with("weight.") {
@@ -354,7 +352,7 @@ impl Config {
                 true => config
                     .servers
                     .push(ServerLine::parse(&format!("{key}={value}"))?),
-                false => config.ignored.push(key.to_owned()),
+                false => config.ignored.push(key),
             }
         }
         config.servers.sort_by_key(|server| server.id);
@@ -363,7 +361,7 @@ impl Config {
     }
 
     /// Refuses a protection that this server does not have, if it is on for a port that is in use.
-    fn refuse_unsupported(&self, options: &mut Options<'_>) -> Result<(), String> {
+    fn refuse_unsupported(&self, options: &mut Options) -> Result<(), String> {
         for key in SASL_SWITCHES {
             if options.is_on(key)? {
                 return Err(format!("{key}: this server does not support SASL"));
@@ -385,9 +383,9 @@ impl Config {
         Ok(())
     }
 
-    fn tls(options: &mut Options<'_>) -> Result<Option<Tls>, String> {
+    fn tls(options: &mut Options) -> Result<Option<Tls>, String> {
         let addr = options.addr("secureClientPort", "secureClientPortAddress", None)?;
-        let needs_certificate = match options.take("ssl.clientAuth") {
+        let needs_certificate = match options.take("ssl.clientAuth").as_deref() {
             None | Some("need") => true,
             Some("none") => false,
             Some(other) => {
@@ -414,7 +412,7 @@ impl Config {
 }
 
 impl PeerTls {
-    fn from_options(options: &mut Options<'_>) -> Result<Option<Self>, String> {
+    fn from_options(options: &mut Options) -> Result<Option<Self>, String> {
         let is_on = options.is_on("sslQuorum")?;
         let mut file = |key: &str| {
             let file = options.take(key).map(PathBuf::from);
@@ -446,41 +444,38 @@ fn refuse_duplicates(servers: &[ServerLine]) -> Result<(), String> {
     Ok(())
 }
 
-fn content(file: &Path) -> Result<String, String> {
-    fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))
-}
+/// The options of a file that were not taken yet.
+#[derive(Clone, Debug)]
+struct Options(BTreeMap<String, String>);
 
-/// The lines of a file that were not read yet.
-#[derive(Debug)]
-struct Options<'a>(BTreeMap<&'a str, &'a str>);
-
-impl<'a> Options<'a> {
-    fn parse(text: &'a str) -> Result<Self, String> {
-        // Editors write a byte order mark, and Java ends a line at a carriage return, too.
-        let text = text.trim_start_matches('\u{feff}');
-        let lines = text.split(['\n', '\r']).map(str::trim);
-        let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+impl Options {
+    fn read(file: &Path) -> Result<Self, String> {
         let mut options = BTreeMap::new();
-        for line in lines {
-            let (key, value) = line
-                .split_once('=')
-                .ok_or_else(|| format!("{line:?} is no option"))?;
-            let (key, value) = (key.trim(), value.trim());
+        for Property {
+            line, key, value, ..
+        } in properties::read(file)?
+        {
+            let wrong = |why: String| format!("{}, line {line}: {why}", file.display());
+            let value = value.ok_or_else(|| wrong(format!("{key:?} is no option")))?;
             // As in Java, the last line counts. But a server that is left out would be removed.
-            if let Some(first) = options.insert(key, value)
+            if let Some(first) = options.insert(key.clone(), value.clone())
                 && key.starts_with("server.")
                 && first != value
             {
-                return Err(format!(
-                    "\"{key}={first}\" and {line:?} have the same id; correct one of the lines"
-                ));
+                return Err(wrong(format!(
+                    "\"{key}={first}\" and \"{key}={value}\" have the same id; correct one of the lines"
+                )));
             }
         }
         Ok(Self(options))
     }
 
-    fn take(&mut self, key: &str) -> Option<&'a str> {
+    fn take(&mut self, key: &str) -> Option<String> {
         self.0.remove(key)
+    }
+
+    fn take_or(&mut self, key: &str, default: &str) -> String {
+        self.take(key).unwrap_or_else(|| default.into())
     }
 
     /// `true` or `false`, in any case. Another value is refused, and so is another spelling of the name unless it says `false`: neither
@@ -496,10 +491,15 @@ impl<'a> Options<'a> {
             name.to_ascii_lowercase()
                 .replace(|char: char| !char.is_ascii_alphanumeric(), "")
         };
-        let mut on = self
+        // A space in a name moves the rest of the name into the value.
+        let lines = self
             .0
             .iter()
-            .filter(|(_, value)| !value.eq_ignore_ascii_case("false"));
+            .map(|(other, value)| match value.split_once('=') {
+                Some((rest, value)) => (format!("{other} {rest}"), value.trim()),
+                None => (other.clone(), value.as_str()),
+            });
+        let mut on = lines.filter(|(_, value)| !value.eq_ignore_ascii_case("false"));
         match on.find(|(other, _)| letters(other) == letters(key)) {
             Some((other, _)) if value.is_none() => {
                 Err(format!("{other:?} is no option; write {key}"))
@@ -527,7 +527,7 @@ impl<'a> Options<'a> {
         host: &str,
         default: Option<i32>,
     ) -> Result<Option<String>, String> {
-        let host = self.take(host).unwrap_or("0.0.0.0");
+        let host = self.take_or(host, "0.0.0.0");
         match self.number::<i32>(port)?.or(default) {
             None | Some(-1) => Ok(None),
             Some(number @ 0..=0xffff) if host.contains(':') && !host.starts_with('[') => {
@@ -540,12 +540,10 @@ impl<'a> Options<'a> {
 
     fn key_store(&mut self, name: &str) -> Result<Option<KeyStore>, String> {
         let path = self.take(&format!("ssl.{name}.location"));
-        let mut password = self
-            .take(&format!("ssl.{name}.password"))
-            .unwrap_or("")
-            .to_owned();
+        let mut password = self.take_or(&format!("ssl.{name}.password"), "");
         if let Some(file) = self.take(&format!("ssl.{name}.passwordPath")) {
-            password = content(file.as_ref())?
+            password = fs::read_to_string(&file)
+                .map_err(|error| format!("{file}: {error}"))?
                 .trim_end_matches(['\r', '\n'])
                 .to_owned();
         }
@@ -653,6 +651,18 @@ mod tests {
     }
 
     #[test]
+    fn a_file_may_use_all_of_the_syntax_of_java() {
+        // `Properties.store` escapes each colon.
+        let text = "! comment\ndataDir DIR\nclientPort: 2181\nserver.1=a\\:1\\:2\n4lw.commands.whitelist=ruok,\\\n  stat";
+        let config = read(text, &[("myid", "\u{feff}1\r\n")]).expect("valid");
+        assert_eq!(config.client_addr.as_deref(), Some("0.0.0.0:2181"));
+        assert_eq!(config.servers[0].addr, "a:1");
+        assert_eq!(config.words, ["ruok", "stat"]);
+        let error = read("dynamicConfigFile=DIR/more", &[("more", "a")]).expect_err("no option");
+        assert!(error.contains("more, line 1"), "{error}");
+    }
+
+    #[test]
     fn the_servers_may_be_in_another_file() {
         let config = read(
             "dataDir=DIR\ndynamicConfigFile=DIR/zoo.cfg.dynamic.100000000\nadmin.enableServer=false\n",
@@ -691,7 +701,8 @@ mod tests {
             ("dataDir=DIR\nweight.1=2", "one vote"),
             ("dataDir=DIR\nserver.0=a:1:2", "from 1 on"),
             ("dataDir=DIR\nserver.1=a", "is not server.ID=host:port"),
-            ("nonsense", "is no option"),
+            ("\nnonsense", "zoo.cfg, line 2: \"nonsense\" is no option"),
+            ("dataDir=DIR\nssl Quorum=true", "write sslQuorum"),
             (
                 "server.2=a:1:2\nserver.2=b:1:2",
                 "\"server.2=b:1:2\" have the same id",

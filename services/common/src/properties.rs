@@ -1,0 +1,183 @@
+//! Reads Java's properties files, such as `zoo.cfg` and `application.properties`.
+//!
+//! The syntax is that of `java.util.Properties.load`. This reader is more lenient in two ways: it finds the encoding by itself
+//! ([`read_text`]), and it drops white space of any kind around a value.
+//!
+//! The crate `java-properties` 2.0 does not fit. It refuses files that Java reads (`C:\users` in a comment, a surrogate pair as two
+//! escapes), and silently drops a last line that ends with a backslash, which could turn a login off.
+
+use std::path::Path;
+use std::{fs, io};
+
+/// An entry of a file, with its escapes resolved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Property {
+    /// The line in which the entry begins, from 1.
+    pub line: usize,
+    /// Its name.
+    pub key: String,
+    /// `None` if nothing follows the name, not even `=` or `:`. Java takes that for an empty value.
+    pub value: Option<String>,
+}
+
+/// Reads all entries of a file in their order, also those with the same name.
+///
+/// # Errors
+/// Names the file, and the line of a malformed escape.
+pub fn read(file: &Path) -> Result<Vec<Property>, String> {
+    let text = read_text(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    parse(&text).map_err(|why| format!("{}, {why}", file.display()))
+}
+
+/// Reads a file that an operator has written. The result has no byte order mark, and `\n` for each `\r\n` or `\r`.
+///
+/// The file is in UTF-16 if its byte order mark says so, or else in UTF-8 if it is valid as such, or else in ISO 8859-1.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn read_text(file: &Path) -> io::Result<String> {
+    fs::read(file).map(|bytes| decode(&bytes))
+}
+
+fn decode(bytes: &[u8]) -> String {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => match str::from_utf8(rest) {
+            Ok(text) => text.into(),
+            Err(_) => rest.iter().copied().map(char::from).collect(),
+        },
+    };
+    let text = text.trim_start_matches('\u{feff}');
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+fn parse(text: &str) -> Result<Vec<Property>, String> {
+    let mut properties = Vec::new();
+    let mut lines = (1..).zip(text.lines().map(str::trim_start));
+    while let Some((line, first)) = lines.next() {
+        if matches!(first, "" | "\\") || first.starts_with(['#', '!']) {
+            continue;
+        }
+        let mut entry = first.to_owned();
+        // An odd number of backslashes at its end continues a line.
+        while (entry.len() - entry.trim_end_matches('\\').len()) % 2 == 1 {
+            entry.pop();
+            entry.push_str(lines.next().map_or("", |(_, next)| next));
+        }
+        let malformed = || {
+            format!("line {line}: \\u needs four hexadecimal digits. Write \\\\ for a backslash")
+        };
+        let (key, value) = split(&entry);
+        let value = value.map(|value| unescape(value).ok_or_else(malformed));
+        properties.push(Property {
+            line,
+            key: unescape(key).ok_or_else(malformed)?,
+            value: value.transpose()?.map(|value| value.trim().into()),
+        });
+    }
+    Ok(properties)
+}
+
+/// The name ends at the first `=`, `:` or white space that is not escaped.
+fn split(entry: &str) -> (&str, Option<&str>) {
+    let mut is_escaped = false;
+    let end = entry.find(|char: char| {
+        let is_end = !is_escaped && ("=:".contains(char) || char.is_whitespace());
+        is_escaped = !is_escaped && char == '\\';
+        is_end
+    });
+    let (key, rest) = entry.split_at(end.unwrap_or(entry.len()));
+    let rest = rest.trim_start();
+    let value = rest.strip_prefix(['=', ':']).unwrap_or(rest);
+    (key, (!rest.is_empty()).then_some(value))
+}
+
+/// `None`: a `\u` lacks its digits.
+fn unescape(text: &str) -> Option<String> {
+    // In UTF-16, since two escapes may stand for one character.
+    let mut units = Vec::new();
+    let mut chars = text.chars();
+    while let Some(mut char) = chars.next() {
+        if char == '\\' {
+            char = match chars.next()? {
+                't' => '\t',
+                'n' => '\n',
+                'f' => '\x0c',
+                'r' => '\r',
+                'u' => {
+                    let add_digit = |unit, _| Some(unit << 4 | chars.next()?.to_digit(16)? as u16);
+                    units.push((0..4).try_fold(0, add_digit)?);
+                    continue;
+                }
+                other => other,
+            };
+        }
+        units.extend_from_slice(char.encode_utf16(&mut [0; 2]));
+    }
+    Some(String::from_utf16_lossy(&units))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The entries as `line:key=value`.
+    fn entries(bytes: &[u8]) -> Result<Vec<String>, String> {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(&file, bytes).expect("written");
+        let print = |Property { line, key, value }| match value {
+            Some(value) => format!("{line}:{key}={value}"),
+            None => format!("{line}:{key}"),
+        };
+        Ok(read(file.path())?.into_iter().map(print).collect())
+    }
+
+    #[test]
+    fn the_syntax_is_that_of_java() {
+        for (text, expected) in [
+            ("a=1\nb:2\nc 3", &["1:a=1", "2:b=2", "3:c=3"][..]),
+            (" a \t= =1 # 2 \n\n a:", &["1:a==1 # 2", "3:a="]),
+            ("a \nb\\ \\=\\\\=c:d", &["1:a", "2:b =\\=c:d"]),
+            ("# C:\\users\\\n ! b=1\na=1", &["3:a=1"]),
+            ("a\\\n  b=1,\\\n  #2\nc=3", &["1:ab=1,#2", "4:c=3"]),
+            ("a=1\\\\\nb=2\\\n\nc=3\\", &["1:a=1\\", "2:b=2", "4:c=3"]),
+            ("a=1\\ \n\\\n#b=2", &["1:a=1"]),
+            (r"\u0061=x\t\n\f\r\q\:", &["1:a=x\t\n\x0c\rq:"]),
+            (r"a=\u00E9\ud83d\ude00", &["1:a=é😀"]),
+        ] {
+            assert_eq!(entries(text.as_bytes()).expect(text), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn encodings_and_line_ends_change_nothing() {
+        for end in ["\n", "\r\n", "\r"] {
+            let text = "a=é\\\n b\n\nc=d\n".replace('\n', end);
+            let marked = format!("\u{feff}{text}");
+            for bytes in [
+                text.clone().into_bytes(),
+                marked.clone().into_bytes(),
+                text.chars().map(|char| char as u8).collect(),
+                marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            ] {
+                let found = entries(&bytes).expect("valid");
+                assert_eq!(found, ["1:a=éb", "4:c=d"], "{bytes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_malformed_escape_is_refused_with_its_line() {
+        for text in ["\na=C:\\users", "\na=\\u12", "\n\\u+123=b"] {
+            let error = entries(text.as_bytes()).expect_err(text);
+            assert!(error.contains(", line 2: \\u needs four"), "{error}");
+        }
+    }
+}
