@@ -45,7 +45,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
             let waited = servers.kill_leader()?.as_secs_f64() * 1e3;
             figures.note("from the kill to the next reply", "ms", waited);
             let goal = Goal::AtMost(1.5);
-            figures.ratio("failover / election timeout", waited / timeout_ms, goal);
+            figures.ratio("failover / election timeout", waited, timeout_ms, goal);
         }
     }
     Ok(figures)

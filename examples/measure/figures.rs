@@ -1,4 +1,6 @@
 //! A table of figures: median, minimum and maximum over the rounds, and goals.
+//!
+//! A ratio is the quotient of two medians, as in `benches/peers`. Its minimum and maximum are those of the single rounds.
 
 use serde_json::{Value, json};
 
@@ -15,7 +17,21 @@ struct Row {
     name: String,
     unit: &'static str,
     values: Vec<f64>,
+    /// Dividend and divisor of each value, if the figure is a ratio.
+    operands: Vec<(f64, f64)>,
     goal: Option<Goal>,
+}
+
+impl Row {
+    /// Minimum, median and maximum. A ratio has the quotient of two medians in the middle.
+    fn spread(&self) -> (f64, f64, f64) {
+        let (min, median, max) = spread(&self.values);
+        if self.operands.is_empty() {
+            return (min, median, max);
+        }
+        let (dividends, divisors): (Vec<f64>, Vec<f64>) = self.operands.iter().copied().unzip();
+        (min, spread(&dividends).1 / spread(&divisors).1, max)
+    }
 }
 
 /// The goal for a median.
@@ -70,22 +86,34 @@ impl Figures {
                 name,
                 unit,
                 values: vec![value],
+                operands: Vec::new(),
                 goal: None,
             }),
         }
     }
 
-    /// Adds a value to a ratio that has a goal.
-    pub(crate) fn ratio(&mut self, name: impl Into<String>, value: f64, goal: Goal) {
+    /// Adds the dividend and the divisor of a round to a ratio.
+    pub(crate) fn note_ratio(&mut self, name: impl Into<String>, value: f64, base: f64) {
         let name = name.into();
-        self.note(name.clone(), "x", value);
+        self.note(name.clone(), "x", value / base);
+        self.row(&name).operands.push((value, base));
+    }
+
+    /// The same for a ratio that has a goal.
+    pub(crate) fn ratio(&mut self, name: impl Into<String>, value: f64, base: f64, goal: Goal) {
+        let name = name.into();
+        self.note_ratio(name.clone(), value, base);
         self.set_goal(&name, goal);
     }
 
     /// Sets the goal of a figure that has values.
     pub(crate) fn set_goal(&mut self, name: &str, goal: Goal) {
+        self.row(name).goal = Some(goal);
+    }
+
+    fn row(&mut self, name: &str) -> &mut Row {
         let row = self.rows.iter_mut().find(|row| row.name == name);
-        row.expect("a figure has values before it has a goal").goal = Some(goal);
+        row.expect("the figure has values")
     }
 
     pub(crate) fn print(&self, as_json: bool) {
@@ -101,7 +129,7 @@ impl Figures {
             .rows
             .iter()
             .map(|row| {
-                let (min, median, max) = spread(&row.values);
+                let (min, median, max) = row.spread();
                 let mut value = json!({
                     "unit": row.unit, "median": short(median), "min": short(min), "max": short(max),
                     "values": row.values.iter().map(|value| short(*value)).collect::<Vec<_>>(),
@@ -130,7 +158,7 @@ impl Figures {
         println!("\n| {} | median | min - max | | goal |", self.title);
         println!("|---|---:|---:|---|---|");
         for row in &self.rows {
-            let (min, median, max) = spread(&row.values);
+            let (min, median, max) = row.spread();
             let goal = row.goal.map_or(String::new(), |goal| {
                 let met = if goal.is_met(median) { "met" } else { "missed" };
                 format!("{goal}: {met}")

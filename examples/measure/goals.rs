@@ -110,12 +110,8 @@ fn one_in_flight(
     figures.note("1 in flight: p50", "us", p50_us);
     figures.note("1 in flight: p99", "us", span.writes.us(0.99));
     let goal = Goal::AtMost(2.0);
-    figures.ratio("1 in flight: p50 / flush", p50_us / floor_us, goal);
-    figures.note(
-        "1 in flight: p50 / three flushes at once",
-        "x",
-        p50_us / three_us,
-    );
+    figures.ratio("1 in flight: p50 / flush", p50_us, floor_us, goal);
+    figures.note_ratio("1 in flight: p50 / three flushes at once", p50_us, three_us);
     Ok(())
 }
 
@@ -155,7 +151,7 @@ fn half_load(node: &Node, peak: f64, time: Duration, figures: &mut Figures) -> R
     figures.note("half load: p50", "ms", p50);
     figures.note("half load: p99", "ms", stats.ms(1, 0.99));
     figures.note("half load: p99.9", "ms", p999);
-    figures.ratio("half load: p99.9 / p50", p999 / p50, Goal::AtMost(5.0));
+    figures.ratio("half load: p99.9 / p50", p999, p50, Goal::AtMost(5.0));
     Ok(())
 }
 
@@ -186,7 +182,7 @@ fn long_commands(
     let streams = format!("{name}: three streams of write and fdatasync beside it");
     figures.note(streams, "MiB/s", disk / mib);
     let ratio = format!("{name}: nodes / streams");
-    figures.ratio(ratio, ours / disk, Goal::AtLeast(0.7));
+    figures.ratio(ratio, ours, disk, Goal::AtLeast(0.7));
     Ok(())
 }
 

@@ -91,8 +91,8 @@ fn throughput(args: &Args, hosts: &Hosts, figures: &mut Figures) -> Result<(), S
         let of_many = measure(&mut load_of_many, &many, time, &many_groups, figures);
         let ratio = format!("{MANY} groups / 1 group");
         match args.in_flight == SHARE && !args.no_flush {
-            true => figures.ratio(ratio, of_many / of_one, Goal::AtLeast(0.8)),
-            false => figures.note(ratio, "x", of_many / of_one),
+            true => figures.ratio(ratio, of_many, of_one, Goal::AtLeast(0.8)),
+            false => figures.note_ratio(ratio, of_many, of_one),
         }
     }
     Ok(())

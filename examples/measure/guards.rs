@@ -112,9 +112,9 @@ fn compare(
     }
     for ((name, _), (per_s, p50_us)) in clusters.iter().zip(&speeds).skip(1) {
         let relative = format!("{name} / no guard: {many}");
-        figures.ratio(relative, per_s / base_per_s, Goal::AtLeast(0.5));
+        figures.ratio(relative, *per_s, base_per_s, Goal::AtLeast(0.5));
         let relative = format!("{name} / no guard: 1 in flight: p50");
-        figures.ratio(relative, p50_us / base_us, Goal::AtMost(1.3));
+        figures.ratio(relative, *p50_us, base_us, Goal::AtMost(1.3));
     }
     Ok(())
 }

@@ -95,16 +95,12 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
                 let changed = measure(args, *load, *set)?;
                 let Load(in_flight, bytes) = *load;
                 let name = format!("{limit} = {value}; {in_flight} x {bytes} B");
-                figures.note(
-                    format!("{name}: commits/s"),
-                    "x",
-                    changed.per_s / default.per_s,
-                );
-                figures.note(format!("{name}: p50"), "x", changed.p50_us / default.p50_us);
-                figures.note(
+                figures.note_ratio(format!("{name}: commits/s"), changed.per_s, default.per_s);
+                figures.note_ratio(format!("{name}: p50"), changed.p50_us, default.p50_us);
+                figures.note_ratio(
                     format!("{name}: CPU per commit"),
-                    "x",
-                    changed.cpu_us / default.cpu_us,
+                    changed.cpu_us,
+                    default.cpu_us,
                 );
             }
         }

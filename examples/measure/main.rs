@@ -17,7 +17,8 @@
 //!
 //! Three durable nodes and the load run in this process (except for `failover`), over loopback, in
 //! a temporary directory that is removed at the end. Measurements that are compared alternate
-//! within a round. A figure is the median of the rounds, with their minimum and maximum.
+//! within a round. A figure is the median of the rounds, with their minimum and maximum, and a
+//! ratio is the quotient of two medians.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

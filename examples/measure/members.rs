@@ -132,9 +132,9 @@ fn changes(group: &mut Group, rate: u64, args: &Args, figures: &mut Figures) -> 
         figures.note(format!("{name}: p99"), "ms", stats.p99_ms(at + 1));
     }
     for at in [2, 3] {
-        let ratio = stats.p99_ms(at) / stats.p99_ms(1);
+        let (during, before) = (stats.p99_ms(at), stats.p99_ms(1));
         let name = format!("{}: p99 / before", PHASES[at - 1]);
-        figures.ratio(name, ratio, Goal::AtMost(2.0));
+        figures.ratio(name, during, before, Goal::AtMost(2.0));
     }
     none(figures, "elections during the changes", elections);
     none(figures, "writes failed", stats.lost);
@@ -212,10 +212,10 @@ fn waits(stats: &LoadStats, args: &Args, what: &str, figures: &mut Figures) -> V
     let mut waits_ms = Vec::new();
     for pair in stats.phases[1..].chunks(2) {
         let [quiet_ms, wait_ms] = [&pair[0], &pair[1]].map(|one| one.max() as f64 / 1e6);
-        let ratio = wait_ms / args.election_timeout_ms as f64;
+        let timeout_ms = args.election_timeout_ms as f64;
         figures.note(name.clone(), "ms", wait_ms);
         figures.note(format!("{name} just before"), "ms", quiet_ms);
-        figures.note(format!("{name} / election timeout"), "x", ratio);
+        figures.note_ratio(format!("{name} / election timeout"), wait_ms, timeout_ms);
         waits_ms.push(wait_ms);
     }
     waits_ms

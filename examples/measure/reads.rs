@@ -95,7 +95,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
             }
         }
         let [linearizable, lease, stale, ..] = on_leader;
-        figures.ratio("leader, lease / stale", lease / stale, Goal::AtLeast(0.8));
+        figures.ratio("leader, lease / stale", lease, stale, Goal::AtLeast(0.8));
         if let Ok(etcd) = &etcd {
             let gets = etcd.linearizable_gets(args.clients.into(), time)?;
             figures.note("etcd, linearizable gets", "reads/s", gets.per_s);
@@ -103,7 +103,8 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
             figures.note("etcd, linearizable gets: p99", "us", gets.p99_us);
             figures.ratio(
                 "leader, linearizable / etcd",
-                linearizable / gets.per_s,
+                linearizable,
+                gets.per_s,
                 Goal::AtLeast(5.0),
             );
         }
@@ -146,7 +147,8 @@ fn with_writes(args: &Args, driver: &mut Driver, figures: &mut Figures) -> Resul
         );
         figures.ratio(
             format!("writes with {name} reads / alone"),
-            both.writes_per_s() / alone,
+            both.writes_per_s(),
+            alone,
             Goal::AtLeast(0.8),
         );
     }

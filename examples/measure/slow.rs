@@ -143,7 +143,8 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
                 Case::Healthy => healthy = span.writes_per_s(),
                 Case::Dead | Case::SlowLink | Case::SlowDisk => figures.ratio(
                     format!("{name} / healthy"),
-                    span.writes_per_s() / healthy,
+                    span.writes_per_s(),
+                    healthy,
                     Goal::AtLeast(0.95),
                 ),
                 Case::SlowApply | Case::SlowApplyOwnThread => {

@@ -338,7 +338,7 @@ impl Bench<'_> {
         self.figures.note("take", "MiB/s", take);
         self.figures.note("verify", "MiB/s", verify);
         self.figures
-            .ratio("take / disk", take / disk, Goal::AtLeast(0.5));
+            .ratio("take / disk", take, disk, Goal::AtLeast(0.5));
         Ok(())
     }
 
@@ -375,18 +375,14 @@ impl Bench<'_> {
         figures.note("install: transfer", "MiB/s", transfer);
         figures.note("install: restore", "MiB/s", restore);
         figures.note("install", "MiB/s", install);
-        figures.ratio("transfer / disk", transfer / disk, Goal::AtLeast(0.5));
-        figures.ratio("install / disk", install / disk, Goal::AtLeast(0.5));
+        figures.ratio("transfer / disk", transfer, disk, Goal::AtLeast(0.5));
+        figures.ratio("install / disk", install, disk, Goal::AtLeast(0.5));
         figures.note(
             "disk, sequential write just before and after, beside the writes",
             "MiB/s",
             disk_around,
         );
-        figures.note(
-            "install / disk just before and after",
-            "x",
-            install / disk_around,
-        );
+        figures.note_ratio("install / disk just before and after", install, disk_around);
         figures.note("install: CPU, with the writes", "s", cpu);
         figures.note("install: memory growth", "MiB", memory_growth);
         self.follower_last = follower.status().last;
@@ -410,15 +406,17 @@ fn report_writes(stats: &LoadStats, figures: &mut Figures) {
     let plain = stats.p99_ms(Activity::PlainFile as usize);
     let taking = stats.p99_ms(Activity::Taking as usize);
     let installing = stats.p99_ms(Activity::Installing as usize);
-    figures.note("writes p99, plain file / undisturbed", "x", plain / quiet);
+    figures.note_ratio("writes p99, plain file / undisturbed", plain, quiet);
     figures.ratio(
         "writes p99, taking / undisturbed",
-        taking / quiet,
+        taking,
+        quiet,
         Goal::AtMost(2.0),
     );
     figures.ratio(
         "writes p99, installing / undisturbed",
-        installing / quiet,
+        installing,
+        quiet,
         Goal::AtMost(2.0),
     );
     figures.note("writes without a reply", "", stats.lost as f64);

@@ -83,7 +83,7 @@ fn measure(
         figures.note("p99 of the writes", "ms", alone);
         figures.note("… while strangers connect to the nodes", "ms", attacked);
         let goal = Goal::AtMost(1.3);
-        figures.ratio("p99 with strangers / alone", attacked / alone, goal);
+        figures.ratio("p99 with strangers / alone", attacked, alone, goal);
         figures.note("writes failed", "", stats.lost as f64);
     }
     let status = leader.status();
