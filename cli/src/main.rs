@@ -166,7 +166,7 @@ struct RepairKind {
     /// Only for a node without peers: a node with peers recovers by itself.
     #[arg(long, verbatim_doc_comment)]
     unsafe_accept_shorter_log: bool,
-    /// Let the node vote although it has not recovered the data it lost.
+    /// Let the node campaign and vote as if it had recovered the data it lost.
     /// It may help elect a leader without committed entries, and if its vote was lost too,
     /// vote TWICE in a term.
     /// Only if the peers that have the data are gone for good.

@@ -187,7 +187,7 @@ fn forget_heal(inspection: &Inspection) -> Result<RepairPlan, CliError> {
             None => "the extent of the loss is not known, and the vote may be LOST".to_owned(),
         },
     };
-    let lost = format!("the node votes again, although {lost}");
+    let lost = format!("the node campaigns and votes as if healed, although {lost}");
     Ok(RepairPlan::Remove { file: "heal", lost })
 }
 

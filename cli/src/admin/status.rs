@@ -139,7 +139,7 @@ fn problems(survey: &Survey) -> Vec<String> {
                 say("is no member, and waits to be added");
             }
             if report.healing {
-                say("has lost data and is fetching it from its peers; it does not vote until then");
+                say("has lost data and is fetching it from its peers; it cannot lead until then");
             }
             report.problems.iter().for_each(|problem| say(problem));
             let refusals = report.refusals.iter();
