@@ -1,4 +1,4 @@
-//! The checks of a site, and what each one exempts. `docs/testing.md` has the same table.
+//! The checks of a site, and what each one exempts.
 //!
 //! | check | exempt, and why |
 //! |---|---|
