@@ -80,9 +80,17 @@ const LAYERS: &[Layers] = &[
         exceptions: &[],
     },
     Layers {
+        sources: "services/common/src",
+        order: &[
+            "clients monitor properties queue secrets",
+            "event_loop log process",
+        ],
+        exceptions: &[],
+    },
+    Layers {
         sources: "services/zookeeper/src",
         order: &[
-            "listener protocol",
+            "protocol",
             "store tls",
             "clients config",
             "admin own_address start",

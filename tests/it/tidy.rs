@@ -65,12 +65,8 @@ fn libraries_are_used_only_by_the_crate_that_wraps_them() {
     let allowed = |library: &str, manifest: &str| match library {
         "disruptor" => manifest == "ringbuf/Cargo.toml",
         "io-uring" | "memmap2" => manifest == "storage/Cargo.toml",
-        // The servers have event loops of their own for their clients.
-        "mio" => {
-            manifest == "net/Cargo.toml"
-                || manifest == "services/zookeeper/Cargo.toml"
-                || manifest == "services/counter/Cargo.toml"
-        }
+        // The servers have an event loop of their own for their clients.
+        "mio" => manifest == "net/Cargo.toml" || manifest == "services/common/Cargo.toml",
         _ => true,
     };
     for manifest in manifests() {

@@ -2,6 +2,7 @@
 //!
 //! - [`log`]: log lines as text or JSON, which never block or end the process.
 //! - [`clients`]: rate-limited lines about clients.
+//! - [`event_loop`]: one thread that serves thousands of clients.
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
@@ -10,6 +11,7 @@
 #![warn(unreachable_pub)]
 
 pub mod clients;
+pub mod event_loop;
 pub mod log;
 pub mod monitor;
 pub mod process;

@@ -6,8 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use clap::Args;
 use common::secrets::Secrets;
-use mio::net::TcpStream;
-use net::{Stream, TlsServer, TlsServerOptions};
+use net::{TlsServer, TlsServerOptions};
 use subtle::ConstantTimeEq;
 
 /// The user that `AUTH <password>` means.
@@ -41,13 +40,6 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn accept(&self, stream: TcpStream) -> Stream {
-        match &self.tls {
-            None => Stream::plain(stream),
-            Some(tls) => tls.accept(stream),
-        }
-    }
-
     /// Lets users and certificate be reloaded.
     pub fn add_to(&self, secrets: &mut Secrets) {
         if let Some(tls) = &self.tls {

@@ -3,10 +3,10 @@
 //! Each runs on a thread of its own, because it can take minutes: a new node has to receive the log before it votes.
 //! Any server executes them, as an operator with `ringraft admin` does: it asks the leader at its raft address.
 
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use common::event_loop::Waker;
 use ringraft::admin::{self, AdminError, GroupReport, Hosts, MemberReport};
 use ringraft::session::{self, Request};
 use ringraft::{Consistency, Guard, MemberChange, Node, Status};
@@ -34,12 +34,12 @@ pub struct Administration {
     /// Threads of the commands -> server: the tag of a request, and its reply.
     replies: Receiver<(u64, Reply)>,
     reply_to: Sender<(u64, Reply)>,
-    waker: Arc<mio::Waker>,
+    waker: Waker,
 }
 
 impl Administration {
     /// `waker` wakes the server when there is a reply.
-    pub fn new(node: Node, guard: Guard, waker: Arc<mio::Waker>) -> Self {
+    pub fn new(node: Node, guard: Guard, waker: Waker) -> Self {
         let (reply_to, replies) = channel();
         Self {
             node,
@@ -62,7 +62,7 @@ impl Administration {
         let (replies, waker) = (self.reply_to.clone(), self.waker.clone());
         let run = move || {
             let _ = replies.send((tag, run_command(&node, &guard, &command))); // Fails only after the server has ended.
-            let _ = waker.wake();
+            waker.wake();
         };
         let thread = std::thread::Builder::new().name("raft command".into());
         let started = thread.spawn(run);

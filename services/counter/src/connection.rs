@@ -11,11 +11,10 @@
 //! if a later request of the connection has already been applied, the client gets the error instead.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::io;
 use std::time::Instant;
 
-use net::Stream;
+use common::event_loop::Socket;
 use ringraft::session::{self, Request};
 use ringraft::{Consistency, RequestError};
 
@@ -37,10 +36,6 @@ const MAX_COMMAND_BYTES: usize = 4 << 20;
 /// Capacity that each buffer of an idle connection keeps; enough for short requests.
 const KEEP_BYTES: usize = 1 << 10;
 const KEEP_PENDING: usize = 16;
-/// Sent replies are removed from the front of the buffer once they exceed this size and half of the buffer, so on
-/// average each byte is moved at most once.
-const COMPACT_REPLY_BYTES: usize = 64 << 10;
-
 /// Commands of completed requests are removed once they exceed this size.
 const COMPACT_COMMAND_BYTES: u64 = 64 << 10;
 
@@ -68,16 +63,9 @@ enum Pending {
 
 #[derive(Debug)]
 pub struct Connection {
-    pub stream: Stream,
-    pub peer: SocketAddr,
+    pub socket: Socket,
     pub client: Client,
     pub parser: Parser,
-    /// Received bytes, and the offset of the next request in them.
-    pub input: Vec<u8>,
-    pub begin: usize,
-    /// Replies, and how much of them is sent.
-    pub out: Vec<u8>,
-    written: usize,
     pending: VecDeque<Pending>,
     /// Total size of the replies in `pending`.
     pending_reply_bytes: usize,
@@ -95,33 +83,27 @@ pub struct Connection {
     pub refused_since: Option<Instant>,
     /// A `RAFT` command is in progress; no further request starts.
     pub is_administering: bool,
-    /// The socket may have more data: no read has returned `WouldBlock` since its last event.
-    pub readable: bool,
-    /// The poll reported the end of the stream; and the end was read. The client may still wait for replies.
-    pub read_closed: bool,
-    pub half_closed: bool,
     /// No more input is processed; the connection closes when all replies are sent.
     pub closing: bool,
-    /// The connection is in one of the server's lists.
-    pub is_queued: bool,
     /// The part of [`memory`](Self::memory) that the server has accounted for.
     pub accounted_bytes: usize,
 }
 
+impl AsMut<Socket> for Connection {
+    fn as_mut(&mut self) -> &mut Socket {
+        &mut self.socket
+    }
+}
+
 impl Connection {
-    pub fn new(stream: Stream, peer: SocketAddr, id: u64) -> Self {
+    pub fn new(socket: Socket, id: u64) -> Self {
         Self {
-            stream,
-            peer,
+            socket,
             client: Client {
                 id,
                 ..Client::default()
             },
             parser: Parser::default(),
-            input: Vec::new(),
-            begin: 0,
-            out: Vec::new(),
-            written: 0,
             pending: VecDeque::new(),
             pending_reply_bytes: 0,
             front: 0,
@@ -133,11 +115,7 @@ impl Connection {
             refused: 0,
             refused_since: None,
             is_administering: false,
-            readable: true,
-            read_closed: false,
-            half_closed: false,
             closing: false,
-            is_queued: false,
             accounted_bytes: 0,
         }
     }
@@ -148,15 +126,15 @@ impl Connection {
             && self.refused == 0
             && !self.closing
             && !self.is_administering
-            && self.out.len() - self.written + self.pending_reply_bytes < MAX_REPLY_BYTES
+            && self.socket.unsent() + self.pending_reply_bytes < MAX_REPLY_BYTES
             && self.commands.len() < MAX_COMMAND_BYTES
     }
 
     /// Approximate memory use in bytes.
     pub fn memory(&self) -> usize {
         size_of::<Self>()
-            + self.input.capacity()
-            + self.out.capacity()
+            + self.socket.input.capacity()
+            + self.socket.out.capacity()
             + self.pending_reply_bytes
             + self.commands.capacity()
             + self.pending.capacity() * size_of::<Pending>()
@@ -166,11 +144,15 @@ impl Connection {
 
     /// Releases capacity that large requests and replies needed, once little or nothing of them is left.
     pub fn shrink(&mut self) {
-        if self.begin * 2 > self.input.len() {
-            self.input.drain(..self.begin);
-            self.begin = 0;
+        if self.socket.begin * 2 > self.socket.input.len() {
+            self.socket.input.drain(..self.socket.begin);
+            self.socket.begin = 0;
         }
-        for buffer in [&mut self.input, &mut self.out, &mut self.commands] {
+        for buffer in [
+            &mut self.socket.input,
+            &mut self.socket.out,
+            &mut self.commands,
+        ] {
             if buffer.is_empty() && buffer.capacity() > KEEP_BYTES {
                 *buffer = Vec::new();
             } else if buffer.capacity() > 4 * buffer.len().max(KEEP_BYTES) {
@@ -220,7 +202,7 @@ impl Connection {
     /// Queues a reply that is known immediately, behind those of earlier requests.
     pub fn reply(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.pending.is_empty() {
-            return write(&mut self.out);
+            return write(&mut self.socket.out);
         }
         let (mut reply, done) = (Vec::new(), false);
         write(&mut reply);
@@ -358,11 +340,11 @@ impl Connection {
             self.pending[at] = Pending::Replied { reply, done };
             return;
         }
-        write(&mut self.out);
+        write(&mut self.socket.out);
         self.pop_front(submitted.offset + u64::from(submitted.len));
         while let Some(Pending::Replied { reply, .. }) = self.pending.front() {
             self.pending_reply_bytes -= reply.len();
-            self.out.extend_from_slice(reply);
+            self.socket.out.extend_from_slice(reply);
             self.pop_front(self.commands_start);
         }
         if self.pending.is_empty() {
@@ -382,73 +364,19 @@ impl Connection {
         }
     }
 
-    /// Reads once from the socket, up to the length of `buffer`.
-    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<()> {
-        if self.begin > 0 {
-            self.input.drain(..self.begin);
-            self.begin = 0;
-        }
-        loop {
-            match self.stream.read(buffer) {
-                Ok(0) => (self.readable, self.half_closed) = (false, true),
-                Ok(count) => {
-                    self.input.extend_from_slice(&buffer[..count]);
-                    // A short read empties the socket for now. But if the end of the stream follows, no further event
-                    // reports it.
-                    let is_short = count < buffer.len() && self.stream.reads_all();
-                    self.readable = !is_short || self.read_closed;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.readable = false,
-                Err(error) => return Err(error),
-            }
-            return Ok(());
-        }
-    }
-
     /// Sends replies until the socket is full. Returns whether all are sent.
     pub fn write(&mut self) -> io::Result<bool> {
-        while self.written < self.out.len() {
-            let rest = IoSlice::new(&self.out[self.written..]);
-            match self.stream.write(&[rest]) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => self.written += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if self.out.len() - self.written > MAX_REPLY_BYTES {
-                        return Err(io::Error::other("the client does not read its replies"));
-                    }
-                    self.compact();
-                    return Ok(false);
-                }
-                Err(error) => return Err(error),
-            }
+        let all_written = self.socket.write()?;
+        if self.socket.unsent() > MAX_REPLY_BYTES {
+            return Err(io::Error::other("the client does not read its replies"));
         }
-        self.out.clear();
-        self.written = 0;
-        match self.stream.flush() {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-            flushed => flushed.map(|()| true),
-        }
-    }
-
-    /// Removes sent replies although others remain: a client that always lags a little never empties the buffer.
-    fn compact(&mut self) {
-        if self.written >= COMPACT_REPLY_BYTES && self.written * 2 >= self.out.len() {
-            self.out.drain(..self.written);
-            self.written = 0;
-            if self.out.capacity() > 4 * self.out.len().max(COMPACT_REPLY_BYTES) {
-                self.out.shrink_to(2 * self.out.len());
-            }
-        }
+        Ok(all_written)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
-
-    use mio::net::TcpStream;
 
     use super::*;
 
@@ -459,12 +387,9 @@ mod tests {
             .local_addr()
             .expect("a bound listener has an address");
         let client = std::net::TcpStream::connect(addr).expect("connected");
-        let (stream, from) = listener.accept().expect("a waiting client");
-        stream.set_nonblocking(true).expect("nonblocking mode");
-        (
-            Connection::new(Stream::plain(TcpStream::from_std(stream)), from, 1),
-            client,
-        )
+        let (stream, _) = listener.accept().expect("a waiting client");
+        let socket = Socket::from_std(stream).expect("connected");
+        (Connection::new(socket, 1), client)
     }
 
     /// The client reads everything, but never catches up. Sent replies must not accumulate.
@@ -515,8 +440,8 @@ mod tests {
         client.write_all(&request).expect("sent");
         let mut piece = vec![0; 64 << 10];
         let used = loop {
-            connection.read(&mut piece).expect("received");
-            let found = connection.parser.parse(&connection.input);
+            connection.socket.read(&mut piece).expect("received");
+            let found = connection.parser.parse(&connection.socket.input);
             if let Some(used) = found.expect("a valid request") {
                 break used;
             }
@@ -534,7 +459,7 @@ mod tests {
         assert!(!connection.has_room(), "6 MB of commands are outstanding");
 
         connection.parser.next();
-        connection.input.clear();
+        connection.socket.input.clear();
         for number in 0..201 {
             if number != 100 {
                 connection.complete(number, |out| out.extend_from_slice(b":1\r\n"));
@@ -558,25 +483,25 @@ mod tests {
         request.resize(request.len() + 500_000, b'x');
         request.extend_from_slice(b"\r\n");
         for byte in request.chunks(64 << 10) {
-            connection.input.extend_from_slice(byte);
-            let capacity = connection.input.capacity();
+            connection.socket.input.extend_from_slice(byte);
+            let capacity = connection.socket.input.capacity();
             connection.shrink();
             assert_eq!(
-                connection.input.capacity(),
+                connection.socket.input.capacity(),
                 capacity,
                 "a growing buffer was shrunk"
             );
         }
-        connection.input.extend_from_slice(b"*1\r\n$4\r\nPI");
-        let used = connection.parser.parse(&connection.input);
-        connection.begin = used.expect("a valid request").expect("complete");
+        connection.socket.input.extend_from_slice(b"*1\r\n$4\r\nPI");
+        let used = connection.parser.parse(&connection.socket.input);
+        connection.socket.begin = used.expect("a valid request").expect("complete");
         connection.parser.next();
         connection.shrink();
         assert!(connection.memory() < 4096, "{} bytes", connection.memory());
-        connection.input.extend_from_slice(b"NG\r\n");
+        connection.socket.input.extend_from_slice(b"NG\r\n");
         let used = connection
             .parser
-            .parse(&connection.input[connection.begin..]);
+            .parse(&connection.socket.input[connection.socket.begin..]);
         assert_eq!(used, Ok(Some(14)), "the partial request was damaged");
     }
 

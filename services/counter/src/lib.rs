@@ -3,7 +3,7 @@
 //! [`run`] is the whole program. `ringraft-counter serve` runs one node of a cluster; see `--help`. Without arguments
 //! the program runs a demonstration: three nodes in this process under load, whose leader is killed halfway.
 //!
-//! Read `machine` first (the replicated state), then `server` (the event loop), `connection` and `commands`.
+//! Read `machine` first (the replicated state), then `server` (the path of a request), `connection` and `commands`.
 //! `members` and `administration` change the members of the cluster.
 
 mod access;
@@ -44,6 +44,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use common::event_loop::Exit;
 use common::log::{Log, LogOptions};
 use common::monitor::{Endpoint, Monitor, MonitorOptions};
 use common::process;
@@ -52,7 +53,7 @@ use ringraft::session::{SessionLimits, SessionMetrics, Sessions};
 use ringraft::{Config, Flush, Lease, Member, Node, NodeId, StartError, StartOptions, Threads};
 use tracing::Level;
 
-use crate::server::{Exit, Server};
+use crate::server::Server;
 
 #[derive(Parser)]
 #[command(about = "Replicated 64-bit counters for any Redis client", version)]
@@ -372,7 +373,7 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
     }
     // Most elections complete within two or three election timeouts.
     let retry_timeout = args.election_timeout * 5;
-    let mut server = Server::bind(
+    let (mut server, mut event_loop) = Server::bind(
         node.clone(),
         sessions,
         client_addr,
@@ -395,7 +396,7 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
         .name("register".into())
         .spawn(move || administration::register(&registered, &addr))?;
     process::notify_ready();
-    let end = server.run(&stop)?;
+    let end = event_loop.run(&mut server, &stop)?;
     let left = node.shutdown();
     server.finish();
     match end {

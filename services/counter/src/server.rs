@@ -1,19 +1,15 @@
-//! Serves the clients: one thread with one event loop for thousands of connections.
+//! Serves the clients, as the protocol of the event loop that the servers share (`common::event_loop`).
 //!
-//! A turn drains the node's completion queue, handles socket events, submits the parsed requests to the node, and
-//! writes once to each connection that has replies. While the node is busy or has no leader, requests wait in their
-//! connection, which is not read further, so TCP slows the client down.
+//! A turn drains the node's completion queue, submits the parsed requests to the node, and writes once to each
+//! connection that has replies. While the node is busy or has no leader, requests wait in their connection, which is
+//! not read further, so TCP slows the client down.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::io;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use common::clients;
-use mio::net::{TcpListener, TcpStream};
-use mio::{Events, Interest, Poll, Token};
+use common::event_loop::{EventLoop, Listener, Service, Slots, Socket, Turn};
 use ringraft::session::SessionMetrics;
 use ringraft::{
     CompletionQueue, Consistency, Guard, Index, Node, ProposeError, ReadError, RequestError, Watch,
@@ -30,45 +26,16 @@ use crate::members;
 use crate::resp::Writer;
 use crate::saves::Saves;
 
-const LISTENER: Token = Token(usize::MAX - 1);
-const WAKER: Token = Token(usize::MAX);
 /// The parts of a completion tag: the slot of the connection, the slot's generation, the request.
 const SLOT_BITS: u32 = 16;
 const _: () = assert!(MAX_CLIENTS <= 1 << SLOT_BITS);
+/// 36 bits, which cannot wrap while a completion is outstanding. A completion arrives within
+/// `GroupConfig::proposal_timeout`, a limit that does not run while the machine is suspended. Reusing one slot
+/// 68,719,476,736 times takes 19 hours at a million connections per second, and eight days at the rate that one
+/// thread can accept.
 const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
-/// After work, the loop keeps polling for this long before it sleeps: waking a sleeping core takes tens of
-/// microseconds.
-const SPIN_TIME: Duration = Duration::from_micros(50);
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between retries of requests that the node refused.
-const RETRY_INTERVAL: Duration = Duration::from_millis(1);
-/// Clients accepted before existing ones are served again.
-const MAX_ACCEPTS_PER_TURN: usize = 256;
 /// Commands of one client that this thread answers by itself, such as `INFO`, before the other clients have their turn.
 const LOCAL_REPLIES_PER_TURN: u32 = 32;
-/// Bytes read from a client at once.
-const READ_BYTES: usize = 64 << 10;
-
-/// Why [`Server::run`] returned.
-#[derive(Debug)]
-pub enum Exit {
-    /// A signal requested it.
-    Requested,
-    /// The node failed.
-    Fault(String),
-}
-
-/// The slot of a connection. The generation identifies its current holder, so a completion for an earlier one is
-/// ignored.
-#[derive(Debug, Default)]
-struct Slot {
-    connection: Option<Box<Connection>>,
-    /// 36 bits, which cannot wrap while a completion is outstanding. A completion arrives within
-    /// `GroupConfig::proposal_timeout`, a limit that does not run while the machine is suspended. Reusing one slot
-    /// 68,719,476,736 times takes 19 hours at a million connections per second, and eight days at the rate that one
-    /// thread can accept.
-    generation: u64,
-}
 
 pub struct Server {
     node: Node,
@@ -77,16 +44,8 @@ pub struct Server {
     saves: Saves,
     administration: Administration,
     completions: CompletionQueue,
-    poll: Poll,
-    listener: TcpListener,
     port: u16,
-    slots: Vec<Slot>,
-    free: Vec<usize>,
-    /// Connections with something to read, parse or write.
-    ready: Vec<usize>,
-    /// Connections whose next request the node refused for now.
-    retries: Vec<usize>,
-    read_buffer: Box<[u8]>,
+    slots: Slots<Connection>,
     encoded: Vec<u8>,
     /// Of the connection that has its turn.
     local_replies: u32,
@@ -95,18 +54,98 @@ pub struct Server {
     retry_timeout: Duration,
     limits: Limits,
     access: Access,
-    /// The listener's queue may contain clients. Set by its event, which does not repeat for clients already queued,
-    /// and cleared when the queue is empty.
-    accept_ready: bool,
-    /// Accepting failed. Retried when a connection closes, and periodically.
-    accept_failed: bool,
-    /// Released when no descriptor is left, to accept a client and send it an error.
-    spare: Option<File>,
     stats: ClientStats,
     commands: u64,
 }
 
+impl Service for Server {
+    type Connection = Connection;
+    const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+    const REJECTION: &'static [u8] = b"-ERR max number of clients reached\r\n";
+    const RETRIES_IN_EVERY_TURN: bool = true;
+
+    fn slots(&mut self) -> &mut Slots<Connection> {
+        &mut self.slots
+    }
+
+    fn deliver(&mut self) -> usize {
+        self.drain_completions() + self.drain_replies()
+    }
+
+    fn sleep(&mut self, sleep: impl FnOnce()) {
+        self.completions.sleep(sleep);
+    }
+
+    fn has_room_for(&self, _: SocketAddr) -> bool {
+        self.slots.len() < self.limits.max_clients
+    }
+
+    fn rejected(&mut self, peer: SocketAddr) {
+        self.stats.rejected += 1;
+        if let Some(suppressed) = clients::due("reject") {
+            tracing::warn!(
+                client = %peer,
+                connected = self.slots.len(),
+                suppressed,
+                "client rejected: the limit is {} clients (--max-clients, and the limit of open files)",
+                self.limits.max_clients
+            );
+        }
+    }
+
+    fn accepted(&mut self, socket: Socket, _: usize) -> Connection {
+        self.stats.accepted += 1;
+        Connection::new(socket, self.stats.accepted)
+    }
+
+    fn serve(
+        &mut self,
+        connection: &mut Connection,
+        index: usize,
+        turn: &mut Turn,
+    ) -> io::Result<bool> {
+        self.resubmit_refused(connection, index);
+        self.local_replies = 0;
+        let blocked = loop {
+            let blocked = !self.handle_requests(connection, index);
+            if blocked || !connection.socket.is_readable() || !connection.has_room() {
+                break blocked;
+            }
+            connection.socket.read(&mut turn.buffer)?;
+        };
+        let was_full = !connection.has_room();
+        let all_written = connection.write()?;
+        // No event reports input that was left in the socket or the buffer while there was no room.
+        let socket = &connection.socket;
+        let has_more = socket.is_readable() || socket.begin < socket.input.len();
+        if was_full && has_more && connection.has_room() {
+            self.slots.mark_ready(index);
+        }
+        connection.shrink();
+        let bytes = connection.memory();
+        self.stats.buffer_bytes += bytes;
+        self.stats.buffer_bytes -= std::mem::replace(&mut connection.accounted_bytes, bytes);
+        let last = connection.closing || (connection.socket.has_ended() && !blocked);
+        Ok(!(last && connection.is_idle() && all_written))
+    }
+
+    fn closed(&mut self, connection: &Connection, _: usize) {
+        self.stats.buffer_bytes -= connection.accounted_bytes;
+    }
+
+    /// After each connection, not once per turn: each may buffer as much as its socket holds.
+    fn served(&mut self) {
+        while self.stats.buffer_bytes > self.limits.client_memory && self.evict_largest() {}
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        let fault = self.node.status().error;
+        fault.map_or(Ok(()), |fault| Err(fault.to_string()))
+    }
+}
+
 impl Server {
+    /// Listens on `addr`. Returns the server and the loop that runs it.
     pub fn bind(
         node: Node,
         sessions: SessionMetrics,
@@ -115,110 +154,41 @@ impl Server {
         limits: Limits,
         access: Access,
         guard: Guard,
-    ) -> io::Result<Self> {
-        let poll = Poll::new()?;
-        let mut listener = TcpListener::bind(addr)?;
-        let port = listener.local_addr()?.port();
-        poll.registry()
-            .register(&mut listener, LISTENER, Interest::READABLE)?;
-        let waker = Arc::new(mio::Waker::new(poll.registry(), WAKER)?);
+    ) -> io::Result<(Self, EventLoop)> {
+        let listener = Listener::bind(addr, access.tls().cloned())?;
+        let port = listener.addr().port();
+        let event_loop = EventLoop::new(vec![listener])?;
+        let waker = event_loop.waker();
         let administration = Administration::new(node.clone(), guard, waker.clone());
         let completions = node
-            .completion_queue(move || {
-                let _ = waker.wake(); // Fails only after the poll, and thus this loop, is gone.
-            })
+            .completion_queue(move || waker.wake())
             .ok_or_else(|| io::Error::other("the node has no completion queue left"))?;
-        Ok(Self {
+        let server = Self {
             watch: node.watch(),
             node,
             sessions,
             saves: Saves::default(),
             administration,
             completions,
-            poll,
-            listener,
             port,
-            slots: Vec::new(),
-            free: Vec::new(),
-            ready: Vec::new(),
-            retries: Vec::new(),
-            read_buffer: vec![0; READ_BYTES].into(),
+            slots: Slots::default(),
             encoded: Vec::new(),
             local_replies: 0,
             busy_since: None,
             retry_timeout,
             limits,
             access,
-            accept_ready: false,
-            accept_failed: false,
-            spare: reserve_descriptor(),
             stats: ClientStats::default(),
             commands: 0,
-        })
-    }
-
-    /// Serves clients until `stop` is set or the node fails.
-    pub fn run(&mut self, stop: &AtomicBool) -> io::Result<Exit> {
-        let mut events = Events::with_capacity(1024);
-        let (mut last_work, mut last_check) = (Instant::now(), Instant::now());
-        loop {
-            let mut work = self.drain_completions() + self.drain_replies();
-            self.poll_events(&mut events, work > 0 || last_work.elapsed() < SPIN_TIME)?;
-            work += self.handle_events(&events);
-            if self.accept_ready && !self.accept_failed {
-                work += self.accept();
-            }
-            work += self.serve_ready();
-            if work > 0 {
-                last_work = Instant::now();
-            } else {
-                std::thread::yield_now();
-            }
-            if last_check.elapsed() >= CHECK_INTERVAL {
-                last_check = Instant::now();
-                self.accept_failed = false;
-                if let Some(fault) = self.node.status().error {
-                    return Ok(Exit::Fault(fault.to_string()));
-                }
-                if stop.load(Ordering::Relaxed) {
-                    return Ok(Exit::Requested);
-                }
-            }
-        }
+        };
+        Ok((server, event_loop))
     }
 
     /// Delivers the replies that the node gave while it shut down. Does not wait for slow clients.
     pub fn finish(mut self) {
-        while self.drain_completions() + self.drain_replies() > 0 {}
-        for index in 0..self.slots.len() {
-            if let Some(connection) = &mut self.slots[index].connection {
-                let _ = connection.write(); // An error or a full socket: the client loses its replies.
-            }
-        }
-    }
-
-    fn poll_events(&mut self, events: &mut Events, awake: bool) -> io::Result<()> {
-        let poll = &mut self.poll;
-        let mut polled = Ok(());
-        if awake || !self.ready.is_empty() || (self.accept_ready && !self.accept_failed) {
-            polled = poll.poll(events, Some(Duration::ZERO));
-        } else {
-            // Requests that the node refused are retried soon.
-            let timeout = if self.retries.is_empty() {
-                CHECK_INTERVAL
-            } else {
-                RETRY_INTERVAL
-            };
-            events.clear();
-            self.completions
-                .sleep(|| polled = poll.poll(events, Some(timeout)));
-        }
-        match polled {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                events.clear();
-                Ok(())
-            }
-            other => other,
+        while self.deliver() > 0 {}
+        for connection in self.slots.connections_mut() {
+            let _ = connection.write(); // An error or a full socket: the client loses its replies.
         }
     }
 
@@ -232,7 +202,7 @@ impl Server {
                 let resp3 = connection.client.resp3;
                 connection.is_administering = false;
                 connection.complete(number, |out| reply.write(&mut Writer { out, resp3 }));
-                mark_ready(connection, index, &mut self.ready);
+                self.slots.mark_ready(index);
             }
         }
         count
@@ -240,10 +210,7 @@ impl Server {
 
     fn drain_completions(&mut self) -> usize {
         let Self {
-            completions,
-            slots,
-            ready,
-            ..
+            completions, slots, ..
         } = self;
         completions.drain(8192, |completion| {
             let (outcome, reply) = (completion.result, completion.reply);
@@ -267,179 +234,21 @@ impl Server {
                 }
                 _ => connection.complete(number, |out| write_outcome(outcome, reply, out, resp3)),
             }
-            mark_ready(connection, index, ready);
+            slots.mark_ready(index);
         })
-    }
-
-    fn handle_events(&mut self, events: &Events) -> usize {
-        let mut count = 0;
-        for event in events {
-            count += 1;
-            match event.token() {
-                LISTENER => self.accept_ready = true,
-                WAKER => {}
-                Token(index) => {
-                    if let Some(connection) = self
-                        .slots
-                        .get_mut(index)
-                        .and_then(|slot| slot.connection.as_mut())
-                    {
-                        connection.read_closed |= event.is_read_closed();
-                        connection.readable |= event.is_readable() || event.is_error();
-                        mark_ready(connection, index, &mut self.ready);
-                    }
-                }
-            }
-        }
-        count
-    }
-
-    fn connected(&self) -> usize {
-        self.slots.len() - self.free.len()
-    }
-
-    /// Accepts up to [`MAX_ACCEPTS_PER_TURN`] clients; returns how many.
-    fn accept(&mut self) -> usize {
-        for count in 0..MAX_ACCEPTS_PER_TURN {
-            match self.listener.accept() {
-                Ok((stream, from)) if self.connected() >= self.limits.max_clients => {
-                    self.reject(stream, from);
-                }
-                Ok((stream, from)) => {
-                    if let Err(error) = self.admit(stream, from) {
-                        clients::failed(from, &error);
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.accept_ready = false;
-                    return count;
-                }
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::Interrupted | io::ErrorKind::ConnectionAborted
-                    ) => {}
-                Err(error) => {
-                    if let Some(suppressed) = clients::due("accept") {
-                        tracing::warn!(suppressed, "client not accepted: {error}");
-                    }
-                    if !(is_out_of_descriptors(&error) && self.reject_with_spare()) {
-                        self.accept_failed = true;
-                        return count;
-                    }
-                }
-            }
-        }
-        MAX_ACCEPTS_PER_TURN
-    }
-
-    /// Without a free descriptor: releases the spare one to accept a client and reject it with an error. Returns
-    /// whether that worked.
-    fn reject_with_spare(&mut self) -> bool {
-        if self.spare.take().is_none() {
-            self.spare = reserve_descriptor();
-            return false;
-        }
-        let client = self.listener.accept();
-        let accepted = client.is_ok();
-        if let Ok((stream, from)) = client {
-            self.reject(stream, from);
-        }
-        self.spare = reserve_descriptor();
-        accepted
-    }
-
-    /// Sends a client the error for too many connections and disconnects it.
-    fn reject(&mut self, mut stream: TcpStream, from: SocketAddr) {
-        self.stats.rejected += 1;
-        if let Some(suppressed) = clients::due("reject") {
-            tracing::warn!(
-                client = %from,
-                connected = self.connected(),
-                suppressed,
-                "client rejected: the limit is {} clients (--max-clients, and the limit of open files)",
-                self.limits.max_clients
-            );
-        }
-        let _ = stream.write(b"-ERR max number of clients reached\r\n"); // Best effort.
-        let _ = stream.shutdown(Shutdown::Write);
-        let _ = stream.read(&mut self.read_buffer); // Closing with unread input would discard the reply.
-    }
-
-    fn admit(&mut self, mut stream: TcpStream, from: SocketAddr) -> io::Result<()> {
-        stream.set_nodelay(true)?;
-        let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot::default());
-            self.slots.len() - 1
-        });
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        if let Err(error) = self
-            .poll
-            .registry()
-            .register(&mut stream, Token(index), interest)
-        {
-            self.free.push(index);
-            return Err(error);
-        }
-        self.stats.accepted += 1;
-        let mut connection = Box::new(Connection::new(
-            self.access.accept(stream),
-            from,
-            self.stats.accepted,
-        ));
-        mark_ready(&mut connection, index, &mut self.ready);
-        self.slots[index].connection = Some(connection);
-        Ok(())
-    }
-
-    /// Serves every ready connection, and retries refused requests. Retries do not count as work: without a leader
-    /// the loop sleeps between them.
-    fn serve_ready(&mut self) -> usize {
-        let mut list = std::mem::take(&mut self.ready);
-        let count = list.len();
-        list.append(&mut self.retries);
-        for index in list.drain(..) {
-            let Some(mut connection) = self.slots[index].connection.take() else {
-                continue;
-            };
-            connection.is_queued = false;
-            match self.serve_connection(&mut connection, index) {
-                Ok(true) => {
-                    let bytes = connection.memory();
-                    self.stats.buffer_bytes += bytes;
-                    self.stats.buffer_bytes -=
-                        std::mem::replace(&mut connection.accounted_bytes, bytes);
-                    self.slots[index].connection = Some(connection);
-                }
-                Ok(false) => self.close(connection, index),
-                Err(error) => {
-                    clients::failed(connection.peer, &error);
-                    self.close(connection, index);
-                }
-            }
-            // After each connection, not once per turn: each may buffer as much as its socket holds.
-            while self.stats.buffer_bytes > self.limits.client_memory && self.evict_largest() {}
-        }
-        if self.ready.is_empty() {
-            self.ready = list; // Reuses the allocation.
-        }
-        count
     }
 
     /// Disconnects the client with the largest buffers. Returns false if there is none.
     fn evict_largest(&mut self) -> bool {
-        let bytes = |slot: &Slot| slot.connection.as_ref().map_or(0, |of| of.accounted_bytes);
-        let largest = self.slots.iter().enumerate();
-        let Some((index, _)) = largest.max_by_key(|(_, slot)| bytes(slot)) else {
+        let largest = self.slots.iter().max_by_key(|(_, of)| of.accounted_bytes);
+        let Some((index, _)) = largest else {
             return false;
         };
-        let Some(connection) = self.slots[index].connection.take() else {
-            return false;
-        };
+        let connection = self.slots.remove(index).expect("it was just found");
         self.stats.evicted += 1;
         if let Some(suppressed) = clients::due("evict") {
             tracing::warn!(
-                client = %connection.peer,
+                client = %connection.socket.peer,
                 bytes = connection.accounted_bytes,
                 all_bytes = self.stats.buffer_bytes,
                 suppressed,
@@ -447,63 +256,28 @@ impl Server {
                 self.limits.client_memory
             );
         }
-        self.close(connection, index);
+        self.closed(&connection, index);
         true
-    }
-
-    fn close(&mut self, mut connection: Box<Connection>, index: usize) {
-        let _ = self
-            .poll
-            .registry()
-            .deregister(&mut connection.stream.socket);
-        let slot = &mut self.slots[index];
-        slot.generation = next_generation(slot.generation);
-        self.free.push(index);
-        self.stats.buffer_bytes -= connection.accounted_bytes;
-        self.accept_failed = false; // A descriptor is free again.
-    }
-
-    /// Reads, parses, submits and writes for one connection. Returns false if it is finished.
-    fn serve_connection(&mut self, connection: &mut Connection, index: usize) -> io::Result<bool> {
-        self.resubmit_refused(connection, index);
-        self.local_replies = 0;
-        let blocked = loop {
-            let blocked = !self.handle_requests(connection, index);
-            if blocked || !connection.readable || !connection.has_room() {
-                break blocked;
-            }
-            connection.read(&mut self.read_buffer)?;
-        };
-        let was_full = !connection.has_room();
-        let all_written = connection.write()?;
-        // No event reports input that was left in the socket or the buffer while there was no room.
-        let has_more = connection.readable || connection.begin < connection.input.len();
-        if was_full && has_more && connection.has_room() {
-            mark_ready(connection, index, &mut self.ready);
-        }
-        connection.shrink();
-        let last = connection.closing || (connection.half_closed && !blocked);
-        Ok(!(last && connection.is_idle() && all_written))
     }
 
     /// Handles all complete requests in the buffer. Returns false if one has to wait; it stays in the buffer.
     fn handle_requests(&mut self, connection: &mut Connection, index: usize) -> bool {
-        while connection.begin < connection.input.len() {
+        while connection.socket.begin < connection.socket.input.len() {
             if !connection.has_room() {
                 return false;
             }
             if self.local_replies == LOCAL_REPLIES_PER_TURN {
-                mark_ready(connection, index, &mut self.ready);
+                self.slots.mark_ready(index);
                 return false;
             }
             let used = match connection
                 .parser
-                .parse(&connection.input[connection.begin..])
+                .parse(&connection.socket.input[connection.socket.begin..])
             {
                 Ok(Some(used)) => used,
                 Ok(None) => return true,
                 Err(error) => {
-                    clients::cut_off_with(connection.peer, "protocol error", &error);
+                    clients::cut_off_with(connection.socket.peer, "protocol error", &error);
                     let resp3 = connection.client.resp3;
                     connection.reply(|out| {
                         Writer { out, resp3 }.error(&format!("ERR Protocol error: {error}"));
@@ -516,14 +290,14 @@ impl Server {
                 return false;
             }
             connection.parser.next();
-            connection.begin += used;
+            connection.socket.begin += used;
             self.commands += 1;
             if connection.closing {
                 return true;
             }
         }
-        connection.input.clear();
-        connection.begin = 0;
+        connection.socket.input.clear();
+        connection.socket.begin = 0;
         true
     }
 
@@ -532,7 +306,7 @@ impl Server {
         if connection.client.watches.any() && !connection.is_idle() {
             return false; // Its effect may depend on the outstanding reply.
         }
-        let request = &connection.input[connection.begin..];
+        let request = &connection.socket.input[connection.socket.begin..];
         // Requests with few arguments need no allocation.
         let mut few = [&[][..]; 8];
         let many: Vec<&[u8]>;
@@ -554,7 +328,7 @@ impl Server {
             sessions: &self.sessions,
             saves: &self.saves,
             clients: ClientStats {
-                connected: self.connected(),
+                connected: self.slots.len(),
                 ..self.stats
             },
             commands: self.commands,
@@ -577,7 +351,7 @@ impl Server {
         if !is_about_server && let Some(error) = not_member(&self.node) {
             let resp3 = connection.client.resp3;
             connection.reply(|out| Writer { out, resp3 }.error(&error));
-            clients::cut_off(connection.peer, "this server is no member");
+            clients::cut_off(connection.socket.peer, "this server is no member");
             connection.closing = true; // So that the client turns to another server.
             return true;
         }
@@ -592,7 +366,7 @@ impl Server {
                 connection.closing = true;
                 if let Some(suppressed) = clients::due("http") {
                     tracing::warn!(
-                        client = %connection.peer,
+                        client = %connection.socket.peer,
                         suppressed,
                         "client disconnected: it sent HTTP (POST or Host:) to the command port, as a web page might; nothing was executed"
                     );
@@ -625,7 +399,7 @@ impl Server {
 
     /// Starts a `RAFT` command. No other request of the connection starts before its reply.
     fn administer(&mut self, connection: &mut Connection, index: usize, command: members::Command) {
-        let generation = self.slots[index].generation;
+        let generation = self.slots.generation(index);
         let tag = tag(index, generation, connection.next_number());
         let started = self.administration.start(tag, command);
         let resp3 = connection.client.resp3;
@@ -661,7 +435,7 @@ impl Server {
             ) if self.busy_since.get_or_insert_with(Instant::now).elapsed()
                 < self.retry_timeout =>
             {
-                self.retry_later(connection, index);
+                self.slots.retry_later(index);
                 false
             }
             Err(error) => {
@@ -697,7 +471,7 @@ impl Server {
                 .propose_or_read(index, number, consistency, command)
                 .is_err()
             {
-                self.retry_later(connection, index);
+                self.slots.retry_later(index);
                 return;
             }
             connection.resubmitted(number);
@@ -723,7 +497,7 @@ impl Server {
         }
         let (id, tag) = (
             self.completions.id(),
-            tag(index, self.slots[index].generation, number),
+            tag(index, self.slots.generation(index), number),
         );
         match consistency {
             Some(consistency) => self.node.read_to(id, tag, command, consistency)?,
@@ -731,46 +505,22 @@ impl Server {
         }
         Ok(())
     }
-
-    fn retry_later(&mut self, connection: &mut Connection, index: usize) {
-        if !connection.is_queued {
-            connection.is_queued = true;
-            self.retries.push(index);
-        }
-    }
 }
 
 /// The connection whose request has this tag; `None` if the client has disconnected.
-fn connection_of(slots: &mut [Slot], tag: u64) -> Option<&mut Connection> {
-    let (index, generation, _) = untag(tag);
-    let slot = &mut slots[index];
-    let connection = slot.connection.as_deref_mut();
-    connection.filter(|_| slot.generation == generation)
-}
-
-/// Reserves a descriptor.
-fn reserve_descriptor() -> Option<File> {
-    File::open("/dev/null").ok()
-}
-
-fn is_out_of_descriptors(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    [Errno::MFILE, Errno::NFILE]
-        .iter()
-        .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
-}
-
-fn mark_ready(connection: &mut Connection, index: usize, ready: &mut Vec<usize>) {
-    if !connection.is_queued {
-        connection.is_queued = true;
-        ready.push(index);
-    }
+fn connection_of(slots: &mut Slots<Connection>, completed: u64) -> Option<&mut Connection> {
+    let (index, _, number) = untag(completed);
+    let is_current = tag(index, slots.generation(index), number) == completed;
+    slots.get_mut(index).filter(|_| is_current)
 }
 
 /// `slot: 16 bits │ generation: 36 bits │ request number: 12 bits`.
 fn tag(index: usize, generation: u64, number: u32) -> u64 {
     assert!(index < MAX_CLIENTS, "slot {index} does not fit into a tag");
-    let number = number % (1 << NUMBER_BITS);
+    let (generation, number) = (
+        generation % (1 << GENERATION_BITS),
+        number % (1 << NUMBER_BITS),
+    );
     (index as u64) << (64 - SLOT_BITS) | generation << NUMBER_BITS | u64::from(number)
 }
 
@@ -779,10 +529,6 @@ fn untag(tag: u64) -> (usize, u64, u32) {
     let number = tag as u32 % (1 << NUMBER_BITS);
     let generation = tag >> NUMBER_BITS & ((1 << GENERATION_BITS) - 1);
     ((tag >> (64 - SLOT_BITS)) as usize, generation, number)
-}
-
-fn next_generation(generation: u64) -> u64 {
-    (generation + 1) & ((1 << GENERATION_BITS) - 1)
 }
 
 fn write_outcome(
@@ -812,19 +558,16 @@ mod tests {
     /// A completion for an earlier connection in the same slot must not reach the current one.
     #[test]
     fn generations_distinguish_the_connections_of_a_slot() {
-        let mut generation = 0;
-        let first = tag(7, generation, 1);
-        for life in 1..=1_000_000 {
-            generation = next_generation(generation);
-            let (index, was, number) = untag(first);
-            assert_eq!((index, number), (7, 1));
-            assert_ne!(was, generation, "after {life} connections");
+        let first = tag(7, 0, 1);
+        for generation in 1..=1_000_000 {
+            assert_ne!(
+                tag(7, generation, 1),
+                first,
+                "after {generation} connections"
+            );
         }
-        assert_eq!(
-            next_generation((1 << 36) - 1),
-            0,
-            "a generation fits into a tag"
-        );
+        assert_eq!(tag(7, 1 << 36, 1), first, "a generation fits into a tag");
+        assert_eq!(untag(tag(6, 1 << 36, 1)), (6, 0, 1));
     }
 
     #[test]

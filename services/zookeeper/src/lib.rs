@@ -13,7 +13,6 @@ mod config;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod listener;
 mod migration;
 mod own_address;
 mod protocol;
@@ -26,17 +25,18 @@ mod tls;
 
 use std::sync::atomic::AtomicBool;
 
+use common::event_loop::{EventLoop, Exit, Listener};
 use common::monitor::{Endpoint, Monitor};
 use common::process;
 use common::secrets::Secrets;
+use net::TlsServer;
 
 pub use config::{Config, PeerTls, Setup};
 pub use migration::{Moved, export, find_log_dir, import};
 pub use protocol::server_line::ServerLine;
 pub use tls::{KeyStore, Tls};
 
-use crate::listener::Listener;
-use crate::server::{Exit, Server};
+use crate::server::Server;
 use crate::start::start_guarded;
 use crate::store::machine::Machine;
 use crate::store::notifications::Shared;
@@ -89,12 +89,13 @@ fn run(setup: Setup, machine: Machine, shared: Shared, stop: &AtomicBool) -> Res
     }
     let node = start_guarded(&setup, guard.clone(), machine)?;
     let listeners = listening.into_iter();
-    let listeners = listeners.map(|(addr, tls)| Listener::bind(addr, tls));
+    let listeners = listeners.map(|(addr, tls)| listen(addr, tls));
     let mut listeners = listeners.collect::<Result<Vec<_>, _>>()?;
+    let mut admin_listener = None;
     if let Some(addr) = &config.admin_addr {
-        match Listener::bind(addr, None) {
-            Ok(mut listener) => {
-                listener.is_admin = true;
+        match listen(addr, None) {
+            Ok(listener) => {
+                admin_listener = Some(listeners.len());
                 listeners.push(listener);
             }
             // As in ZooKeeper, where it is on by default.
@@ -105,14 +106,26 @@ fn run(setup: Setup, machine: Machine, shared: Shared, stop: &AtomicBool) -> Res
         let monitor = Monitor::new(&node, &config.node_dir(), &guard, client_tls.as_ref());
         monitor.named(&setup.cluster_name).report(endpoint);
     }
-    let server = Server::bind(setup.config, node.clone(), shared, listeners);
+    let mut event_loop = EventLoop::new(listeners).map_err(|error| error.to_string())?;
+    let waker = event_loop.waker();
+    let server = Server::new(setup.config, node.clone(), shared, waker, admin_listener);
     let mut server = server.map_err(|error| error.to_string())?;
     process::notify_ready();
-    let exit = server.run(stop).map_err(|error| error.to_string())?;
-    drop(server);
+    let exit = event_loop
+        .run(&mut server, stop)
+        .map_err(|error| error.to_string())?;
+    drop((event_loop, server));
     node.shutdown().map_err(|error| error.to_string())?;
     match exit {
-        Exit::Asked => Ok(()),
+        Exit::Requested => Ok(()),
         Exit::Fault(why) => Err(why),
     }
+}
+
+fn listen(addr: &str, tls: Option<TlsServer>) -> Result<Listener, String> {
+    let has_tls = tls.is_some();
+    let listener = Listener::bind(addr, tls)
+        .map_err(|error| format!("listening for clients on {addr}: {error}"))?;
+    tracing::info!(addr, tls = has_tls, "ready for clients");
+    Ok(listener)
 }

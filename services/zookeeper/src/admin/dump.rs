@@ -32,7 +32,7 @@ pub(crate) fn connections(clients: &Clients, tick_ms: i32) -> String {
             .last
             .as_ref()
             .map_or(connection.since, |last| last.at);
-        let line = format!("ip: /{} sessionId: 0x{session:x}", connection.peer);
+        let line = format!("ip: /{} sessionId: 0x{session:x}", connection.socket.peer);
         (heard + timeout.unwrap_or(WITHOUT_SESSION), line)
     });
     "Connections dump:\nConnections ".to_owned() + &sets(tick_ms, connections) + "\n"

@@ -151,7 +151,7 @@ impl Context<'_> {
             let queued = connection.pending.len();
             let mut line = format!(
                 " /{}[1](queued={queued},recved={},sent={}",
-                connection.peer, connection.received, connection.packets_sent
+                connection.socket.peer, connection.received, connection.packets_sent
             );
             if with_details && let Some(attached) = connection.attached() {
                 let details = Details::of(connection, attached.session, self);

@@ -209,7 +209,7 @@ impl Context<'_> {
             .filter(|connection| !connection.is_admin)
         {
             let mut about = json!({
-                "remote_socket_address": connection.peer.to_string(),
+                "remote_socket_address": connection.socket.peer.to_string(),
                 "interest_ops": 1,
                 "outstanding_requests": connection.pending.len(),
                 "packets_received": connection.received,
@@ -234,10 +234,9 @@ impl Context<'_> {
                 }));
                 about.as_object_mut().expect("it is one").extend(more);
             }
-            // Only without TLS.
-            match connection.stream.reads_all() {
-                true => plain.push(about),
-                false => secure.push(about),
+            match connection.socket.has_tls() {
+                true => secure.push(about),
+                false => plain.push(about),
             }
         }
         json!({ "connections": plain, "secure_connections": secure })

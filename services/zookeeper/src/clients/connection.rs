@@ -1,11 +1,11 @@
 //! The connection of a client: what was received and is to be sent, and its session.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, IoSlice};
+use std::io;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use net::Stream;
+use common::event_loop::Socket;
 use ringraft::Index;
 
 use crate::clients::latency::{Answered, Latency};
@@ -62,35 +62,23 @@ pub(crate) struct Asked {
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) stream: Stream,
-    pub(crate) peer: SocketAddr,
+    pub(crate) socket: Socket,
     pub(crate) phase: Phase,
     /// It asks for the state of the server, over HTTP.
     pub(crate) is_admin: bool,
     /// It was made while the server was cut off from the others: it has no session, and may only ask.
     pub(crate) is_read_only: bool,
     pub(crate) ids: OwnedIds,
-    input: Vec<u8>,
-    begin: usize,
-    pub(crate) out: Vec<u8>,
-    sent: usize,
     /// Events that wait for the replies under way, which may be of earlier states, each with the entry that has caused it.
     events: VecDeque<(Index, Vec<u8>)>,
     /// Their bytes.
     waiting: usize,
     /// All of one kind: a change waits for earlier queries, which must not see it, and a query for earlier changes. A `sync` is alone.
     pub(crate) pending: VecDeque<Asked>,
-    pub(crate) is_readable: bool,
-    /// The client has closed its side, and what it sent before may not be read yet.
-    pub(crate) is_ending: bool,
-    /// The client has closed its side, and all is read.
-    pub(crate) has_ended: bool,
     /// Nothing more is read, and the connection is closed when all is sent.
     pub(crate) is_closing: bool,
     /// It is closed at once: what the socket does not take is lost.
     pub(crate) is_cut: bool,
-    /// It is in one of the server's lists.
-    pub(crate) is_queued: bool,
     /// Something was received since the server has looked.
     pub(crate) is_alive: bool,
     pub(crate) since: Instant,
@@ -109,30 +97,27 @@ pub(crate) fn address(peer: SocketAddr) -> Id {
     Id::new("ip", &peer.ip().to_canonical().to_string())
 }
 
+impl AsMut<Socket> for Connection {
+    fn as_mut(&mut self) -> &mut Socket {
+        &mut self.socket
+    }
+}
+
 impl Connection {
-    pub(crate) fn new(stream: Stream, peer: SocketAddr) -> Self {
+    pub(crate) fn new(socket: Socket) -> Self {
         let mut ids = OwnedIds::from(Ids::NONE);
-        ids.add(&address(peer));
+        ids.add(&address(socket.peer));
         Self {
-            stream,
-            peer,
+            socket,
             phase: Phase::New,
             is_admin: false,
             is_read_only: false,
             ids,
-            input: Vec::new(),
-            begin: 0,
-            out: Vec::new(),
-            sent: 0,
             events: VecDeque::new(),
             waiting: 0,
             pending: VecDeque::new(),
-            is_readable: true,
-            is_ending: false,
-            has_ended: false,
             is_closing: false,
             is_cut: false,
-            is_queued: false,
             is_alive: false,
             since: Instant::now(),
             received: 0,
@@ -152,7 +137,7 @@ impl Connection {
 
     /// Who the client is by its certificate.
     pub(crate) fn certified(&self) -> Option<Id> {
-        let subject = subject::of(self.stream.certificate()?)?;
+        let subject = subject::of(self.socket.certificate()?)?;
         Some(Id::new("x509", &subject))
     }
 
@@ -188,7 +173,7 @@ impl Connection {
 
     /// Adds a packet to what is to be sent.
     pub(crate) fn send(&mut self, packet: &[u8]) {
-        self.out.extend_from_slice(packet);
+        self.socket.out.extend_from_slice(packet);
         self.packets_sent += 1;
     }
 
@@ -223,72 +208,39 @@ impl Connection {
 
     /// Adds a packet with this body to what is to be sent.
     pub(crate) fn send_frame(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        frame(&mut self.out, write);
+        frame(&mut self.socket.out, write);
         self.packets_sent += 1;
     }
 
     pub(crate) fn unsent(&self) -> usize {
-        self.out.len() - self.sent + self.waiting
+        self.socket.unsent() + self.waiting
     }
 
     /// Takes all that was received out of the connection, which changes while it is read. The first bytes may have been used already.
     pub(crate) fn take_input(&mut self) -> (Vec<u8>, usize) {
-        (std::mem::take(&mut self.input), self.begin)
+        (std::mem::take(&mut self.socket.input), self.socket.begin)
     }
 
     /// Puts it back, with the number of bytes that were used.
     pub(crate) fn put_input(&mut self, mut input: Vec<u8>, used: usize) {
-        self.begin = used;
+        self.socket.begin = used;
         if used == input.len() {
             input.clear();
-            self.begin = 0;
+            self.socket.begin = 0;
             if input.capacity() > 16 * KEEP {
                 input = Vec::new();
             }
         }
-        self.input = input;
-    }
-
-    /// Reads what the socket has, up to `buffer`.
-    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<()> {
-        match self.stream.read(buffer) {
-            Ok(0) => (self.is_readable, self.has_ended) = (false, true),
-            Ok(count) => {
-                if self.begin > 0 {
-                    self.input.drain(..self.begin);
-                    self.begin = 0;
-                }
-                self.input.extend_from_slice(&buffer[..count]);
-                self.is_alive = true;
-                // Then the poll reports what comes later.
-                let is_all = count < buffer.len() && self.stream.reads_all();
-                self.is_readable = !is_all || self.is_ending;
-            }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
+        self.socket.input = input;
     }
 
     /// Sends what the socket takes. Returns whether all is sent.
     pub(crate) fn write(&mut self) -> io::Result<bool> {
-        while self.sent < self.out.len() {
-            match self.stream.write(&[IoSlice::new(&self.out[self.sent..])]) {
-                Ok(count) => self.sent += count,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        if !self.socket.write()? {
+            return Ok(false);
         }
-        self.out.clear();
-        self.sent = 0;
-        match self.stream.flush() {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-            flushed => flushed?,
-        }
-        if self.out.capacity() > 16 * KEEP {
-            self.out = Vec::new();
+        if self.socket.out.capacity() > 16 * KEEP {
+            self.socket.out = Vec::new();
         }
         Ok(true)
     }

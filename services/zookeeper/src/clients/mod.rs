@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use common::clients::{cut_off, cut_off_with};
+use common::event_loop::Slots;
 use ringraft::{Index, RequestError};
 
 use crate::clients::connection::{Asked, Attached, Connection, MAX_UNSENT, Pending, Phase};
@@ -21,27 +22,18 @@ use crate::store::command::Reply;
 use crate::store::notifications::News;
 use crate::store::watches::ConnectionId;
 
-/// The low bits of a [`ConnectionId`]: the place of the connection. The others tell its holders apart.
-const PLACE_BITS: u32 = 20;
+/// The low bits of a [`ConnectionId`]: the slot of the connection. The others tell its holders apart.
+const SLOT_BITS: u32 = 20;
 /// Connections, at most.
-pub(crate) const MAX_CLIENTS: usize = (1 << PLACE_BITS) - 1;
+pub(crate) const MAX_CLIENTS: usize = (1 << SLOT_BITS) - 1;
 /// Bytes of the password of a session.
 const PASSWORD: usize = 16;
 /// A reason for ending a connection.
 const EXPIRED: &str = "its session has expired";
 
 #[derive(Debug, Default)]
-struct Place {
-    connection: Option<Box<Connection>>,
-    generation: u64,
-}
-
-#[derive(Debug, Default)]
 pub(crate) struct Clients {
-    places: Vec<Place>,
-    free: Vec<usize>,
-    /// Connections with something to read, take or send.
-    pub(crate) ready: Vec<usize>,
+    pub(crate) slots: Slots<Connection>,
     by_session: HashMap<i64, ConnectionId>,
     /// Connections from which something was received since the last call of [`take_alive`](Self::take_alive).
     pub(crate) heard: Vec<usize>,
@@ -60,13 +52,11 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
-        self.places
-            .iter()
-            .filter_map(|place| place.connection.as_deref())
+        self.slots.iter().map(|(_, connection)| connection)
     }
 
     /// Packets sent to all clients so far.
@@ -99,8 +89,7 @@ impl Clients {
 
     /// Counts from 0 again for each connection.
     pub(crate) fn reset_connections(&mut self) {
-        let all = self.places.iter_mut();
-        for connection in all.filter_map(|place| place.connection.as_deref_mut()) {
+        for connection in self.slots.connections_mut() {
             self.sent_before += connection.packets_sent as i64;
             connection.reset_statistics();
         }
@@ -115,19 +104,11 @@ impl Clients {
     pub(crate) fn take_alive(&mut self) -> Vec<i64> {
         let heard = std::mem::take(&mut self.heard);
         let alive = heard.iter().filter_map(|at| {
-            let connection = self.at(*at)?;
+            let connection = self.slots.get_mut(*at)?;
             connection.is_alive = false;
             Some(connection.attached()?.session)
         });
         alive.collect()
-    }
-
-    /// The place that the next connection gets.
-    pub(crate) fn next_place(&mut self) -> usize {
-        self.free.pop().unwrap_or_else(|| {
-            self.places.push(Place::default());
-            self.places.len() - 1
-        })
     }
 
     /// Connections from this address.
@@ -135,25 +116,12 @@ impl Clients {
         self.by_ip.get(&ip).copied().unwrap_or(0)
     }
 
-    pub(crate) fn insert(&mut self, at: usize, connection: Connection) {
-        *self.by_ip.entry(connection.peer.ip()).or_default() += 1;
-        self.places[at].connection = Some(Box::new(connection));
-        self.mark_ready(at);
+    /// Counts a new connection.
+    pub(crate) fn begin(&mut self, ip: IpAddr) {
+        *self.by_ip.entry(ip).or_default() += 1;
     }
 
-    pub(crate) fn give_back(&mut self, at: usize) {
-        self.free.push(at);
-    }
-
-    pub(crate) fn take(&mut self, at: usize) -> Option<Box<Connection>> {
-        self.places.get_mut(at)?.connection.take()
-    }
-
-    pub(crate) fn put(&mut self, at: usize, connection: Box<Connection>) {
-        self.places[at].connection = Some(connection);
-    }
-
-    /// Forgets a connection that was taken.
+    /// Forgets a connection that was served for the last time.
     pub(crate) fn end(&mut self, at: usize, connection: &Connection) {
         let id = self.id(at);
         if let Some(attached) = connection.attached() {
@@ -162,44 +130,30 @@ impl Clients {
                 self.by_session.remove(&attached.session);
             }
         }
-        if let Entry::Occupied(mut count) = self.by_ip.entry(connection.peer.ip()) {
+        if let Entry::Occupied(mut count) = self.by_ip.entry(connection.socket.peer.ip()) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
             }
         }
         self.sent_before += connection.packets_sent as i64;
-        self.places[at].generation += 1;
-        self.free.push(at);
     }
 
     pub(crate) fn id(&self, at: usize) -> ConnectionId {
-        self.places[at].generation << PLACE_BITS | at as u64
+        self.slots.generation(at) << SLOT_BITS | at as u64
     }
 
     fn get(&mut self, id: ConnectionId) -> Option<(usize, &mut Connection)> {
-        let at = (id & ((1 << PLACE_BITS) - 1)) as usize;
-        let place = self.places.get_mut(at)?;
-        let connection = place.connection.as_deref_mut()?;
-        (place.generation == id >> PLACE_BITS).then_some((at, connection))
-    }
-
-    pub(crate) fn at(&mut self, at: usize) -> Option<&mut Connection> {
-        self.places.get_mut(at)?.connection.as_deref_mut()
-    }
-
-    pub(crate) fn mark_ready(&mut self, at: usize) {
-        if let Some(connection) = self.places[at].connection.as_mut()
-            && !std::mem::replace(&mut connection.is_queued, true)
-        {
-            self.ready.push(at);
-        }
+        let at = (id & ((1 << SLOT_BITS) - 1)) as usize;
+        self.slots.get_mut(at)?;
+        let is_current = self.id(at) == id;
+        Some((at, self.slots.get_mut(at).filter(|_| is_current)?))
     }
 
     /// [`close`](Self::close), with a line in the log.
     fn cut(&mut self, id: ConnectionId, reason: &'static str) {
         if let Some((_, connection)) = self.get(id).filter(|(_, it)| !it.is_cut) {
-            cut_off(connection.peer, reason);
+            cut_off(connection.socket.peer, reason);
         }
         self.close(id);
     }
@@ -209,14 +163,16 @@ impl Clients {
         if let Some((at, connection)) = self.get(id) {
             (connection.is_closing, connection.is_cut) = (true, true);
             connection.pending.clear();
-            self.mark_ready(at);
+            self.slots.mark_ready(at);
         }
     }
 
     pub(crate) fn cut_all(&mut self, reason: &'static str, which: impl Fn(&Connection) -> bool) {
-        let all = 0..self.places.len();
-        let which = |at: &usize| self.places[*at].connection.as_deref().is_some_and(&which);
-        let ids: Vec<ConnectionId> = all.filter(which).map(|at| self.id(at)).collect();
+        let chosen = self
+            .slots
+            .iter()
+            .filter(|(_, connection)| which(connection));
+        let ids: Vec<ConnectionId> = chosen.map(|(at, _)| self.id(at)).collect();
         ids.into_iter().for_each(|id| self.cut(id, reason));
     }
 
@@ -228,7 +184,7 @@ impl Clients {
                 if let Some((at, connection)) = self.get(to) {
                     connection.send_event(index, frame);
                     let is_too_slow = connection.unsent() > MAX_UNSENT;
-                    self.mark_ready(at);
+                    self.slots.mark_ready(at);
                     if is_too_slow {
                         self.cut(to, "it does not read its events");
                     }
@@ -247,9 +203,9 @@ impl Clients {
                     // Without a request under way, the client has not closed it, but was silent for too long: it may never read.
                     connection.is_cut = connection.pending.is_empty();
                     if connection.is_cut {
-                        cut_off(connection.peer, EXPIRED);
+                        cut_off(connection.socket.peer, EXPIRED);
                     }
-                    self.mark_ready(at);
+                    self.slots.mark_ready(at);
                 }
             }
             News::Configured(node) => self.servers = node,
@@ -287,7 +243,7 @@ impl Clients {
         let applied = match result {
             Ok(applied) => applied,
             Err(error) => {
-                cut_off_with(connection.peer, "its request has failed", error);
+                cut_off_with(connection.socket.peer, "its request has failed", error);
                 return self.close(id);
             }
         };
@@ -295,7 +251,7 @@ impl Clients {
         if asked.kind != Pending::Update {
             connection.send(reply);
             connection.release_if_idle();
-            return self.mark_ready(at);
+            return self.slots.mark_ready(at);
         }
         match Reply::read(reply) {
             Some((Reply::Send, packet)) => connection.send(packet),
@@ -326,7 +282,7 @@ impl Clients {
             }
             Some((Reply::Expired, _)) => {
                 cut_off(
-                    connection.peer,
+                    connection.socket.peer,
                     "its session is unknown, or its password wrong",
                 );
                 connected(connection, 0, 0);
@@ -342,7 +298,7 @@ impl Clients {
         if let Some((_, connection)) = self.get(id) {
             connection.release_if_idle();
         }
-        self.mark_ready(at);
+        self.slots.mark_ready(at);
     }
 }
 
@@ -376,7 +332,7 @@ pub(crate) fn connected(connection: &mut Connection, session: i64, timeout: i32)
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
-    use net::Stream;
+    use common::event_loop::Socket;
 
     use super::*;
 
@@ -386,17 +342,16 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let addr = listener.local_addr().expect("an address");
         let stream = TcpStream::connect(addr).expect("a connection");
-        let stream = Stream::plain(mio::net::TcpStream::from_std(stream));
+        let socket = Socket::from_std(stream).expect("connected");
         let (mut clients, now) = (Clients::default(), Instant::now());
-        let at = clients.next_place();
-        clients.insert(at, Connection::new(stream, addr));
+        let at = clients.slots.insert(Connection::new(socket));
         let id = clients.id(at);
         let event = |name: &[u8]| News::Event {
             to: id,
             frame: name.to_vec(),
         };
         let ask = |clients: &mut Clients, kind| {
-            let connection = clients.at(at).expect("connected");
+            let connection = clients.slots.get_mut(at).expect("connected");
             connection.pending.push_back(Asked {
                 kind,
                 operation: 0,
@@ -405,8 +360,8 @@ mod tests {
             });
         };
         let sent = |clients: &mut Clients| {
-            let connection = clients.at(at).expect("connected");
-            String::from_utf8(std::mem::take(&mut connection.out)).expect("text")
+            let connection = clients.slots.get_mut(at).expect("connected");
+            String::from_utf8(std::mem::take(&mut connection.socket.out)).expect("text")
         };
         ask(&mut clients, Pending::Query);
         ask(&mut clients, Pending::Query);

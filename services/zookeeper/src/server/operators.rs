@@ -98,7 +98,7 @@ impl Server {
                 Ok(Taken::Yes)
             }
             Err(ReadError::Busy) => {
-                self.refused.push(at);
+                self.clients.slots.retry_later(at);
                 Ok(Taken::Later)
             }
             Err(_) => Err(Malformed),
@@ -119,7 +119,7 @@ impl Server {
 
 /// The connection is closed after the text.
 fn end_with(connection: &mut Connection, text: String) -> Taken {
-    connection.out.extend(text.into_bytes());
+    connection.socket.out.extend(text.into_bytes());
     connection.is_closing = true;
     Taken::Yes
 }

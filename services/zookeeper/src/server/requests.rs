@@ -63,7 +63,7 @@ impl Server {
             let most = self.config.max_request;
             let reason = "its request is longer than jute.maxbuffer";
             cut_off_with(
-                connection.peer,
+                connection.socket.peer,
                 reason,
                 format_args!("{len} bytes, the limit is {most}"),
             );
@@ -93,7 +93,7 @@ impl Server {
     ) -> Result<Taken, Malformed> {
         if !self.node.is_member() {
             // Its state says nothing about the ensemble's. The client tries another server.
-            cut_off(connection.peer, NO_MEMBER);
+            cut_off(connection.socket.peer, NO_MEMBER);
             connection.is_closing = true;
             return Ok(Taken::Yes);
         }
@@ -184,7 +184,11 @@ impl Server {
                 let taken = refuse(connection, number, Code::UNIMPLEMENTED);
                 connection.is_closing = matches!(taken, Taken::Yes);
                 if connection.is_closing {
-                    cut_off_with(connection.peer, "its operation is unknown", operation);
+                    cut_off_with(
+                        connection.socket.peer,
+                        "its operation is unknown",
+                        operation,
+                    );
                 }
                 Ok(taken)
             }
@@ -227,9 +231,9 @@ impl Server {
         if is_alone || seen > known {
             // The client tries another server: this one serves nobody, or would show it an earlier state.
             match is_alone {
-                true => cut_off(connection.peer, NO_LEADER),
+                true => cut_off(connection.socket.peer, NO_LEADER),
                 false => cut_off_with(
-                    connection.peer,
+                    connection.socket.peer,
                     "it has seen a later zxid than this server",
                     format_args!("{seen:#x}, here {known:#x}"),
                 ),
@@ -279,7 +283,7 @@ impl Server {
         );
         let proven = match scheme {
             "digest" => std::str::from_utf8(proof).ok().and_then(acl::digest),
-            "ip" => Some(address(connection.peer)),
+            "ip" => Some(address(connection.socket.peer)),
             "x509" => connection.certified(),
             _ => None,
         };
@@ -293,7 +297,7 @@ impl Server {
                 0
             }
             None => {
-                cut_off(connection.peer, "its authentication has failed");
+                cut_off(connection.socket.peer, "its authentication has failed");
                 connection.is_closing = true;
                 Code::AUTH_FAILED.0
             }
@@ -334,7 +338,7 @@ impl Server {
                 Ok(Taken::Yes)
             }
             Err(ProposeError::Busy) => {
-                self.refused.push(at);
+                self.clients.slots.retry_later(at);
                 Ok(Taken::Later)
             }
             Err(_) => Err(Malformed),
@@ -368,7 +372,7 @@ impl Server {
                 Ok(Taken::Yes)
             }
             Err(ReadError::Busy) => {
-                self.refused.push(at);
+                self.clients.slots.retry_later(at);
                 Ok(Taken::Later)
             }
             Err(_) => Err(Malformed),

@@ -1,0 +1,198 @@
+//! One thread that serves thousands of clients. A [`Service`] adds the protocol and talks to the node.
+//!
+//! A turn has these steps, none of which allocates or locks once its lists have grown:
+//!
+//! 1. The service delivers the node's answers to their connections.
+//! 2. The loop polls the sockets. It sleeps there only if it has been idle for a moment.
+//! 3. It accepts new clients.
+//! 4. The service reads, submits and writes once for each connection that is ready, or whose retry is due.
+//!
+//! Events are edge-triggered. [`Socket`] and [`Listener`] remember them until a call to the system has used them up.
+
+mod listener;
+mod service;
+mod slots;
+mod socket;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use mio::{Events, Poll, Token};
+
+pub use self::listener::Listener;
+use self::listener::{Acceptor, FIRST_LISTENER};
+pub use self::service::{Service, Turn};
+pub use self::slots::Slots;
+pub use self::socket::Socket;
+use crate::clients;
+
+const WAKER: Token = Token(usize::MAX);
+/// After work, the loop keeps polling for this long before it sleeps: waking a sleeping core takes tens of microseconds.
+const SPIN_TIME: Duration = Duration::from_micros(50);
+/// Interval between retries of requests that the node refused.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+/// Bytes read from a client at once.
+const READ_BYTES: usize = 64 << 10;
+const MAX_EVENTS_PER_TURN: usize = 1024;
+
+/// Why [`EventLoop::run`] returned.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The flag to stop was set.
+    Requested,
+    /// [`Service::check`] returned this error.
+    Fault(String),
+}
+
+/// Ends the sleep of an [`EventLoop`] from another thread.
+#[derive(Clone, Debug)]
+pub struct Waker(Arc<mio::Waker>);
+
+impl Waker {
+    /// Makes the loop begin a turn.
+    pub fn wake(&self) {
+        let _ = self.0.wake(); // Fails only after the loop is gone.
+    }
+}
+
+/// The poll and the listeners of a server.
+#[derive(Debug)]
+pub struct EventLoop {
+    poll: Poll,
+    events: Events,
+    waker: Waker,
+    acceptor: Acceptor,
+    turn: Turn,
+    /// The ready slots of this turn. It changes places with the list in [`Slots`], so both keep their capacity.
+    serving: Vec<usize>,
+}
+
+impl EventLoop {
+    /// A loop for the clients of these listeners.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn new(listeners: Vec<Listener>) -> io::Result<Self> {
+        let poll = Poll::new()?;
+        Ok(Self {
+            waker: Waker(Arc::new(mio::Waker::new(poll.registry(), WAKER)?)),
+            acceptor: Acceptor::new(listeners, poll.registry())?,
+            poll,
+            events: Events::with_capacity(MAX_EVENTS_PER_TURN),
+            turn: Turn {
+                now: Instant::now(),
+                buffer: vec![0; READ_BYTES].into(),
+            },
+            serving: Vec::new(),
+        })
+    }
+
+    /// For the threads that produce answers.
+    pub fn waker(&self) -> Waker {
+        self.waker.clone()
+    }
+
+    /// Serves clients until `stop` is set or the node fails.
+    ///
+    /// # Errors
+    /// The poll has failed.
+    pub fn run<S: Service>(&mut self, service: &mut S, stop: &AtomicBool) -> io::Result<Exit> {
+        let [mut last_work, mut last_retry, mut last_check] = [Instant::now(); 3];
+        loop {
+            let delivered = service.deliver();
+            self.poll(service, delivered > 0 || last_work.elapsed() < SPIN_TIME)?;
+            let now = Instant::now();
+            self.turn.now = now;
+            let slots = service.slots();
+            // Retries do not count as work: without a leader, the loop sleeps between them.
+            let mut work = slots.ready_count();
+            // They come before new requests, which would otherwise take the room that an answer has made.
+            if slots.has_retries()
+                && (S::RETRIES_IN_EVERY_TURN || delivered > 0 || now - last_retry >= RETRY_INTERVAL)
+            {
+                last_retry = now;
+                slots.mark_retries_ready();
+            }
+            work += self.handle_events(slots);
+            work += (self.acceptor).accept(service, self.poll.registry(), &mut self.turn.buffer);
+            self.serve_ready(service);
+            if service.expects_work(work > 0) || delivered > 0 {
+                last_work = Instant::now();
+            } else if work == 0 {
+                std::thread::yield_now();
+            }
+            if now - last_check >= S::CHECK_INTERVAL {
+                last_check = now;
+                self.acceptor.resume();
+                if let Err(fault) = service.check() {
+                    return Ok(Exit::Fault(fault));
+                }
+                if stop.load(Ordering::Relaxed) {
+                    return Ok(Exit::Requested);
+                }
+            }
+        }
+    }
+
+    fn poll<S: Service>(&mut self, service: &mut S, is_spinning: bool) -> io::Result<()> {
+        let slots = service.slots();
+        let mut polled = Ok(());
+        self.events.clear();
+        if is_spinning || slots.ready_count() > 0 || self.acceptor.has_work(slots.len()) {
+            polled = self.poll.poll(&mut self.events, Some(Duration::ZERO));
+        } else {
+            let timeout = match slots.has_retries() {
+                true => RETRY_INTERVAL,
+                false => S::CHECK_INTERVAL,
+            };
+            service.sleep(|| polled = self.poll.poll(&mut self.events, Some(timeout)));
+        }
+        match polled {
+            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
+            other => other,
+        }
+    }
+
+    /// Returns the number of events.
+    fn handle_events<C: AsMut<Socket>>(&mut self, slots: &mut Slots<C>) -> usize {
+        let mut count = 0;
+        for event in &self.events {
+            count += 1;
+            match event.token() {
+                WAKER => {}
+                Token(at @ FIRST_LISTENER..) => self.acceptor.mark_ready(at - FIRST_LISTENER),
+                Token(slot) => {
+                    if let Some(connection) = slots.get_mut(slot) {
+                        connection.as_mut().note(event);
+                        slots.mark_ready(slot);
+                    }
+                }
+            }
+        }
+        count
+    }
+
+    fn serve_ready<S: Service>(&mut self, service: &mut S) {
+        service.slots().swap_ready(&mut self.serving);
+        for slot in self.serving.drain(..) {
+            let Some(mut connection) = service.slots().take_ready(slot) else {
+                continue;
+            };
+            let served = service.serve(&mut connection, slot, &mut self.turn);
+            if let Err(error) = &served {
+                clients::failed((*connection).as_mut().peer, error);
+            }
+            if let Ok(true) = served {
+                service.slots().put_back(slot, connection);
+            } else {
+                service.closed(&connection, slot);
+                service.slots().release(slot); // Closing the socket also removes it from the poll.
+            }
+            service.served();
+        }
+    }
+}
