@@ -82,7 +82,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "clients monitor properties queue secrets",
+            "clients monitor properties queue secrets start",
             "event_loop log process",
         ],
         exceptions: &[],

@@ -6,6 +6,7 @@
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
+//! - [`start`]: opens the port for them, and waits for the server's own names.
 //! - [`properties`]: reads Java's properties files.
 
 #![warn(unreachable_pub)]
@@ -18,3 +19,4 @@ pub mod process;
 pub mod properties;
 mod queue;
 pub mod secrets;
+pub mod start;

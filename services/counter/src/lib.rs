@@ -40,7 +40,7 @@ use std::io::Write;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -49,6 +49,7 @@ use common::log::{Log, LogOptions};
 use common::monitor::{Endpoint, Monitor, MonitorOptions};
 use common::process;
 use common::secrets::Secrets;
+use common::start::{open_endpoint, wait_for_names};
 use ringraft::session::{SessionLimits, SessionMetrics, Sessions};
 use ringraft::{Config, Flush, Lease, Member, Node, NodeId, StartError, StartOptions, Threads};
 use tracing::Level;
@@ -348,10 +349,10 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
     access.add_to(&mut secrets);
     let _watcher = secrets.watch()?;
     let clients_at = args.listen_clients.as_ref().unwrap_or(&own.client);
-    for addr in [args.listen.as_ref().unwrap_or(&own.raft), clients_at] {
-        if net::wait_for_own_address(&[addr], || stop.load(Ordering::Relaxed)).is_none() {
-            return Ok(());
-        }
+    let peers_at = args.listen.as_ref().unwrap_or(&own.raft);
+    let metrics = open_endpoint(args.metrics.addr(), &stop)?;
+    if !wait_for_names([peers_at, clients_at], &stop) {
+        return Ok(());
     }
     let client_addr = clients_at
         .to_socket_addrs()
@@ -364,7 +365,6 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
         max_entry_bytes: config.group.max_entry_bytes,
     };
     let guard = config.host.guard.clone();
-    let metrics = args.metrics.addr().map(Endpoint::start).transpose()?;
     let Some((node, sessions)) = start(config, args, &stop, log)? else {
         return Ok(());
     };

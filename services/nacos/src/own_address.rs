@@ -5,6 +5,9 @@
 //! 3. if it listens on all addresses: the only one, or else the only one with an address of this machine
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use common::start::wait_for_names;
 
 use crate::options::{Address, OWN_HOST_KEYS, Options, Server, bracketed};
 
@@ -17,11 +20,11 @@ pub(crate) struct Listening {
 }
 
 /// Finds the server's line, and waits for the names on which it is to listen. Afterwards `options.listen` identifies that line, so
-/// only the result says where to listen. `None`: `is_stopped` became true meanwhile.
+/// only the result says where to listen. `None`: `stop` was set meanwhile.
 pub(crate) fn settle(
     options: &mut Options,
     named: Option<&str>,
-    is_stopped: impl Fn() -> bool,
+    stop: &AtomicBool,
 ) -> Result<Option<Listening>, String> {
     let mut listen = options.listen.clone();
     let is_wildcard = ip(&listen.host).is_some_and(|ip| ip.is_unspecified());
@@ -53,7 +56,7 @@ pub(crate) fn settle(
             .map(|it| it.clients.to_string())
             .collect();
         let addrs: Vec<&str> = addrs.iter().map(String::as_str).collect();
-        match net::wait_for_own_address(&addrs, &is_stopped).as_deref() {
+        match net::wait_for_own_address(&addrs, || stop.load(Ordering::Relaxed)).as_deref() {
             None => return Ok(None),
             Some([own]) => {
                 found = same_port(options)
@@ -83,11 +86,7 @@ pub(crate) fn settle(
     });
     let clients = listen.to_string();
     let addrs = [&clients, peers.as_ref().unwrap_or(&own.member().addr)].map(String::clone);
-    let has_waited = |addr: &String| net::wait_for_own_address(&[addr], &is_stopped).is_some();
-    Ok(addrs
-        .iter()
-        .all(has_waited)
-        .then_some(Listening { clients, peers }))
+    Ok(wait_for_names(addrs, stop).then_some(Listening { clients, peers }))
 }
 
 fn same_port(options: &Options) -> impl Iterator<Item = &Server> {
@@ -124,7 +123,7 @@ mod tests {
             ..Options::default()
         };
         options.set_servers(list.split(' '))?;
-        let listening = settle(&mut options, named, || true)?.expect("it does not wait");
+        let listening = settle(&mut options, named, &true.into())?.expect("it does not wait");
         Ok((options.own()?.id, listening.clients, listening.peers))
     }
 

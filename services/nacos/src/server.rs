@@ -9,6 +9,7 @@ use axum::Router;
 use axum::middleware;
 use common::monitor::{self, Endpoint, Monitor};
 use common::secrets::Secrets;
+use common::start::open_endpoint;
 use common::{clients, process, properties};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
@@ -101,16 +102,13 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
         secrets.add_tls(tls);
     }
     let _watcher = secrets.watch()?;
-    let is_stopped = || stop.load(Ordering::Relaxed);
-    let Some(listening) = own_address::settle(options, setup.server_ip.as_deref(), is_stopped)?
-    else {
+    let metrics = open_endpoint(setup.metrics_addr.as_deref(), &stop)?;
+    let Some(listening) = own_address::settle(options, setup.server_ip.as_deref(), &stop)? else {
         return Ok(());
     };
     for option in &options.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }
-    let metrics = setup.metrics_addr.as_deref().map(Endpoint::start);
-    let metrics = metrics.transpose().map_err(|error| error.to_string())?;
     let mut servers = ids::at_start(options, &options.own()?);
     while let Some(revised) = run(setup, &listening, servers, metrics.as_ref(), &stop)? {
         tracing::info!("starting again: the listed servers have other ids than this one assumed");

@@ -29,6 +29,7 @@ use common::event_loop::{EventLoop, Exit, Listener};
 use common::monitor::{Endpoint, Monitor};
 use common::process;
 use common::secrets::Secrets;
+use common::start::open_endpoint;
 use net::TlsServer;
 
 pub use config::{Config, PeerTls, Setup};
@@ -66,22 +67,27 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
             config.data_dir.display()
         ));
     }
+    let metrics = open_endpoint(own_address::metrics_addr(config).as_deref(), stop)?;
     let Some(setup) = own_address::settle(setup, stop)? else {
         return Ok(());
     };
     let shared = Shared::default();
-    run(setup, Machine::new(shared.clone()), shared, stop)
+    run(setup, Machine::new(shared.clone()), shared, metrics, stop)
 }
 
-fn run(setup: Setup, machine: Machine, shared: Shared, stop: &AtomicBool) -> Result<(), String> {
+fn run(
+    setup: Setup,
+    machine: Machine,
+    shared: Shared,
+    metrics: Option<Endpoint>,
+    stop: &AtomicBool,
+) -> Result<(), String> {
     let config = &setup.config;
     let guard = config.peer_guard()?;
     let mut secrets = Secrets::new(&guard);
     let client_tls = config.tls.as_ref().map(|tls| tls.load_into(&mut secrets));
     let client_tls = client_tls.transpose()?;
     let _watcher = secrets.watch()?;
-    let metrics = config.metrics_addr.as_deref().map(Endpoint::start);
-    let metrics = metrics.transpose().map_err(|error| error.to_string())?;
     let mut listening = Vec::new();
     listening.extend(config.client_addr.as_ref().map(|addr| (addr, None)));
     if let Some(tls) = &config.tls {

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use common::start::wait_for_names;
 use net::Net;
 use ringraft::admin::{Answer, Client, Command, Request};
 use ringraft::{Guard, StoredNode};
@@ -54,31 +55,35 @@ pub(crate) fn settle(mut setup: Setup, stop: &AtomicBool) -> Result<Option<Setup
             listening.push(config.servers[at].addr.clone());
         }
         if is_ipv6(&config.servers[at].addr) {
-            accept_ipv6(config);
+            let secure = config.tls.as_mut().map(|tls| &mut tls.addr);
+            let addrs = [
+                config.client_addr.as_mut(),
+                secure,
+                config.admin_addr.as_mut(),
+            ];
+            addrs.into_iter().flatten().for_each(accept_ipv6);
         }
     }
     listening.extend(config.client_addr.clone());
     listening.extend(config.tls.as_ref().map(|tls| tls.addr.clone()));
-    let is_stopped = || stop.load(Ordering::Relaxed);
-    let has_waited = |addr: &String| net::wait_for_own_address(&[addr], is_stopped).is_some();
-    Ok(listening.iter().all(has_waited).then_some(setup))
+    Ok(wait_for_names(listening, stop).then_some(setup))
+}
+
+/// Where the server answers probes. It listens there before it knows its own address, so the other lines stand in for a wildcard.
+pub(crate) fn metrics_addr(config: &Config) -> Option<String> {
+    let mut addr = config.metrics_addr.clone()?;
+    let has_wildcard = config.servers.iter().any(|line| is_wildcard(&line.addr));
+    let mut lines = config.servers.iter();
+    if lines.any(|line| (has_wildcard || line.id == config.id) && is_ipv6(&line.addr)) {
+        accept_ipv6(&mut addr);
+    }
+    Some(addr)
 }
 
 /// In Java `0.0.0.0` includes IPv6, and the files of an ensemble on IPv6 rely on that.
-fn accept_ipv6(config: &mut Config) {
-    let secure = config.tls.as_mut().map(|tls| &mut tls.addr);
-    let others = [
-        &mut config.client_addr,
-        &mut config.admin_addr,
-        &mut config.metrics_addr,
-    ];
-    for addr in others.into_iter().flatten().chain(secure) {
-        if let Some(port) = addr
-            .strip_prefix("0.0.0.0:")
-            .and_then(|port| port.parse().ok())
-        {
-            *addr = net::all_addresses(port).to_string();
-        }
+fn accept_ipv6(addr: &mut String) {
+    if let Some(Ok(port)) = addr.strip_prefix("0.0.0.0:").map(str::parse) {
+        *addr = net::all_addresses(port).to_string();
     }
 }
 
@@ -262,6 +267,29 @@ mod tests {
         let setup = settled("server.1=[::]:2888:3888;2181", false);
         assert_eq!(setup.config.servers[0].text, "127.0.0.1:2888:3888;2181");
         assert_eq!(setup.wildcard_port, Some(2888));
+    }
+
+    #[test]
+    fn probes_are_answered_on_ipv6_if_the_own_address_may_be_there() {
+        for (own, other, has_ipv6) in [
+            ("[fd00::1]", "b", true),
+            ("0.0.0.0", "[fd00::2]", true),
+            ("0.0.0.0", "b", false),
+            ("a", "[fd00::2]", false),
+        ] {
+            let line =
+                |(id, host)| ServerLine::parse(&format!("server.{id}={host}:1:2")).expect(host);
+            let config = Config {
+                servers: [(1, own), (2, other)].map(line).into(),
+                metrics_addr: Some("0.0.0.0:7000".into()),
+                ..Config::alone("unused", "0.0.0.0:2181")
+            };
+            let expected = match has_ipv6 {
+                true => Some(net::all_addresses(7000).to_string()),
+                false => config.metrics_addr.clone(),
+            };
+            assert_eq!(metrics_addr(&config), expected, "{own} {other}");
+        }
     }
 
     #[test]

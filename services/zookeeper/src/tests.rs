@@ -79,7 +79,7 @@ fn a_server_with_another_state_stops_and_the_others_go_on() {
             tree.update(change, &update, &mut Vec::new())
                 .expect("a change");
         }
-        let ended = crate::run(config.into(), machine, shared, &stop);
+        let ended = crate::run(config.into(), machine, shared, None, &stop);
         has_failed.fetch_or(with_difference, Ordering::Relaxed);
         ended
     };

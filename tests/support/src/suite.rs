@@ -29,6 +29,7 @@ macro_rules! server_suite {
             systemd_hears_of_start_and_stop_and_open_files_are_raised
             certificates_are_replaced_with_and_without_a_signal
             without_its_peers_a_server_lives_is_not_ready_and_says_why
+            a_server_lives_while_it_waits_for_its_own_name
         );
     };
     ($program:expr => $($test:ident)*) => {
@@ -47,6 +48,8 @@ pub struct Program {
 /// Files and loopback ports for a server.
 pub struct Places {
     pub dir: PathBuf,
+    /// The host of all members.
+    pub host: &'static str,
     /// For each member, the port for clients and that for peers. Only the first member runs.
     pub members: Vec<(u16, u16)>,
     /// With TLS for clients and peers: a PEM file with key and certificate, and one with the authority.
@@ -77,6 +80,7 @@ impl Server {
         let (processes, mut ports) = (Processes::new(), Ports::claim());
         let places = Places {
             dir: processes.path(""),
+            host: "127.0.0.1",
             members: (0..members).map(|_| (ports.next(), ports.next())).collect(),
             tls: None,
         };
@@ -323,4 +327,15 @@ pub fn without_its_peers_a_server_lives_is_not_ready_and_says_why(program: &Prog
     server.offend(program.bad_request.0);
     server.until_logged("WARN");
     server.until_logged(program.bad_request.1);
+}
+
+pub fn a_server_lives_while_it_waits_for_its_own_name(program: &Program) {
+    let mut server = Server::prepare(1);
+    // The C library resolves this name to 203.0.113.1 without a name server. Nothing is sent there: the server has no peers.
+    server.places.host = "0xcb007101";
+    server.processes.start(0, &mut server.command(program));
+    server.until_logged("own name does not resolve to this machine yet");
+    assert_eq!(server.get("/healthz"), Some((200, "ok\n".into())));
+    assert_eq!(server.get("/readyz").map(|(status, _)| status), Some(503));
+    server.stop(Signal::TERM);
 }

@@ -9,10 +9,10 @@ test_support::server_suite!(Program {
 });
 
 fn arguments(places: &Places) -> Vec<String> {
+    let host = places.host;
     let members = (1..).zip(&places.members);
-    let members = members.map(|(id, (clients, peers))| {
-        format!("--members={id}=127.0.0.1:{peers}/127.0.0.1:{clients}")
-    });
+    let members = members
+        .map(|(id, (clients, peers))| format!("--members={id}={host}:{peers}/{host}:{clients}"));
     let data = format!("--data={}", places.dir.join("data").display());
     let own = ["serve", "--id=1", "--segment-mib=4", &data].map(String::from);
     own.into_iter()

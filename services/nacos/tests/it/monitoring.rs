@@ -15,11 +15,11 @@ test_support::server_suite!(Program {
 });
 
 fn arguments(places: &Places) -> Vec<String> {
-    let servers = places.members.iter();
+    let (host, servers) = (places.host, places.members.iter());
     let servers =
-        servers.map(|(clients, peers)| format!("--servers=127.0.0.1:{clients}?raft_port={peers}"));
+        servers.map(|(clients, peers)| format!("--servers={host}:{clients}?raft_port={peers}"));
     let own = [
-        format!("--listen=127.0.0.1:{}", places.members[0].0),
+        format!("--listen={host}:{}", places.members[0].0),
         format!("--data={}", places.dir.join("data").display()),
     ];
     servers.chain(own).chain(places.tls_options()).collect()

@@ -14,7 +14,7 @@ fn arguments(places: &Places) -> Vec<String> {
     let (dir, port) = (places.dir.display(), places.members[0].0);
     let mut text = format!("dataDir={dir}\nadmin.enableServer=false\n");
     for (id, (_, peers)) in (1..).zip(&places.members) {
-        text += &format!("server.{id}=127.0.0.1:{peers}:1\n");
+        text += &format!("server.{id}={}:{peers}:1\n", places.host);
     }
     text += &match &places.tls {
         None => format!("clientPort={port}\nclientPortAddress=127.0.0.1\n"),
