@@ -301,8 +301,7 @@ impl Config {
 
     fn from_options(mut options: Options) -> Result<Self, String> {
         let mut config = Self::alone("", "");
-        let data_dir = options.take("dataDir").ok_or("dataDir is missing")?;
-        config.data_dir = data_dir.into();
+        config.data_dir = options.require("dataDir")?.into();
         config.client_addr = options.addr("clientPort", "clientPortAddress", None)?;
         config.tls = Self::tls(&mut options)?;
         config.peer_tls = PeerTls::from_options(&mut options)?;
@@ -476,6 +475,15 @@ impl Options {
 
     fn take_or(&mut self, key: &str, default: &str) -> String {
         self.take(key).unwrap_or_else(|| default.into())
+    }
+
+    fn require(&mut self, key: &str) -> Result<String, String> {
+        self.take(key).ok_or_else(|| {
+            match self.0.keys().find(|other| other.eq_ignore_ascii_case(key)) {
+                Some(other) => format!("{other:?} is no option; write {key}"),
+                None => format!("{key} is missing"),
+            }
+        })
     }
 
     /// `true` or `false`, in any case. Another value is refused, and so is another spelling of the name unless it says `false`: neither
@@ -683,6 +691,7 @@ mod tests {
     fn what_is_wrong_is_named() {
         for (text, says) in [
             ("clientPort=1", "dataDir is missing"),
+            ("datadir=DIR", "\"datadir\" is no option; write dataDir"),
             ("dataDir=DIR", "clientPort is missing"),
             (
                 "dataDir=DIR\nclientPort=x",
