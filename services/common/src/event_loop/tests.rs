@@ -17,6 +17,9 @@ struct Shared {
     has_fault: AtomicBool,
     /// Input waits, as if the node had no room for it.
     is_busy: AtomicBool,
+    /// The loop waits before its next sleep, and says so.
+    is_held: AtomicBool,
+    is_waiting: AtomicBool,
     refusals: AtomicUsize,
     sleeps: AtomicUsize,
     closed: AtomicUsize,
@@ -64,6 +67,10 @@ impl<const CHECK_MS: u64> Service for Echo<CHECK_MS> {
 
     fn sleep(&mut self, sleep: impl FnOnce()) {
         self.shared.sleeps.fetch_add(1, SeqCst);
+        if self.shared.is_held.load(SeqCst) {
+            self.shared.is_waiting.store(true, SeqCst);
+            until(|| !self.shared.is_held.load(SeqCst));
+        }
         sleep();
     }
 
@@ -198,15 +205,19 @@ fn more_clients_than_a_turn_accepts_need_no_further_event() {
 
 #[test]
 fn the_end_of_a_stream_that_arrives_with_its_last_bytes_is_noticed() {
-    let mut client = None;
-    // The short read of the bytes uses up the only event.
-    Server::start::<3_600_000>(1, |addr| {
-        let client = client.insert(connect(addr));
-        client.write_all(b"last").expect("sent");
-        client.shutdown(Shutdown::Write).expect("connected");
-    });
-    let received = io::read_to_string(client.expect("connected"));
-    assert_eq!(received.expect("it is closed in order"), "000last");
+    let server = Server::without_checks(1);
+    let (mut client, shared) = (server.greeted(0, "000"), &server.shared);
+    shared.is_held.store(true, SeqCst);
+    server.waker.wake();
+    until(|| shared.is_waiting.load(SeqCst));
+    // One event reports both, and the read of the bytes is short.
+    client.write_all(b"last").expect("sent");
+    client.shutdown(Shutdown::Write).expect("connected");
+    shared.is_held.store(false, SeqCst);
+    assert_eq!(
+        io::read_to_string(client).expect("it is closed in order"),
+        "last"
+    );
 }
 
 #[test]
