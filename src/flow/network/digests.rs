@@ -2,16 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
-use net::Lane;
-
 use crate::error::Fault;
 use crate::flow::network::comparison::{Comparison, Finding};
-use crate::flow::network::link::{Link, Outgoing};
+use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
 use crate::types::Index;
 use crate::util::log_limiter::LogLimiter;
 use crate::wire::digest::{self, DIGEST, DigestMessage};
-use crate::wire::level::Level;
 
 #[derive(Debug, Default)]
 pub(super) struct DigestExchange {
@@ -89,17 +86,8 @@ impl DigestExchange {
             self.conclude(shared, finding);
         }
         for (to, message) in std::mem::take(&mut self.comparison().outgoing) {
-            if shared.levels.of(to) >= Level::LIFE_CYCLE {
-                // If it is lost, the next comparison may succeed.
-                let _ = link.send(Outgoing {
-                    to,
-                    group: shared.group,
-                    lane: Lane::Small,
-                    kind: DIGEST,
-                    head: digest::encode(message).as_ref(),
-                    body: None,
-                });
-            }
+            // If it is lost, the next comparison may succeed.
+            link.offer(shared, to, DIGEST, digest::encode(message).as_ref());
         }
         self.has_work = false;
         1

@@ -7,6 +7,8 @@ use storage::Membership;
 
 use crate::flow::network::body::Body;
 use crate::flow::network::presence::GroupEvent;
+use crate::flow::shared::Shared;
+use crate::wire::level::Level;
 use crate::wire::presence::Announcement;
 
 /// A frame on its way out.
@@ -61,6 +63,19 @@ pub(crate) enum LinkEvent<'a> {
 pub(crate) trait Link {
     /// Queues a frame. Records of the log carry their own checksums; any other body is covered by the frame's.
     fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError>;
+    /// Queues a small frame of `Level::LIFE_CYCLE` that may get lost, unless the peer cannot read it.
+    fn offer(&mut self, shared: &Shared, to: u64, kind: u8, head: &[u8]) {
+        if shared.levels.of(to) >= Level::LIFE_CYCLE {
+            let _ = self.send(Outgoing {
+                to,
+                group: shared.group,
+                lane: Lane::Small,
+                kind,
+                head,
+                body: None,
+            });
+        }
+    }
     /// The group, which is the only one of its host, belongs to this cluster, and shows nodes of others this note. Nothing to do for a
     /// link within one cluster.
     fn introduce(&mut self, _cluster: u64, _note: Vec<u8>) {}

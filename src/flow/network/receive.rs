@@ -198,7 +198,7 @@ impl Inbound {
                 message: message @ Message::Append(append),
                 attached,
             }) => {
-                self.term_check.on_append(peer, append.term, log);
+                self.term_check.on_append(peer, &append, log);
                 if append.last > append.prev_index {
                     self.append(peer, append, body);
                 } else {

@@ -3,30 +3,31 @@
 //!
 //! ```text
 //!  follower                                        leader
-//!    │  the first append of a term or a connection   │
+//!    │  the first append that fits the log           │
 //!    │◀──────────────────────────────────────────────┤
-//!    │  the mark of the first entry of its last term │
+//!    │  from there on, the first mark of each term   │
 //!    ├──────────────────────────────────────────────▶│  looks for its own first entry of that term, from that index on
 //!    │  the mark of that entry, if it is another one │
 //!    │◀──────────────────────────────────────────────┤
 //!    │  is excluded if it has another entry there    │
 //! ```
 //!
-//! Appends do not wait for the check, and a lost message is not repeated. Only the follower's last term is compared, and only if the leader
-//! has not compacted it. Any other difference shows only in the digests.
+//! The check runs once for each term and connection. It covers the entry that the append follows, and the later ones, which the follower
+//! keeps if they have the leader's terms. Equal entries have equal predecessors.
+//!
+//! Appends do not wait for the check, and a lost message is not repeated. A difference in compacted entries shows only in the digests.
 
-use net::Lane;
 use storage::{Reader, record};
 
-use crate::flow::network::link::{Link, Outgoing};
+use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
+use crate::raft::Append;
 use crate::types::Index;
 use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
-use crate::wire::level::Level;
 
 #[derive(Debug, Default)]
 pub(super) struct TermCheck {
-    /// The highest term of an append.
+    /// The highest term of an append that has fitted.
     term: u64,
     /// Its sender; 0 if that one has connected anew since.
     leader: u64,
@@ -41,21 +42,26 @@ impl TermCheck {
         }
     }
 
-    /// An append has arrived. Call this before the consensus stage gets it, which gives the log another last term.
+    /// An append has arrived. Call this before the consensus stage gets it, which may replace entries.
     #[inline]
-    pub(super) fn on_append(&mut self, peer: u64, term: u64, log: &Reader) {
-        if (term, peer) != (self.term, self.leader) && self.term <= term {
-            self.ask(peer, term, log);
+    pub(super) fn on_append(&mut self, peer: u64, append: &Append, log: &Reader) {
+        if (append.term, peer) != (self.term, self.leader) && self.term <= append.term {
+            self.ask(peer, append, log);
         }
     }
 
     #[cold]
-    fn ask(&mut self, leader: u64, term: u64, log: &Reader) {
-        (self.term, self.leader) = (term, leader);
-        let last = mark_at(log, log.written());
-        let first = last.and_then(|last| first_of_term(log, last.term, 1));
-        let question = first.map(|mark| (leader, MarkMessage { mark, asks: true }));
-        self.outgoing.extend(question);
+    fn ask(&mut self, leader: u64, append: &Append, log: &Reader) {
+        let from = append.prev_index;
+        let differs = |mark: EntryMark| mark.term != append.prev_term;
+        if log.written() < from || mark_at(log, from).is_some_and(differs) {
+            return;
+        }
+        (self.term, self.leader) = (append.term, leader);
+        let next = |mark: &EntryMark| first_from(log, mark.term + 1, mark.index);
+        let marks = std::iter::successors(first_from(log, 0, from), next);
+        let questions = marks.map(|mark| (leader, MarkMessage { mark, asks: true }));
+        self.outgoing.extend(questions);
     }
 
     /// Takes a question or an answer. Returns the index at which this log contradicts that of the leader of `own_term`.
@@ -67,7 +73,8 @@ impl TermCheck {
         log: &Reader,
     ) -> Option<Index> {
         if asks {
-            let own = first_of_term(log, theirs.term, theirs.index).filter(|own| *own != theirs);
+            let own = first_from(log, theirs.term, theirs.index);
+            let own = own.filter(|own| own.term == theirs.term && *own != theirs);
             let answer = own.map(|mark| (peer, MarkMessage { mark, asks: false }));
             self.outgoing.extend(answer);
             return None;
@@ -86,17 +93,9 @@ impl TermCheck {
     #[cold]
     pub(super) fn send(&mut self, shared: &Shared, link: &mut impl Link) -> usize {
         for (to, message) in std::mem::take(&mut self.outgoing) {
-            if shared.levels.of(to) >= Level::LIFE_CYCLE {
-                // If the connection is down, the next one brings a new check.
-                let _ = link.send(Outgoing {
-                    to,
-                    group: shared.group,
-                    lane: Lane::Small,
-                    kind: ENTRY_MARK,
-                    head: entry_mark::encode(message).as_ref(),
-                    body: None,
-                });
-            }
+            // If the connection is down, the next one brings a new check.
+            let head = entry_mark::encode(message);
+            link.offer(shared, to, ENTRY_MARK, head.as_ref());
         }
         1
     }
@@ -114,8 +113,8 @@ fn mark_at(log: &Reader, index: Index) -> Option<EntryMark> {
     })
 }
 
-/// The first entry of `term` that the log has at or after index `from`.
-fn first_of_term(log: &Reader, term: u64, from: Index) -> Option<EntryMark> {
+/// The first entry of `term` or a later one that the log has at or after index `from`.
+fn first_from(log: &Reader, term: u64, from: Index) -> Option<EntryMark> {
     let (mut low, mut high) = (from, log.written());
     while low < high {
         let middle = low + (high - low) / 2;
@@ -126,7 +125,7 @@ fn first_of_term(log: &Reader, term: u64, from: Index) -> Option<EntryMark> {
             low = middle + 1;
         }
     }
-    mark_at(log, low).filter(|mark| mark.term == term)
+    mark_at(log, low).filter(|mark| term <= mark.term)
 }
 
 #[cfg(test)]
@@ -155,46 +154,68 @@ mod tests {
         log
     }
 
-    /// Node 2 gets an append of node 1 in term 5, and the answer when it is in `term`.
-    fn conflict(follower: &str, leader: &str, term: u64) -> Option<Index> {
+    fn append(term: u64, prev_index: Index, prev_term: u64) -> Append {
+        Append {
+            term,
+            prev_index,
+            prev_term,
+            last: prev_index,
+            commit: 0,
+            round: 0,
+            bytes: 0,
+            runs: Default::default(),
+        }
+    }
+
+    /// Node 2 gets the appends of node 1 in term 5, which go back from its last entry to `prev`. It gets the answers when it is in `term`.
+    fn conflict(follower: &str, leader: &str, prev: Index, term: u64) -> Option<Index> {
         let (own, theirs) = (log_of(follower), log_of(leader));
+        let (own, theirs) = (own.reader(), theirs.reader());
         let (mut follower, mut leader) = (TermCheck::default(), TermCheck::default());
-        follower.on_append(1, 5, &own.reader());
-        let (_, question) = follower.outgoing.pop()?;
-        assert_eq!(leader.receive(2, question, 5, &theirs.reader()), None);
-        let (_, answer) = leader.outgoing.pop()?;
-        follower.receive(1, answer, term, &own.reader())
+        for index in [theirs.written(), prev] {
+            let prev_term = mark_at(&theirs, index).map_or(0, |mark| mark.term);
+            follower.on_append(1, &append(5, index, prev_term), &own);
+        }
+        for (_, question) in std::mem::take(&mut follower.outgoing) {
+            assert_eq!(leader.receive(2, question, 5, &theirs), None);
+        }
+        let mut answers = leader.outgoing.into_iter();
+        answers.find_map(|(_, answer)| follower.receive(1, answer, term, &own))
     }
 
     #[test]
     fn only_other_entries_with_the_same_index_and_term_are_a_conflict() {
-        for (follower, leader, expected) in [
-            ("", "1a 5c", None),
-            ("1a 2a 2a", "1a 2a 5c", None),
-            ("1a 2a", "1a 2a 2a 5c", None),
-            ("1a 2a 2a", "1a 3b 5c", None),
-            ("1a 2a 2a", "1a 2b 2b 5c", Some(2)),
-            ("1a 5a", "1a 5b", Some(2)),
+        for (follower, leader, prev, expected) in [
+            ("", "1a 5c", 0, None),
+            ("1a 2a 2a", "1a 2a 5c", 2, None),
+            ("1a 2a", "1a 2a 2a 5c", 2, None),
+            ("1a 2a 2a", "1a 3b 5c", 1, None),
+            ("1a 2a 2a", "1a 2b 2b 5c", 3, Some(3)),
+            ("1a 2a 2a", "1a 2b 2b 5c", 0, Some(2)),
+            ("1a 5a", "1a 5b", 2, Some(2)),
             // The two runs of term 2 begin at different indexes.
-            ("1a 2a 2a 2a", "1a 1a 2b 5c", Some(3)),
-            ("1a 1a 2a 2a", "1a 2b 2b 5c", Some(3)),
+            ("1a 2a 2a 2a", "1a 1a 2b 5c", 1, Some(3)),
+            ("1a 1a 2a 2a", "1a 2b 2b 5c", 1, Some(3)),
             // They do not overlap, so the leader's entries replace the follower's.
-            ("1a 2a", "1a 1a 2b 5c", None),
+            ("1a 2a", "1a 1a 2b 5c", 1, None),
+            // The follower has later terms, which the leader lacks.
+            ("1a 2a 3a 4a", "1a 2b 5c", 2, Some(2)),
+            ("1a 2a 3a 4a", "1a 2b 5c", 1, Some(2)),
         ] {
-            assert_eq!(conflict(follower, leader, 5), expected, "{follower}");
+            assert_eq!(conflict(follower, leader, prev, 5), expected, "{follower}");
         }
     }
 
     #[test]
     fn the_answer_of_a_deposed_leader_is_no_conflict() {
-        assert_eq!(conflict("1a 2a", "1a 2b 5c", 6), None);
+        assert_eq!(conflict("1a 2a", "1a 2b 5c", 2, 6), None);
     }
 
     #[test]
     fn a_follower_asks_once_for_each_term_and_connection() {
         let (log, mut check) = (log_of("1a"), TermCheck::default());
         let asks = |check: &mut TermCheck, peer, term| {
-            check.on_append(peer, term, &log.reader());
+            check.on_append(peer, &append(term, 1, 1), &log.reader());
             check.outgoing.pop().is_some()
         };
         assert!(asks(&mut check, 1, 2) && !asks(&mut check, 1, 2));
