@@ -5,7 +5,7 @@
 //! | *nodes agree*: all nodes of a history have the same states | a history that is rolled back (`histories.rs`): Raft cannot prevent that |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if the older has the other's node as a member, or the younger as a founder, by id and address | one of them began with a reset, whose operator has to stop the old members; a learner that the older has never reached, and that has joined the younger |
+//! | *one history serves* of two that have met, if the older has the other's node as a member, or the younger as a founder, by id and address | one of them began with a reset, whose operator has to stop the old members; they have different names; a learner that the older has never reached, and that has joined the younger |
 //! | *no healthy node is excluded*: each exclusion has its cause | none |
 //! | *only a changed list changes the members*: on a majority of the voters; a founder counts for the list with which it was created | a change that an administrator has asked for; a reset; the address of a replaced directory |
 //! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
@@ -362,6 +362,8 @@ impl Site<'_> {
             let has = has && (ours < theirs && !is_unreached || has_founded(ours));
             let pair = [ours.min(theirs), ours.max(theirs)];
             let is_new = ours != theirs && !rivals.contains(&pair);
+            let is_named = !one.cluster.is_empty() && !other.cluster.is_empty();
+            let has = has && (!is_named || one.cluster == other.cluster);
             if is_new && has && self.network.have_met(a, b) && counts(a) && counts(b) {
                 rivals.push(pair);
                 trace!(

@@ -176,11 +176,14 @@ impl Site<'_> {
         let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);
         };
-        // No node can know that a voter is down for good, or that its own members are of long ago.
+        // No node can know that a voter is down for good, or has lost its directory at an address that the node does not dial, or that
+        // its own members are of long ago.
         let is_down = |member: &storage::Member| {
             self.servers.get(member.id as usize - 1).is_none_or(|it| {
-                let is_elsewhere = it.dir.history != Some(history) && it.address != member.address;
-                !it.is_on() || is_elsewhere
+                let line = self.servers[at].list.iter().find(|line| line.id == it.id);
+                let is_elsewhere = it.address != member.address
+                    || line.is_some_and(|line| line.addr != it.address);
+                !it.is_on() || is_elsewhere && it.dir.history != Some(history)
             })
         };
         let mut members = self.servers[at].dir.members.members().iter();
