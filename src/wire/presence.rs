@@ -105,7 +105,8 @@ impl fmt::Display for GroupRefusal {
             ),
             Self::Founding { ours, theirs } => write!(
                 f,
-                "the two nodes belong to different groups of this number ({theirs:#x} and {ours:#x}). If its members have been \
+                "the two nodes belong to different groups of this number ({theirs:#x} and {ours:#x}). If a line of the list \
+                 leads to another cluster with the same name, correct it. If the members have been \
                  reset after the loss of a majority, the node from before is out: it can join again, with an empty directory. \
                  If one of them began with a backup (`ringraft restore`), the other began with another backup, or with none: \
                  stop it, move its directory away, and restore the same backup there, with the same list of members. \

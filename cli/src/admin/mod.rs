@@ -194,6 +194,11 @@ fn parse_priority(text: &str) -> Result<Priority, String> {
 pub(crate) fn parse_member(text: &str) -> Result<Member, String> {
     let (id, addr) = text.split_once('=').ok_or("not ID=HOST:PORT")?;
     let id = NodeId(id.parse().map_err(|_| format!("{id:?} is not a node id"))?);
+    if let Some((for_peers, _)) = addr.split_once('/') {
+        return Err(format!(
+            "a member has only its address for peers, without that for clients: write {id}={for_peers}"
+        ));
+    }
     Ok(match addr.strip_suffix(",learner") {
         Some(addr) => Member::learner(id, addr),
         None => Member::voter(id, addr),
