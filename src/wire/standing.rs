@@ -64,6 +64,8 @@ pub(crate) struct Standing {
     pub(crate) address: String,
     /// Its list, if the members follow that. `None` in a note.
     pub(crate) list: Option<Arc<Membership>>,
+    /// The id and the [`address_number`] of each founder of its group. Empty in a note, and if the members were reset.
+    pub(crate) founders: Box<[(u32, u32)]>,
 }
 
 impl Standing {
@@ -108,14 +110,16 @@ impl Standing {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = self.encode_note();
         let list = self.list.as_ref().map_or(Vec::new(), |list| list.encode());
-        for part in [self.address.as_bytes(), &list] {
+        let founders = self.founders.iter().flat_map(|(id, address)| [id, address]);
+        let founders: Vec<u8> = founders.flat_map(|it| it.to_le_bytes()).collect();
+        for part in [self.address.as_bytes(), &list, &founders] {
             out.extend_from_slice(&(part.len() as u16).to_le_bytes());
             out.extend_from_slice(part);
         }
         out
     }
 
-    /// Reads a head or a note. Unknown flags, and bytes after the list, are those of a later version.
+    /// Reads a head or a note. Unknown flags, and bytes after the founders, are those of a later version.
     pub(crate) fn decode(head: &[u8]) -> Result<Self, HeadError> {
         Self::read(&mut Bytes(head)).ok_or(HeadError::Value { kind: STANDING })
     }
@@ -144,6 +148,10 @@ impl Standing {
             [] => None,
             list => Some(Membership::decode(list).ok().filter(is_list)?),
         };
+        let founders = match bytes.0.is_empty() {
+            true => Box::default(),
+            false => read_founders(bytes.take_part()?)?,
+        };
         let is_set = |at: u16| flags >> at & 1 != 0;
         Some(Self {
             founding,
@@ -160,8 +168,18 @@ impl Standing {
             places,
             address: String::from_utf8(address.to_vec()).ok()?,
             list: list.map(Arc::new),
+            founders,
         })
     }
+}
+
+fn read_founders(part: &[u8]) -> Option<Box<[(u32, u32)]>> {
+    let founder = |chunk| {
+        let mut bytes = Bytes(chunk);
+        let id = u32::from_le_bytes(bytes.take()?);
+        Some((id, u32::from_le_bytes(bytes.take()?)))
+    };
+    part.chunks(8).take(MAX_PLACES).map(founder).collect()
 }
 
 /// Whether an operator can have written these members: each is a node, and votes or learns.
@@ -214,6 +232,7 @@ mod tests {
             places: (0..places).map(place).collect(),
             address: "n1:1".into(),
             list: list.ok().map(Arc::new),
+            founders: [(1, 11), (2, 12)].into(),
             ..Standing::default()
         }
     }
@@ -225,8 +244,9 @@ mod tests {
         assert_eq!(Standing::decode(&head).as_ref(), Ok(&standing));
         let longer = [&head[..], b"new part"].concat();
         assert_eq!(Standing::decode(&longer).as_ref(), Ok(&standing));
-        let note_len = standing.encode_note().len();
-        for len in (0..head.len()).filter(|len| *len != note_len) {
+        // A note ends before the address, and the head of an earlier version before the founders.
+        let ends = [standing.encode_note().len(), head.len() - 18];
+        for len in (0..head.len()).filter(|len| !ends.contains(len)) {
             assert!(Standing::decode(&head[..len]).is_err(), "{len} bytes");
         }
     }

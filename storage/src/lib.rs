@@ -85,6 +85,7 @@ pub use decision::Decision;
 pub use env::{Env, SharedDisk};
 pub use error::StorageError;
 pub use files::exclusion::{Exclusion, ExclusionCause};
+pub use files::founders::Founders;
 pub use files::host::{HostDirectory, HostIdentity, groups_in};
 pub use files::identity::{Identity, IdentityFile};
 pub use files::known_peers::KnownPeers;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use ringbuf::Waker;
 use storage::{
-    Dir, Exclusion, ExclusionCause, KnownPeers, Log, OriginFiles, StartList, StorageError,
+    Dir, Exclusion, ExclusionCause, Founders, KnownPeers, Log, OriginFiles, StartList, StorageError,
 };
 
 use crate::flow::handoff::slot::Slot;
@@ -43,6 +43,8 @@ pub(crate) struct Update {
     pub(crate) exclusion: Option<(Exclusion, ExclusionCause)>,
     /// The directory counts as created at this time, like the group that it has joined.
     pub(crate) created_us: Option<NonZeroU64>,
+    /// Those of the group that it has joined.
+    pub(crate) founders: Option<Box<Founders>>,
 }
 
 pub(crate) struct UpdateRequest {
@@ -165,6 +167,9 @@ impl<D: Dir> PeerFiles<D> {
         self.known.record(&update.incarnations)?;
         if let Some(created_us) = update.created_us {
             self.origin.backdate(created_us.get())?;
+        }
+        if let Some(founders) = &update.founders {
+            self.origin.save_founders(founders)?;
         }
         match &update.exclusion {
             Some((exclusion, cause)) => self.origin.exclude(exclusion, *cause),

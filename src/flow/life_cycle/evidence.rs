@@ -5,8 +5,8 @@
 //! | this node | the other node | outcome |
 //! |---|---|---|
 //! | has no entries | is on this node's list, or has this node as a member | this node gives up founding, and waits to join |
-//! | has founded its group | is older, and has this node as a member | this node is excluded |
-//! | has founded its group | is older, and has the id and the address of one of this group's founders | this node is excluded |
+//! | has founded its group, or has joined it with a founder's id and address | is older, and has this node as a member | this node is excluded |
+//! | is of a group that did not begin with a reset | is older, and has the id and the address of one of this group's founders | this node is excluded |
 //! | anything else | | they only refuse each other |
 //!
 //! Both sides compare the same two times of creation, so at most one of them yields, whatever their clocks show. An excluded node tells
@@ -100,8 +100,11 @@ pub(crate) fn judge(own: &Own<'_>, other: &Other<'_>) -> Option<Verdict> {
     // One address may be written in two ways. Then only this node's own dial, by the log, shows that it is the same.
     let is_dialed_by_log = other.was_dialed && ours.places_of(other.id).all(|it| it.is_member);
     let is_in_place = we_have == Has::Member || is_dialed_by_log;
-    let overlaps = they_have == Has::Member || other.is_founder && is_in_place;
-    (own.is_founder && is_comparable && is_older && overlaps).then_some(Verdict::FoundedOver)
+    let place = (own.id as u32, ours.own_address);
+    let has_founders_place = own.is_founder || ours.founders.contains(&place);
+    let overlaps =
+        has_founders_place && they_have == Has::Member || other.is_founder && is_in_place;
+    (is_comparable && is_older && overlaps).then_some(Verdict::FoundedOver)
 }
 
 /// Whether a peer that knows this node with another directory speaks of the same group. Two clusters with one name and the same ids
@@ -262,6 +265,30 @@ mod tests {
             ..own(&ours, true)
         };
         assert_eq!(judge(&own, &other(&theirs)), None);
+    }
+
+    #[test]
+    fn a_node_that_has_joined_stops_only_for_a_founder() {
+        let stops = Some(Verdict::FoundedOver);
+        for (founder, theirs, is_founder, expected) in [
+            ((1, "a"), "1=a", true, stops),
+            ((2, "b"), "1=a 2=b", false, stops),
+            // An administrator of the older group has added this node by mistake.
+            ((3, "c"), "1=a 2=b", false, None),
+        ] {
+            let mut ours = standing("b", "1=a 2=b 3=c", 2, 5);
+            ours.founders = [(founder.0, address_number(founder.1))].into();
+            let theirs = standing("a", theirs, 1, 4);
+            let own = Own {
+                is_founder: false,
+                ..own(&ours, true)
+            };
+            let other = Other {
+                is_founder,
+                ..other(&theirs)
+            };
+            assert_eq!(judge(&own, &other), expected, "{founder:?}");
+        }
     }
 
     #[test]

@@ -233,6 +233,7 @@ impl Inbound {
         } = recorded;
         if let Some(NewGroup::GivenUp { cluster, .. }) = group {
             self.shared.set_cluster(cluster);
+            self.standings.forget_founders();
             (self.own.has_joined, self.outranked) = (true, None);
         }
         if group.is_some() {
@@ -267,14 +268,19 @@ impl Inbound {
 
     pub(super) fn tell_standing(&mut self, link: &mut impl Link) {
         if self.standings.has_work() {
-            self.inherit_age();
+            self.inherit();
             self.standings.tell(link, &self.own, &self.peers);
         }
     }
 
-    fn inherit_age(&mut self) {
-        if let Some(created_us) = self.standings.inherit_age(&self.own, &self.peers) {
+    /// A node that has joined takes the age and the founders of its group from its peers.
+    fn inherit(&mut self) {
+        let (created_us, founders) = self.standings.inherit(&self.own, &self.peers);
+        if let Some(created_us) = created_us {
             self.peers.backdate(created_us);
+        }
+        if let Some(founders) = founders {
+            self.peers.record_founders(founders);
         }
     }
 
@@ -285,7 +291,7 @@ impl Inbound {
         };
         self.set_standing(peer, Some(theirs.clone()));
         self.judge((peer, self.shared.cluster(), false), &theirs);
-        self.inherit_age();
+        self.inherit();
     }
 
     /// A node of another cluster has shown its standing. `from`: its id, its cluster, and whether this node has dialed it.

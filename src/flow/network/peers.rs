@@ -21,7 +21,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use storage::{Exclusion, ExclusionCause, Membership, StorageError};
+use storage::{Exclusion, ExclusionCause, Founders, Membership, StorageError};
 
 use crate::flow::handoff::peer_files::{NewGroup, Update, UpdateRequest};
 use crate::flow::shared::members::may_have;
@@ -133,6 +133,8 @@ pub(crate) struct Peers {
     new_group: Option<NewGroup>,
     /// An earlier time of creation that is not on disk yet.
     created_us: Option<NonZeroU64>,
+    /// The founders of the group, if they are not on disk yet.
+    founders: Option<Box<Founders>>,
     request: Arc<UpdateRequest>,
     /// An update has been requested and not answered.
     is_updating: bool,
@@ -155,6 +157,7 @@ impl Peers {
             group,
             new_group: None,
             created_us: None,
+            founders: None,
             request,
             is_updating: false,
         }
@@ -295,6 +298,12 @@ impl Peers {
         self.update();
     }
 
+    /// Records who has founded the group that this node has joined.
+    pub(super) fn record_founders(&mut self, founders: Founders) {
+        self.founders = Some(Box::new(founders));
+        self.update();
+    }
+
     /// Requests that everything new is recorded, unless an earlier update is still being written.
     fn update(&mut self) {
         let new = self.peers.iter().filter(|peer| !peer.is_recorded);
@@ -303,9 +312,10 @@ impl Peers {
             exclusion: self.exclusion,
             group: self.new_group,
             created_us: self.created_us,
+            founders: self.founders.clone(),
         };
         if !self.is_updating && update != Update::default() {
-            (self.is_updating, self.created_us) = (true, None);
+            (self.is_updating, self.created_us, self.founders) = (true, None, None);
             self.request.send(update);
         }
     }

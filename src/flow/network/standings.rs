@@ -2,21 +2,21 @@
 //! one of them outranks this node (`life_cycle/evidence.rs`).
 //!
 //! A standing goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, or if
-//! they have joined the group and take its age from it. So a host with many groups sends the other founders none when it connects.
+//! they have joined the group and take its age and its founders from it. So a host with many groups sends the other founders none when it connects.
 
 use std::sync::Arc;
 
 use net::{Lane, SendError};
-use storage::{Exclusion, ExclusionCause, Membership};
+use storage::{Exclusion, ExclusionCause, Founders, Membership};
 
-use crate::flow::life_cycle::dialed::{Dialed, place_of};
+use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::life_cycle::evidence::{self, Other, Verdict};
 use crate::flow::network::link::{Link, Outgoing};
 use crate::flow::network::peers::Peers;
 use crate::flow::shared::Shared;
 use crate::flow::shared::members::Own;
 use crate::wire::level::Level;
-use crate::wire::standing::{Place, STANDING, Standing};
+use crate::wire::standing::{STANDING, Standing, address_number};
 
 /// What the start has found out about the node.
 #[derive(Clone, Debug)]
@@ -27,8 +27,8 @@ pub(crate) struct Setup {
     pub(crate) list: Membership,
     /// Stands for that list (`storage::Origin::gave_up_with`).
     pub(crate) list_number: u32,
-    /// The group that its directory was created to found; without members for a node that joins.
-    pub(crate) founded: Membership,
+    /// Of the group that its directory was created to found, or has joined. None if it has not learned them.
+    pub(crate) founders: Founders,
     /// It runs the only group of its host, and so decides which cluster that is.
     pub(crate) has_own_host: bool,
 }
@@ -77,9 +77,7 @@ pub(crate) struct Standings {
     shared: Arc<Shared>,
     own: Standing,
     list_number: u32,
-    /// The founding number of [`Setup::founded`], and its members.
-    founded: u64,
-    founders: Box<[Place]>,
+    founders: Founders,
     has_own_host: bool,
     dialed: Dialed,
     contacts: Vec<Contact>,
@@ -99,8 +97,7 @@ impl Standings {
             shared,
             own: setup.standing,
             list_number: setup.list_number,
-            founded: setup.founded.founding,
-            founders: setup.founded.members().iter().map(place_of).collect(),
+            founders: setup.founders,
             has_own_host: setup.has_own_host,
             contacts: Vec::new(),
             told: None,
@@ -132,6 +129,11 @@ impl Standings {
         self.told = None;
     }
 
+    /// The directory has given up founding, and no longer has them on disk.
+    pub(super) fn forget_founders(&mut self) {
+        self.founders = Founders::default();
+    }
+
     /// Returns false if the node is excluded already.
     pub(super) fn exclude(&mut self, cause: ExclusionCause) -> bool {
         if std::mem::replace(&mut self.is_excluded, true) {
@@ -149,22 +151,39 @@ impl Standings {
         }
     }
 
-    /// A node that has joined takes the age of the oldest peer of its group, so that a group keeps its age when it replaces its
-    /// founders. Returns the new time of creation. Only with history: until then the directory may still found another group.
-    pub(super) fn inherit_age(&mut self, own: &Own, peers: &Peers) -> Option<u64> {
+    /// A node that has joined takes the age of the oldest peer of its group, and learns who has founded the group. So both outlast
+    /// the founders. Returns what is new. Only with history: until then the directory may still found another group.
+    pub(super) fn inherit(&mut self, own: &Own, peers: &Peers) -> (Option<u64>, Option<Founders>) {
+        let (mut created_us, mut founders) = (None, None);
         if !own.has_joined || !self.version().has_history || self.is_excluded {
-            return None;
+            return (created_us, founders);
         }
-        let standings = self.shared.life_cycle.standings();
-        let of_group = standings.iter().filter(|(id, theirs)| {
-            let is_of_group = theirs.has_history && theirs.founding == peers.group();
-            is_of_group && peers.counts(*id, theirs.incarnation)
-        });
-        // 0 would also say that an earlier version has created this directory.
-        let ages = of_group.map(|(_, theirs)| theirs.created_us.max(1));
-        let oldest = ages.min().filter(|it| *it < self.own.created_us)?;
-        (self.own.created_us, self.told) = (oldest, None);
-        Some(oldest)
+        let founding = peers.group();
+        for (id, theirs) in self.shared.life_cycle.standings() {
+            let is_of_group = theirs.has_history && theirs.founding == founding;
+            if !is_of_group || !peers.counts(id, theirs.incarnation) {
+                continue;
+            }
+            // 0 would also say that an earlier version has created this directory.
+            let age = theirs.created_us.max(1);
+            if age < self.own.created_us {
+                (self.own.created_us, created_us, self.told) = (age, Some(age), None);
+            }
+            if self.founders_of(founding).is_empty() && !theirs.founders.is_empty() {
+                let places = theirs.founders.clone();
+                self.founders = Founders { founding, places };
+                (founders, self.told) = (Some(self.founders.clone()), None);
+            }
+        }
+        (created_us, founders)
+    }
+
+    /// Empty for a group that began with a reset of the members.
+    fn founders_of(&self, founding: u64) -> &[(u32, u32)] {
+        match self.founders.founding == founding {
+            true => &self.founders.places,
+            false => &[],
+        }
     }
 
     /// This node's standing.
@@ -177,6 +196,7 @@ impl Standings {
             is_pending: version.is_pending && !self.is_excluded,
             replaces: self.own.replaces && !self.is_excluded,
             places: self.dialed.places(),
+            founders: self.founders_of(peers.group()).into(),
             ..self.own.clone()
         }
     }
@@ -288,14 +308,14 @@ impl Standings {
 /// Judging.
 impl Standings {
     fn judged<'a>(&self, standing: &'a Standing, own: &Own) -> evidence::Own<'a> {
-        let is_founder = !own.has_joined && standing.founding == self.founded;
+        let is_founder = !own.has_joined && standing.founding == self.founders.founding;
         evidence::Own {
             id: own.id,
             cluster: self.shared.cluster(),
             standing,
             has_entries: self.shared.watermarks.last.get() > 0,
             is_founder,
-            is_sole_founder: is_founder && self.founders.len() == 1,
+            is_sole_founder: is_founder && standing.founders.len() == 1,
         }
     }
 
@@ -359,13 +379,14 @@ impl Standings {
         }
         let (members, standing) = (self.shared.report.members.get(), self.own(own, peers));
         let member = members.member(id);
+        let place = member.map(|it| (it.id as u32, address_number(&it.address)));
         let other = Other {
             id,
             cluster,
             standing: theirs,
             was_dialed,
             was_met: peers.incarnation(id) == theirs.incarnation,
-            is_founder: member.is_some_and(|it| self.founders.contains(&place_of(it))),
+            is_founder: place.is_some_and(|it| standing.founders.contains(&it)),
         };
         let is_named = member.is_some_and(|one| evidence::speaks_for_group(one, theirs));
         let is_own_side = is_same_cluster && is_named && peers.counts(id, theirs.incarnation);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use storage::{Dir, ExclusionCause, Log, Membership, Recovered, StartList, StorageError};
+use storage::{Dir, ExclusionCause, Founders, Log, Membership, Recovered, StartList, StorageError};
 
 use crate::config::Config;
 use crate::config::start::StartOptions;
@@ -65,6 +65,14 @@ pub(crate) fn open_log<D: Dir>(
     open(cluster_id)
 }
 
+fn founders_of(founded: &Membership) -> Founders {
+    let place = |one: &storage::Member| (one.id as u32, address_number(&one.address));
+    Founders {
+        founding: founded.founding,
+        places: founded.members().iter().map(place).collect(),
+    }
+}
+
 fn list_number(list: &Membership) -> u32 {
     crc32c::crc32c(&list.encode())
 }
@@ -118,13 +126,15 @@ impl Beginning {
             list: wish.as_ref().map(|wish| wish.list().clone()),
             ..Standing::default()
         };
+        let founders = recovered.founding.as_ref().map(founders_of);
+        let founders = founders.or_else(|| files.founders());
         Ok(Self {
             asks: standing.replaces,
             setup: Setup {
                 standing,
                 list_number: list_number(&list),
                 list,
-                founded: recovered.founding.clone().unwrap_or_default(),
+                founders: founders.unwrap_or_default(),
                 has_own_host: cluster.is_own,
             },
             wish,

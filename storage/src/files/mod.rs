@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `host` | `host` | cluster and node of a process's directory, which holds those of its groups |
 //! | `identity` | `identity`, `origin` | cluster, group, node and incarnation of a group's directory; the founding members |
+//! | `founders` | `founders` | who has founded the group that the node has joined |
 //! | `list` | `start_list` | the list of members with which the node was last started |
 //! | `meta` | `meta` | term, vote, an unfinished truncation or reset |
 //! | `peers` | `known_peers` | the incarnation of each peer's directory |
@@ -15,6 +16,7 @@
 //! `patch` repairs bytes of any file in place.
 
 pub(crate) mod exclusion;
+pub(crate) mod founders;
 pub(crate) mod heal;
 pub(crate) mod host;
 pub(crate) mod identity;

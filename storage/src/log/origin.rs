@@ -6,6 +6,7 @@
 
 use crate::error::{Doing, StorageError};
 use crate::files::exclusion::{Exclusion, ExclusionCause};
+use crate::files::founders::Founders;
 use crate::files::heal;
 use crate::files::identity::IdentityFile;
 use crate::files::origin::Origin;
@@ -60,6 +61,20 @@ impl<D: Dir> OriginFiles<D> {
         let ((file, _), mut origin) = (IdentityFile::read(dir)?, self.origin()?);
         origin.created_us = created_us;
         file.publish(dir, origin, sync)
+    }
+
+    /// Reads who has founded the group that the node has joined. `None`: that was not saved, or cannot be read.
+    pub fn founders(&self) -> Option<Founders> {
+        Founders::read(self.snapshots.dir().0)
+    }
+
+    /// Saves who has founded the group that the node has joined. Durable when it returns.
+    ///
+    /// # Errors
+    /// The file `founders` could not be written.
+    pub fn save_founders(&self, founders: &Founders) -> Result<(), StorageError> {
+        let (dir, sync) = self.snapshots.dir();
+        founders.publish(dir, sync)
     }
 
     fn rewrite(

@@ -3,7 +3,7 @@
 use super::*;
 use crate::medium::memory::{Fault, Loss};
 use crate::{
-    Disk, Exclusion, ExclusionCause, HostDirectory, HostIdentity, IdentityFile, StartList,
+    Disk, Exclusion, ExclusionCause, Founders, HostDirectory, HostIdentity, IdentityFile, StartList,
 };
 
 const OTHER_CLUSTER: u64 = 0xAD;
@@ -74,6 +74,19 @@ fn a_backdated_directory_keeps_its_identity() {
         let created_us = log.origin_files().origin().expect("sound").created_us;
         assert!(created_us == 33 || created_us == 77 && !is_done);
         assert_eq!(found.identity, identity);
+    });
+}
+
+#[test]
+fn the_founders_are_saved_whole_or_not_at_all() {
+    let founders = Founders {
+        founding: 9,
+        places: [(1, 10), (2, u32::MAX)].into(),
+    };
+    let save = |log: &mut Log<Memory>| log.origin_files().save_founders(&founders);
+    with_power_cuts(founder, save, |left, is_done| {
+        let found = reopen(left).0.origin_files().founders();
+        assert!(found.as_ref() == Some(&founders) || found.is_none() && !is_done);
     });
 }
 

@@ -299,6 +299,28 @@ fn a_group_keeps_its_age_when_it_has_replaced_its_founders() {
 }
 
 #[test]
+fn a_node_that_has_joined_stops_when_the_founders_older_directory_returns() {
+    let mut site = Site::new(true);
+    site.start(1, "1");
+    commit(site.node(1), b"older");
+    site.stop(1);
+    let older = site.dir.path().join("older");
+    std::fs::create_dir(&older).expect("a new name");
+    site.swap(1, &older);
+    site.start_all("1 3", "1 3");
+    commit(site.node(1), b"younger");
+    site.start_all("1 3 2", "1 2 3");
+    site.until_members("1 2 3");
+    site.stop_all();
+
+    site.swap(1, &older);
+    site.start(1, "1");
+    site.start(2, "1 2 3");
+    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
+    assert_eq!(site.status(1).excluded, None);
+}
+
+#[test]
 fn a_node_with_entries_of_a_term_that_was_led_twice_is_excluded() {
     // On a slow machine an election may take more than one term.
     let mut site = until_some("a term is led twice", || {
