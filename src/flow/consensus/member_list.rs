@@ -110,7 +110,9 @@ impl Engine {
         self.save_list();
         self.publish_standing();
         let leaderless_us = self.list.leaderless_us.or(Some(now_us));
-        self.list.leaderless_us = leaderless_us.filter(|_| self.core.leader().is_none());
+        // A learner never campaigns, so it names its last leader until it hears of another.
+        let is_gone = |leader| leader != self.own.id && !self.events.is_up(leader);
+        self.list.leaderless_us = leaderless_us.filter(|_| self.core.leader().is_none_or(is_gone));
 
         let standings = self.standings(&members);
         let is_own = |id| id == self.own.id;
@@ -260,7 +262,11 @@ impl Engine {
             |id| wish.is_some_and(|wish| wish.list().member(id).is_none()) && !(group.is_up)(id);
         let is_gone = |one: &Member| is_dropped(one.id) || group.has_lost_directory(one);
         let lost = lost_quorum(group.members.members(), is_gone);
-        lost.filter(|_| self.core.votes()).map(|(voters, gone)| {
+        let is_member = group.members.member(self.own.id).is_some();
+        // A learner has the last copy of the log when no voter is left.
+        let advises =
+            |(voters, gone): &(Vec<_>, Vec<_>)| self.core.votes() || is_member && voters == gone;
+        lost.filter(advises).map(|(voters, gone)| {
             format!(
                 "no change of the members is possible, and this node does not serve: the voters are {}, and a majority of them needs \
                  the directories of {}. Start these nodes as they were. If they are gone for good, stop the node with the most recent \

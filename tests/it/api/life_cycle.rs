@@ -321,6 +321,24 @@ fn a_node_that_has_joined_stops_when_the_founders_older_directory_returns() {
 }
 
 #[test]
+fn a_learner_names_the_reset_when_the_only_voter_has_lost_its_directory() {
+    let mut site = Site::new(true);
+    site.start(1, "1");
+    commit(site.node(1), b"first");
+    let mut list = site.list("1 2");
+    list[1].votes = false;
+    site.start_with(1, Config::new(NodeId(1), site.path(1), list.clone()));
+    site.start_with(2, Config::new(NodeId(2), site.path(2), list));
+    until("it is a learner", || site.status(2).members.index > 0);
+    site.wipe(1);
+    site.start(1, "1 2");
+    site.until_problem(2, "--unsafe-reset-members");
+    let reset = site.node(2).unsafe_reset_members().and_then(answer);
+    reset.expect("there is no leader");
+    assert_eq!(read(site.node(2), Consistency::Linearizable), 1);
+}
+
+#[test]
 fn a_node_with_entries_of_a_term_that_was_led_twice_is_excluded() {
     // On a slow machine an election may take more than one term.
     let mut site = until_some("a term is led twice", || {
