@@ -12,6 +12,7 @@
 #[must_use = "the options do nothing until they start a node"]
 pub struct StartOptions {
     pub(crate) follow_list: bool,
+    pub(crate) found_with_all: bool,
     pub(crate) renumber: bool,
 }
 
@@ -32,6 +33,14 @@ impl StartOptions {
     ///   learner, and votes again once it has the log. The other voters must be a majority. From then on they refuse the old directory.
     pub fn follow_list(mut self, follows: bool) -> Self {
         self.follow_list = follows;
+        self
+    }
+
+    /// Lets empty directories found a group only when all listed nodes are connected. So no second group arises while the nodes with
+    /// history cannot be reached, and a new group does not begin while one of its nodes is missing. Set it on every node. Default: false,
+    /// a majority founds the group after a few election timeouts.
+    pub fn found_with_all(mut self, needs_all: bool) -> Self {
+        self.found_with_all = needs_all;
         self
     }
 

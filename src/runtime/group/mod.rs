@@ -182,6 +182,10 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         shared: &shared,
         wakers: &wakers,
         nonce,
+        founding_wait: match beginning.founds_with_all {
+            true => Duration::MAX,
+            false => founding_wait(config),
+        },
     };
     let peer_files = Arc::new(UpdateRequest::new(
         wakers.network.clone(),
@@ -290,6 +294,7 @@ struct Builder<'a> {
     wakers: &'a Wakers,
     nonce: u64,
     now_us: u64,
+    founding_wait: Duration,
 }
 
 impl Builder<'_> {
@@ -316,7 +321,7 @@ impl Builder<'_> {
     ) -> Consensus {
         let start = consensus::Start {
             core: Core::new(
-                core_config(self.config, self.nonce),
+                core_config(self.config, self.founding_wait, self.nonce),
                 initial_state(
                     self.recovered,
                     &self.memberships,
@@ -465,7 +470,7 @@ fn founding_wait(config: &Config) -> Duration {
         .max(for_dials)
 }
 
-fn core_config(config: &Config, seed: u64) -> raft::CoreConfig {
+fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::CoreConfig {
     raft::CoreConfig {
         id: u64::from(config.host.id.0),
         election_timeout_us: micros(config.group.election_timeout),
@@ -476,7 +481,7 @@ fn core_config(config: &Config, seed: u64) -> raft::CoreConfig {
         max_inflight_messages: config.group.max_inflight_messages,
         max_inflight_bytes: config.group.max_inflight_bytes as u64,
         disk_stall_us: micros(config.group.election_timeout * 4),
-        founding_wait_us: micros(founding_wait(config)),
+        founding_wait_us: micros(founding_wait),
         rest_after_us: config.group.rest_after.map_or(u64::MAX, micros),
         lease_us: config.group.lease.map(|lease| {
             raft::lease_duration_us(

@@ -16,6 +16,8 @@ pub(crate) struct Beginning {
     pub(crate) setup: Setup,
     /// The members follow the list, or the node asks for the place of its lost directory.
     pub(crate) asks: bool,
+    /// [`StartOptions::found_with_all`]
+    pub(crate) founds_with_all: bool,
     pub(crate) wish: Option<Wish>,
     pub(crate) exclusion_cause: ExclusionCause,
 }
@@ -130,6 +132,7 @@ impl Beginning {
         let founders = founders.or_else(|| files.founders());
         Ok(Self {
             asks: standing.replaces,
+            founds_with_all: options.found_with_all,
             setup: Setup {
                 standing,
                 list_number: list_number(&list),

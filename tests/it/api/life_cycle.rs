@@ -20,6 +20,7 @@ struct Site {
     nodes: BTreeMap<u32, Node>,
     addrs: BTreeMap<u32, String>,
     follows: bool,
+    founds_with_all: bool,
     tune: fn(&mut Config),
     dir: TempDir,
     ports: Ports,
@@ -31,6 +32,7 @@ impl Site {
             nodes: BTreeMap::new(),
             addrs: BTreeMap::new(),
             follows,
+            founds_with_all: false,
             tune: |_| (),
             dir: tempfile::tempdir().expect("a temporary directory"),
             ports: Ports::claim(),
@@ -71,6 +73,7 @@ impl Site {
             count: 0,
         };
         let options = StartOptions::new().follow_list(self.follows);
+        let options = options.found_with_all(self.founds_with_all);
         let node = options.start(config, machine).expect("the node starts");
         self.nodes.insert(id, node);
     }
@@ -245,6 +248,29 @@ fn two_of_three_found_a_cluster_and_the_third_follows() {
     site.start(3, "1 2 3");
     site.until_all_have(1);
     assert_eq!(site.status(3).members.index, 0, "it is a founder");
+}
+
+#[test]
+fn nodes_that_found_only_with_all_wait_for_a_silent_one() {
+    let mut site = Site::new(true);
+    site.founds_with_all = true;
+    site.start_all("1 2 3", "1 2 3");
+    commit(site.node(1), b"first");
+    site.until_all_have(1);
+    site.stop_all();
+    site.start_all("4 5", "1 4 5");
+    // Two clusters of the usual kind, begun later and one after the other, show that the usual wait is over.
+    for _ in 0..2 {
+        let mut usual = Site::new(true);
+        usual.start_all("1 2", "1 2 3");
+        usual.leader();
+    }
+    assert_eq!((site.status(4).term, site.status(5).term), (0, 0));
+    // A group that exists needs only a majority.
+    site.start_all("1 2", "1 2 3");
+    site.until_waits(4);
+    site.until_waits(5);
+    assert_eq!(read(site.node(1), Consistency::Linearizable), 1);
 }
 
 #[test]
