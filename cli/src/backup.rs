@@ -1,7 +1,6 @@
 //! `backup` and `restore`: the state of a group in a file, and new clusters that begin with one.
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -20,11 +19,14 @@ use crate::new_file::NewFile;
 use crate::out::{self, Output};
 use crate::{CliError, Verdict, target};
 
+/// The file name that stands for standard output or input.
+const STREAM: &str = "-";
+
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").args(["peers", "data"]).required(true))]
 #[command(mut_arg("peers", |arg| arg.required(false)))]
 pub(crate) struct BackupArgs {
-    /// The file to write; it must not exist
+    /// The file to write, which must not exist; `-` for standard output
     file: PathBuf,
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -53,7 +55,7 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup
+    /// The backup; `-` for standard input, which needs room for a copy on the file system of DIR
     file: PathBuf,
     /// The data directory, as the server's configuration names it; it must hold no node, or this one without this group
     dir: PathBuf,
@@ -91,6 +93,9 @@ fn parse_member(text: &str) -> Result<Member, String> {
 
 /// Makes a backup.
 pub(crate) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<ExitCode, CliError> {
+    if args.file.as_os_str() == STREAM {
+        return stream(args, out);
+    }
     if args.file.exists() {
         let file = args.file.display();
         return Err(CliError::Message(format!(
@@ -113,6 +118,34 @@ pub(crate) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<ExitCode, C
     Ok(ExitCode::SUCCESS)
 }
 
+/// Writes the backup to standard output, and everything else to standard error.
+fn stream(args: &BackupArgs, out: &mut Output) -> Result<ExitCode, CliError> {
+    let refuse = |why: &str| Err(CliError::Message(why.into()));
+    if args.json {
+        return refuse("--json and the backup cannot share standard output; leave --json out");
+    }
+    let mut stdout = io::stdout();
+    if stdout.is_terminal() {
+        return refuse(
+            "standard output is a terminal, which would damage the backup. Redirect it to a file, and give `kubectl exec` or `docker exec` no -t",
+        );
+    }
+    let (node, last) = match copy(args, &mut stdout) {
+        Ok(made) => made,
+        Err(admin::Failure::Output(error)) => return Err(error),
+        Err(admin::Failure::Admin(error)) => return admin::report(&error, false, out),
+    };
+    let flushed = stdout.flush();
+    flushed.map_err(|error| CliError::Message(format!("cannot write the backup: {error}")))?;
+    let from = node.map_or(String::new(), |node| format!(" from node {node}"));
+    // The work is done, also if nobody reads this.
+    let _ = writeln!(
+        io::stderr(),
+        "backup{from} up to entry {last} written; check the copy with `ringraft snapshot verify FILE`"
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Writes the backup, and gives it its name once it is durable and verified. Returns the node that it is from, if that runs.
 fn write(args: &BackupArgs) -> Result<(Option<u32>, Backup), admin::Failure> {
     let cannot = |what: &str, path: &Path| {
@@ -120,19 +153,7 @@ fn write(args: &BackupArgs) -> Result<(Option<u32>, Backup), admin::Failure> {
         move |error: io::Error| CliError::Message(format!("{text}: {error}"))
     };
     let new = NewFile::create(&args.file).map_err(cannot("create", &args.file))?;
-    let mut to = Paced {
-        file: &new.file,
-        bytes_per_second: args.bytes_per_second,
-        begin: Instant::now(),
-        written: 0,
-    };
-    let node = match &args.data {
-        Some(data) => {
-            of_directory(data, args, &mut to)?;
-            None
-        }
-        None => Some(of_cluster(args, &mut to)?),
-    };
+    let (node, _) = copy(args, &mut &new.file)?;
     new.file.sync_all().map_err(cannot("flush", &args.file))?;
     let mut backup = Backup::open(&new.path).map_err(CliError::from)?;
     let published = new.publish(&args.file);
@@ -141,15 +162,28 @@ fn write(args: &BackupArgs) -> Result<(Option<u32>, Backup), admin::Failure> {
     Ok((node, backup))
 }
 
-fn of_cluster(args: &BackupArgs, to: &mut Paced<'_>) -> Result<u32, admin::Failure> {
+/// Returns the node that the backup is from, if that runs, and its last index.
+fn copy(args: &BackupArgs, to: &mut dyn Write) -> Result<(Option<u32>, u64), admin::Failure> {
+    let mut to = Paced {
+        to,
+        bytes_per_second: args.bytes_per_second,
+        begin: Instant::now(),
+        written: 0,
+    };
+    match &args.data {
+        Some(data) => Ok((None, of_directory(data, args, &mut to)?)),
+        None => of_cluster(args, &mut to).map(|(node, last)| (Some(node), last)),
+    }
+}
+
+fn of_cluster(args: &BackupArgs, to: &mut Paced<'_>) -> Result<(u32, u64), admin::Failure> {
     let patience = Duration::from_secs(args.timeout);
     let mut hosts = Hosts::new(args.cluster.peers(), args.cluster.guard()?, patience);
     let group = admin::one_group(&mut hosts, args.group)?;
-    let (node, _) = hosts.back_up(group, args.node, to)?;
-    Ok(node)
+    Ok(hosts.back_up(group, args.node, to)?)
 }
 
-fn of_directory(data: &Path, args: &BackupArgs, to: &mut Paced<'_>) -> Result<(), CliError> {
+fn of_directory(data: &Path, args: &BackupArgs, to: &mut Paced<'_>) -> Result<u64, CliError> {
     let mut groups = target::groups(data)?;
     if let Some(group) = args.group {
         groups.retain(|path| path.ends_with(format!("group-{group}")));
@@ -166,8 +200,7 @@ fn of_directory(data: &Path, args: &BackupArgs, to: &mut Paced<'_>) -> Result<()
     };
     let _host = host_of(path)?.as_deref().map(lock).transpose()?;
     let _group = lock(path)?;
-    storage::back_up(path, args.to_index, to)?;
-    Ok(())
+    Ok(storage::back_up(path, args.to_index, to)?)
 }
 
 /// Keeps nodes away from a directory, and writes nothing to it.
@@ -191,7 +224,34 @@ fn lock(dir: &Path) -> Result<Option<DiskLock>, CliError> {
 
 /// Creates the directory of a node of a new cluster.
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<ExitCode, CliError> {
-    let service = Backup::machine_of(&args.file)?.service;
+    if args.file.as_os_str() != STREAM {
+        return restore_file(&args.file, args, out);
+    }
+    let copy = copy_of_input(&args.dir)?;
+    restore_file(&copy.path, args, out).map_err(|error| match error {
+        CliError::Message(text) => {
+            CliError::Message(text.replace(&*copy.path.to_string_lossy(), "standard input"))
+        }
+        CliError::OutputClosed => error,
+    })
+}
+
+/// A restore reads its backup twice. The copy lies on the file system of `dir`, since a container may have no other that is writable.
+fn copy_of_input(dir: &Path) -> Result<NewFile, CliError> {
+    let folder = dir.ancestors().find(|folder| folder.is_dir());
+    let folder = folder.unwrap_or(Path::new("."));
+    let copied = NewFile::create(&folder.join("backup")).and_then(|mut new| {
+        io::copy(&mut io::stdin(), &mut new.file)?;
+        Ok(new)
+    });
+    copied.map_err(|error| {
+        let folder = folder.display();
+        CliError::Message(format!("cannot copy standard input to {folder}: {error}"))
+    })
+}
+
+fn restore_file(file: &Path, args: &RestoreArgs, out: &mut Output) -> Result<ExitCode, CliError> {
+    let service = Backup::machine_of(file)?.service;
     let path = target::for_service(&args.dir, service.as_str());
     let mut config = Config::new(NodeId(args.id), &path, args.members.clone());
     config.host.cluster = match (args.cluster.as_str(), service.as_str()) {
@@ -200,8 +260,8 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<ExitCode, 
         (name, _) => name.into(),
     };
     config.group.id = args.group;
-    let index = ringraft::restore(&args.file, &config)
-        .map_err(|error| CliError::Message(error.to_string()))?;
+    let index =
+        ringraft::restore(file, &config).map_err(|error| CliError::Message(error.to_string()))?;
     let dir = path.display();
     match args.json {
         true => out.json(&json!({ "path": path, "node": args.id, "index": index }))?,
@@ -253,9 +313,9 @@ fn as_json(backup: &Backup) -> Value {
     })
 }
 
-/// A file that is written at a limited pace. A node that sends it has to wait.
+/// A file or a pipe that is written at a limited pace. A node that sends it has to wait.
 struct Paced<'a> {
-    file: &'a File,
+    to: &'a mut dyn Write,
     bytes_per_second: Option<u64>,
     begin: Instant,
     written: u64,
@@ -263,7 +323,7 @@ struct Paced<'a> {
 
 impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = self.file.write(bytes)?;
+        let taken = self.to.write(bytes)?;
         self.written += taken as u64;
         if let Some(rate) = self.bytes_per_second {
             let due = Duration::from_secs_f64(self.written as f64 / rate as f64);
@@ -273,6 +333,6 @@ impl Write for Paced<'_> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        self.to.flush()
     }
 }

@@ -84,6 +84,48 @@ fn a_cluster_begins_with_the_log_of_a_stopped_node_up_to_an_index() {
     assert!(!Path::new(&other).exists(), "nothing was created");
 }
 
+#[test]
+fn a_backup_goes_to_standard_output_and_comes_from_standard_input() {
+    let node = Node::new();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let (data, file) = (node.data.path().display().to_string(), path("file"));
+    let back_up = ["backup", "--data", &data, "-"];
+    says(&["backup", "--data", &data, &file], 0);
+    let streamed = tool(&back_up);
+    assert!(streamed.status.success());
+    assert!(streamed.stdout == fs::read(&file).expect("read"));
+    assert!(String::from_utf8_lossy(&streamed.stderr).contains("up to entry 60"));
+    for wrong in [&["--to-index", "61"][..], &["--json"]] {
+        let failed = tool(&[&back_up[..], wrong].concat());
+        assert_eq!((failed.status.code(), failed.stdout.len()), (Some(2), 0));
+    }
+    if let Ok(full) = fs::File::options().write(true).open("/dev/full") {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ringraft"));
+        let failed = command.args(back_up).stdout(full).output();
+        assert_eq!(failed.expect("it runs").status.code(), Some(2));
+    }
+
+    let new = path("new");
+    fs::create_dir(&new).expect("created");
+    let restore = |bytes: &[u8]| {
+        fs::write(&file, bytes).expect("written");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ringraft"));
+        command.args(["restore", "-", &new, "--id", "2", "--members", NEW]);
+        let input = fs::File::open(&file).expect("opened");
+        command.stdin(input).output().expect("it runs")
+    };
+    let whole = &streamed.stdout;
+    for len in [0, whole.len() / 2, whole.len() - 1] {
+        let failed = restore(&whole[..len]);
+        assert_eq!(failed.status.code(), Some(2), "{len} bytes");
+        assert!(text(&failed).contains("standard input"), "{failed:?}");
+        assert_eq!(fs::read_dir(&new).expect("listed").count(), 0);
+    }
+    assert!(text(&restore(whole)).contains("everything up to entry 60"));
+    assert!(says(&["log", "verify", &new], 0).contains("SOUND"));
+}
+
 /// A limit of the length of files stands for the end of the disk.
 #[test]
 fn a_full_disk_leaves_neither_half_a_backup_nor_half_a_directory() {
