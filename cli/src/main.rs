@@ -9,6 +9,7 @@ mod dump;
 mod info;
 mod new_file;
 mod out;
+mod probe;
 mod repair;
 mod snapshot;
 mod table;
@@ -52,7 +53,8 @@ Exit codes:
 
 const BACKUP_HELP: &str = "\
 A running node goes on meanwhile. The backup has everything that was acknowledged before, unless the group has
-no leader and --node names a node. `ringraft snapshot verify FILE` reads a backup again.
+no leader and --node names a node. `ringraft snapshot verify FILE` reads a backup again. Do that after a
+backup to standard output, which the command cannot read back.
 
 Exit codes: 0 if the backup is complete and was read back; otherwise as `ringraft admin`.";
 
@@ -66,6 +68,8 @@ enum Command {
     Admin(admin::AdminArgs),
     /// Shows running nodes live: rates, latencies, backlogs, events
     Top(top::TopArgs),
+    /// Asks a server whether it is ready; exits with 0 if it is, and otherwise with 1
+    Probe(probe::ProbeArgs),
     /// Writes the state of a group to a file, from a running cluster or from the directory of a stopped node
     #[command(after_help = BACKUP_HELP)]
     Backup(backup::BackupArgs),
@@ -252,6 +256,7 @@ fn run(command: Command, out: &mut Output) -> Result<ExitCode, CliError> {
         Command::Admin(args) => return admin::run(&args, out),
         Command::Backup(args) => return backup::back_up(&args, out),
         Command::Restore(args) => return backup::restore(&args, out),
+        Command::Probe(args) => return probe::run(&args, out),
         Command::Top(args) => return top::run(&args, out),
         Command::Log(LogCommand::Info(args)) => info::run(&args, out),
         Command::Log(LogCommand::Dump(args)) => dump::run(&args, out),

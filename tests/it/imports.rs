@@ -71,7 +71,7 @@ const LAYERS: &[Layers] = &[
         sources: "cli/src",
         order: &[
             "new_file out",
-            "table target",
+            "probe table target",
             "admin dump repair verify",
             "backup info top",
             "snapshot",
@@ -82,7 +82,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "clients monitor properties queue secrets start",
+            "clients monitor pod properties queue secrets start",
             "event_loop log process",
         ],
         exceptions: &[],
@@ -93,7 +93,7 @@ const LAYERS: &[Layers] = &[
             "protocol",
             "store tls",
             "clients config",
-            "admin own_address start",
+            "admin own_address pod start",
             "migration server",
             "fuzzing main",
         ],

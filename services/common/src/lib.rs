@@ -7,6 +7,7 @@
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
 //! - [`start`]: opens the port for them, and waits for the server's own names.
+//! - [`pod`]: the id and the list of a server that is a pod of a StatefulSet.
 //! - [`properties`]: reads Java's properties files.
 
 #![warn(unreachable_pub)]
@@ -15,6 +16,7 @@ pub mod clients;
 pub mod event_loop;
 pub mod log;
 pub mod monitor;
+pub mod pod;
 pub mod process;
 pub mod properties;
 mod queue;

@@ -43,10 +43,12 @@ use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use clap::builder::ArgPredicate;
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use common::event_loop::Exit;
 use common::log::{Log, LogOptions};
 use common::monitor::{Endpoint, Monitor, MonitorOptions};
+use common::pod::{Pod, PodOptions};
 use common::process;
 use common::secrets::Secrets;
 use common::start::{open_endpoint, wait_for_names};
@@ -84,10 +86,11 @@ enum Action {
 }
 
 #[derive(Args)]
-#[command(group = ArgGroup::new("found or join").args(["members", "join"]).required(true))]
+#[command(group = ArgGroup::new("found or join").args(["members", "join", "pod"]).required(true))]
 struct ServeArgs {
     /// The id of this node, from 1 on. It is never used again for another node.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..), required = false, required_unless_present = "pod",
+        conflicts_with = "pod", default_value_if("pod", ArgPredicate::IsPresent, "1"))]
     id: u32,
     /// Data directory; created on the first start. Only one process may use it.
     #[arg(long)]
@@ -111,6 +114,10 @@ struct ServeArgs {
     /// With --join: where the other nodes and the clients reach this node.
     #[arg(long, value_name = "RAFT_HOST:PORT/CLIENT_HOST:PORT", requires = "join", value_parser = parse_addrs)]
     addr: Option<Addrs>,
+    #[command(flatten)]
+    pod_options: PodOptions,
+    #[arg(skip)]
+    own_pod: Option<Pod>,
     /// Where to listen for peers, if not on RAFT_HOST:PORT. `0.0.0.0:PORT` listens on all interfaces.
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
@@ -174,6 +181,27 @@ struct ServeArgs {
 }
 
 impl ServeArgs {
+    /// Takes the id and the members from --pod, if that was given. All pods have the ports on which this one listens.
+    fn take_pod(&mut self) -> Result<(), String> {
+        let Some(pod) = self.pod_options.load(&self.data)? else {
+            return Ok(());
+        };
+        let (raft, client) = self.pod_ports()?;
+        let member = |(id, host)| parse_member(&format!("{id}={host}:{raft}/{host}:{client}"));
+        self.members = pod.hosts().map(member).collect::<Result<_, _>>()?;
+        (self.id, self.own_pod) = (pod.id(), Some(pod));
+        Ok(())
+    }
+
+    /// For peers, and for clients.
+    fn pod_ports(&self) -> Result<(u16, u16), &'static str> {
+        let port = |addr: &Option<String>| addr.as_ref()?.rsplit_once(':')?.1.parse().ok();
+        let ports = port(&self.listen).zip(port(&self.listen_clients));
+        ports.ok_or(
+            "--pod needs --listen and --listen-clients, such as 0.0.0.0:7100 and 0.0.0.0:6379",
+        )
+    }
+
     /// The addresses of this node.
     fn own_addrs(&self) -> Result<&Addrs, String> {
         let id = self.id;
@@ -201,6 +229,9 @@ impl ServeArgs {
             true => Config::new(id, &self.data, members.collect()),
             false => Config::joining(id, &self.data, &own.raft, ""),
         };
+        if let Some(pod) = &self.own_pod {
+            config.host.cluster = pod.cluster_name();
+        }
         config.host.listen = self.listen.clone();
         config.group.election_timeout = self.election_timeout;
         config.group.proposal_timeout =
@@ -310,12 +341,12 @@ pub fn run(program: &'static str) -> ExitCode {
         .name(program)
         .mut_arg("log", |arg| arg.global(true))
         .mut_arg("log_format", |arg| arg.global(true));
-    let cli = Cli::from_arg_matches(&command.get_matches_mut())
+    let mut cli = Cli::from_arg_matches(&command.get_matches_mut())
         .unwrap_or_else(|error| error.format(&mut command).exit());
     // The demonstration kills a leader on purpose, and tells its own story.
     let level = cli.command.as_ref().map_or(Level::ERROR, |_| Level::INFO);
     cli.log.run(program, level, |log| {
-        let done = match &cli.command {
+        let done = match &mut cli.command {
             None => demo::run(cli.demo.seconds, cli.demo.data.as_deref()),
             Some(Action::Serve(args)) => serve(args, log),
         };
@@ -323,7 +354,8 @@ pub fn run(program: &'static str) -> ExitCode {
     })
 }
 
-fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> {
+fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> {
+    args.take_pod()?;
     if args.no_sync {
         log.line("WARNING: --no-sync disables flushing; a power cut may lose acknowledged writes");
     }
@@ -371,6 +403,10 @@ fn serve(args: &ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> 
     if let Some(endpoint) = &metrics {
         Monitor::new(&node, &args.data, &guard, access.tls()).report(endpoint);
     }
+    let _scaler = match &args.own_pod {
+        Some(pod) => pod.follow(&node, args.pod_ports()?.0)?,
+        None => None,
+    };
     // Most elections complete within two or three election timeouts.
     let retry_timeout = args.election_timeout * 5;
     let (mut server, mut event_loop) = Server::bind(
@@ -419,7 +455,10 @@ fn start(
     let start = |config| {
         let machine = Sessions::new(machine::Counters::default(), SessionLimits::default());
         let sessions = machine.metrics();
-        let options = StartOptions::new().follow_list(args.follow_list);
+        let options = match &args.own_pod {
+            Some(pod) => pod.start_options(),
+            None => StartOptions::new().follow_list(args.follow_list),
+        };
         Ok((options.start(config, machine)?, sessions))
     };
     match start(config.clone()) {

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use common::log::LogOptions;
 use common::monitor::MonitorOptions;
+use common::pod::PodOptions;
 use nacos::{Options, Setup};
 use net::{GuardOptions, TlsServerOptions};
 use ringraft::GuardError;
@@ -39,6 +40,8 @@ struct Args {
     /// Unsafe if it can come back
     #[arg(long)]
     rejoin: bool,
+    #[command(flatten)]
+    pod: PodOptions,
     /// Answer only clients that have logged in
     #[arg(long)]
     auth: bool,
@@ -95,5 +98,6 @@ fn setup(args: Args) -> Result<Setup, String> {
     ];
     setup.server_ip = hosts.into_iter().flatten().find(|host| !host.is_empty());
     setup.metrics_addr = args.metrics.addr().map(Into::into);
+    setup.take_pod(&args.pod)?;
     Ok(setup)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::middleware;
 use common::monitor::{self, Endpoint, Monitor};
+use common::pod::{Pod, PodOptions};
 use common::secrets::Secrets;
 use common::start::open_endpoint;
 use common::{clients, process, properties};
@@ -52,6 +53,8 @@ pub struct Setup {
     pub server_ip: Option<String>,
     /// Where to serve `/metrics`, `/healthz` and `/readyz` without a login, as `host:port`.
     pub metrics_addr: Option<String>,
+    /// The server is a pod, whose name gives the ids.
+    pod: Option<Pod>,
 }
 
 impl Setup {
@@ -66,6 +69,27 @@ impl Setup {
             ..Options::from_file(file, &entries)?.into()
         })
     }
+
+    /// Takes the list of servers from `--pod`, if that was given. All pods have the port on which this one listens.
+    ///
+    /// # Errors
+    /// There is a list already, or the number of replicas is unknown.
+    pub fn take_pod(&mut self, options: &PodOptions) -> Result<(), String> {
+        let Some(pod) = options.load(&self.options.data_dir)? else {
+            return Ok(());
+        };
+        if !self.options.servers.is_empty() || !self.follows_list {
+            return Err(
+                "with --pod the servers are the replicas. Remove cluster.conf, --servers and --no-follow-list".into(),
+            );
+        }
+        let port = self.options.listen.port;
+        let lines = pod.hosts().map(|(_, host)| format!("{host}:{port}"));
+        let lines: Vec<String> = lines.collect();
+        self.options.set_servers(lines.iter().map(String::as_str))?;
+        (self.server_ip, self.pod) = (Some(pod.host()), Some(pod));
+        Ok(())
+    }
 }
 
 impl From<Options> for Setup {
@@ -75,6 +99,7 @@ impl From<Options> for Setup {
             follows_list: true,
             server_ip: None,
             metrics_addr: None,
+            pod: None,
         }
     }
 }
@@ -109,7 +134,10 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
     for option in &options.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }
-    let mut servers = ids::at_start(options, &options.own()?);
+    let mut servers = match setup.pod {
+        Some(_) => options.servers.clone(),
+        None => ids::at_start(options, &options.own()?),
+    };
     while let Some(revised) = run(setup, &listening, servers, metrics.as_ref(), &stop)? {
         tracing::info!("starting again: the listed servers have other ids than this one assumed");
         servers = revised;
@@ -125,7 +153,8 @@ fn run(
     metrics: Option<&Endpoint>,
     stop: &AtomicBool,
 ) -> Result<Option<Vec<Server>>, String> {
-    let listed = Arc::new(setup.options.clone());
+    // The ids of pods are no guess.
+    let listed = setup.pod.is_none().then(|| Arc::new(setup.options.clone()));
     let options = Options {
         servers,
         ..setup.options.clone()
@@ -139,15 +168,18 @@ fn run(
         .block_on(TcpListener::bind(&listen))
         .map_err(|error| format!("{listen}: {error}"))?;
     let shared = Arc::new(Shared::default());
+    let mut config = node_config(&options, listening)?;
+    let mut start = (StartOptions::new().renumber(true)).follow_list(setup.follows_list);
+    if let Some(pod) = &setup.pod {
+        (config.host.cluster, start) = (pod.cluster_name(), pod.start_options());
+    }
     // Start and shutdown block, so they are outside of the runtime.
-    let node = StartOptions::new()
-        .follow_list(setup.follows_list)
-        .renumber(true)
-        .start(
-            node_config(&options, listening)?,
-            Machine::new(shared.clone()),
-        )
-        .map_err(|error| error.to_string())?;
+    let node = start.start(config, Machine::new(shared.clone()));
+    let node = node.map_err(|error| error.to_string())?;
+    let _scaler = match &setup.pod {
+        Some(pod) => pod.follow(&node, options.own()?.raft_port)?,
+        None => None,
+    };
     let scheme = options.client_tls.as_ref().map_or("http", |_| "https");
     tracing::info!("listening on {scheme}://{listen}{}", options.context_path);
     let monitor = Monitor::new(
@@ -213,8 +245,11 @@ fn routes(app: Arc<App>) -> Router {
 }
 
 /// Ends with other ids for the `listed` servers, if this one is empty and has guessed them wrong.
-async fn revise_ids(app: Arc<App>, listed: Arc<Options>) -> Vec<Server> {
-    while listed.servers.len() > 1 && app.node.status().last == 0 {
+async fn revise_ids(app: Arc<App>, listed: Option<Arc<Options>>) -> Vec<Server> {
+    while let Some(listed) = &listed
+        && listed.servers.len() > 1
+        && app.node.status().last == 0
+    {
         sleep(SURVEY).await;
         let (running, listed) = (app.clone(), listed.clone());
         let revised = spawn_blocking(move || ids::revised(&listed, &running.options)).await;
@@ -229,7 +264,7 @@ async fn revise_ids(app: Arc<App>, listed: Arc<Options>) -> Vec<Server> {
 async fn accept(
     listener: TcpListener,
     app: Arc<App>,
-    listed: Arc<Options>,
+    listed: Option<Arc<Options>>,
     stop: &AtomicBool,
 ) -> Option<Vec<Server>> {
     let signalled = async {

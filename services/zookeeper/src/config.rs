@@ -74,6 +74,8 @@ pub struct Setup {
     pub listens_on_all_addresses: bool,
     /// The port on which it does so, for either reason. A start sets it (`own_address.rs`).
     pub(crate) wildcard_port: Option<u16>,
+    /// The server is a pod (`pod.rs`).
+    pub(crate) pod: Option<common::pod::Pod>,
 }
 
 impl From<Config> for Setup {
@@ -84,6 +86,7 @@ impl From<Config> for Setup {
             cluster_name: DEFAULT_NAME.into(),
             listens_on_all_addresses: false,
             wildcard_port: None,
+            pod: None,
         }
     }
 }
@@ -106,6 +109,8 @@ const LISTENS_ON_ALL: &str = "quorumListenOnAllIPs";
 const CLUSTER_NAME: &str = "clusterName";
 /// The name of an ensemble without that option. The addresses cannot serve as one: each server may spell them in its own way.
 pub(crate) const DEFAULT_NAME: &str = "zookeeper";
+/// The port at which pods reach each other.
+pub(crate) const POD_PORT: u16 = 2888;
 /// Without SASL, these would let everybody in.
 const SASL_SWITCHES: [&str; 5] = [
     "sessionRequireClientSASLAuth",
@@ -133,6 +138,7 @@ impl Setup {
             cluster_name: options.take_or(CLUSTER_NAME, DEFAULT_NAME),
             listens_on_all_addresses: options.is_on(LISTENS_ON_ALL).map_err(wrong)?,
             wildcard_port: None,
+            pod: None,
         })
     }
 }

@@ -15,6 +15,7 @@ mod config;
 pub mod fuzzing;
 mod migration;
 mod own_address;
+mod pod;
 mod protocol;
 mod server;
 mod start;
@@ -94,6 +95,10 @@ fn run(
         listening.push((&tls.addr, client_tls.clone()));
     }
     let node = start_guarded(&setup, guard.clone(), machine)?;
+    let _scaler = match &setup.pod {
+        Some(pod) => pod.follow(&node, config::POD_PORT)?,
+        None => None,
+    };
     let listeners = listening.into_iter();
     let listeners = listeners.map(|(addr, tls)| listen(addr, tls));
     let mut listeners = listeners.collect::<Result<Vec<_>, _>>()?;

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use common::log::LogOptions;
 use common::monitor::MonitorOptions;
+use common::pod::PodOptions;
 use common::process;
 use tracing::Level;
 use zookeeper::{Config, Moved, Setup};
@@ -23,6 +24,8 @@ struct Args {
     log: LogOptions,
     #[command(flatten)]
     metrics: MonitorOptions,
+    #[command(flatten)]
+    pod: PodOptions,
 }
 
 #[derive(clap::Subcommand)]
@@ -52,10 +55,10 @@ enum Work {
 struct Server {
     /// A configuration file of ZooKeeper; without one, a single server with its data in --data
     config: Option<PathBuf>,
-    /// Where a single server stores its data
+    /// Where a server without a configuration file stores its data
     #[arg(long, default_value = "./data", conflicts_with = "config")]
     data: PathBuf,
-    /// Where a single server listens for clients
+    /// Where it listens for clients
     #[arg(long, default_value = "127.0.0.1:2181", conflicts_with = "config")]
     listen: String,
 }
@@ -77,7 +80,7 @@ impl Server {
 
 fn run(args: Args) -> Result<(), String> {
     let (verb, moved) = match args.work {
-        None => return serve(args.server.setup()?, &args.metrics),
+        None => return serve(args.server.setup()?, &args.metrics, &args.pod),
         Some(Work::Import { from, log, server }) => {
             let configured = server.config.as_deref().map(Config::read_log_dir);
             let configured = configured.transpose()?.flatten();
@@ -100,7 +103,8 @@ fn run(args: Args) -> Result<(), String> {
     Ok(())
 }
 
-fn serve(mut setup: Setup, metrics: &MonitorOptions) -> Result<(), String> {
+fn serve(mut setup: Setup, metrics: &MonitorOptions, pod: &PodOptions) -> Result<(), String> {
+    setup.take_pod(pod)?;
     let stop = process::handle_signals()?;
     process::raise_open_files();
     if let Some(addr) = metrics.addr() {

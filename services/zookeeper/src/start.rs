@@ -27,9 +27,11 @@ pub(crate) fn start_guarded(
     if setup.cluster_name != config::DEFAULT_NAME || !node.host.data_dir.exists() {
         node.host.cluster.clone_from(&setup.cluster_name);
     }
-    // A server that was alone has had the id 1, whatever `myid` says.
-    let options = StartOptions::new().renumber(true);
-    let options = options.follow_list(setup.follows_list);
+    let options = match &setup.pod {
+        Some(pod) => pod.start_options(),
+        // A server that was alone has had the id 1, whatever `myid` says.
+        None => (StartOptions::new().renumber(true)).follow_list(setup.follows_list),
+    };
     let node = match setup.config.servers.is_empty() {
         // Nobody connects to a server that is alone, and there may be several on a machine.
         true => {

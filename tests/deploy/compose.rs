@@ -1,0 +1,92 @@
+//! Starts the services of one profile of `deploy/compose.yaml`, and then again on their volumes.
+
+use std::os::unix::fs::chown;
+
+use rustix::process::Signal;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::clients::Kind;
+use crate::container::{Site, Spec};
+use crate::image;
+use crate::manifest::{items, text};
+
+pub fn play(mut site: Site<'_>, kind: Kind) {
+    let yaml = serde_yaml_ng::from_str(&crate::read("compose.yaml"));
+    let mut yaml: serde_yaml_ng::Value = yaml.expect("YAML");
+    yaml.apply_merge().expect("anchors");
+    let file = Value::deserialize(yaml).expect("only texts as keys");
+    let services = file["services"].as_object().expect("services").iter();
+    let services = services.filter(|(_, it)| it["profiles"] == json!([kind.name()]));
+    let services: Vec<_> = services.collect();
+    assert_eq!(services.len(), 3);
+    let port_of = |service: &Value| text(&service["ports"][0]).rsplit(':').next()?.parse().ok();
+    let port: u16 = port_of(services[0].1).expect("a published port");
+    let check = &site.image.health_check;
+    // The exit code of the health check, with further arguments.
+    let probe = |site: &Site<'_>, name: &str, more: &[&str]| {
+        let done = site.running[name].exec(check).args(more).output();
+        done.expect("it runs").status.code()
+    };
+
+    for round in 0..2 {
+        for (name, service) in &services {
+            assert_eq!(port_of(service), Some(port));
+            let test = [&["CMD".into()], &check[..]].concat();
+            assert_eq!(service["healthcheck"]["test"], json!(test));
+            let spec = spec(&site, &file, service);
+            site.start(name, spec);
+            site.publish_names("");
+            if site.running.len() == 1 {
+                site.until("it lives", |site| probe(site, name, &["--live"]) == Some(0));
+                assert_eq!(
+                    probe(&site, name, &[]),
+                    Some(1),
+                    "healthy without a majority"
+                );
+            }
+        }
+        for (name, _) in &services {
+            site.until("it is healthy", |site| probe(site, name, &[]) == Some(0));
+        }
+        let addr = format!("{}:{port}", site.running[services[0].0].ip());
+        site.until("a write is acknowledged", |_| kind.write(&addr, round));
+        kind.until_all_have(&mut site, port, &Vec::from_iter(0..=round));
+        site.stop_all(Signal::TERM);
+    }
+
+    let mut spec = spec(&site, &file, services[0].1);
+    spec.command.clone_from(check);
+    let alone = site.job(&spec).output().expect("it runs");
+    assert_eq!(alone.status.code(), Some(1), "healthy without a server");
+}
+
+fn spec(site: &Site<'_>, file: &Value, service: &Value) -> Spec {
+    assert_eq!(service["image"], image::NAME);
+    for key in ["user", "entrypoint", "environment"] {
+        assert_eq!(service[key], Value::Null, "this test does not play {key}");
+    }
+    let user = site.image.user;
+    let mount = |volume| {
+        let (name, path) = text(volume).split_once(':').expect("NAME:PATH");
+        assert!(
+            file["volumes"].get(name).is_some(),
+            "{name} is not declared"
+        );
+        let folder = site.folder(name);
+        // A volume takes the owner of the image's folder.
+        if path == site.image.data {
+            chown(&folder, Some(user.0), Some(user.1)).expect("root may");
+        }
+        (folder, path.to_owned())
+    };
+    Spec {
+        command: text(&service["command"])
+            .split(' ')
+            .map(Into::into)
+            .collect(),
+        user,
+        mounts: items(&service["volumes"]).map(mount).collect(),
+        ..Spec::default()
+    }
+}
