@@ -38,6 +38,10 @@ pub fn repairs(site: Site<'_>, kind: Kind) {
         pods.lose_volume(0);
         pods.create([0]);
     });
+    play.step("3 to 1 by mistake, and back", |pods| {
+        pods.scale(1);
+        pods.scale(3);
+    });
 
     play.pods.site.step = "backup and restore";
     let keys = play.keys();
@@ -63,7 +67,14 @@ pub fn scaling(site: Site<'_>, kind: Kind) {
         pods.scale(3);
     });
     play.step("3 to 5 on the old volumes", |pods| pods.scale(5));
-    play.step("5 to 3", |pods| pods.scale(3));
+    play.step("5 to 3, with a slow controller", |pods| {
+        pods.api.set(Some(3));
+        let (last, port) = (pods.name(4), pods.manifest.raft_port());
+        let knows =
+            |site: &Site<'_>| report(&site.running[&last], port).is_some_and(|it| it.1.removed);
+        pods.site.until("the last pod knows of its removal", knows);
+        pods.scale(3);
+    });
     play.step("3 to 5 on an old and a new volume", |pods| {
         pods.lose_volume(3);
         pods.scale(5);
