@@ -669,7 +669,7 @@ mod tests {
         let (log, recovered) = open();
         let memberships = known_memberships(&recovered);
         let initial = initial_state(&recovered, &memberships, 0, true);
-        let mut core = Core::new(core_config(&config, 1), initial, 0);
+        let mut core = Core::new(core_config(&config, founding_wait(&config), 1), initial, 0);
         assert_eq!(core.membership().0, 2);
         let mut append = Append {
             term: 2,
