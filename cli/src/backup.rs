@@ -1,5 +1,6 @@
 //! `backup` and `restore`: the state of a group in a file, and new clusters that begin with one.
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,7 +21,7 @@ use crate::out::{self, Output};
 use crate::{CliError, Verdict, target};
 
 /// The file name that stands for standard output or input.
-const STREAM: &str = "-";
+pub(crate) const STREAM: &str = "-";
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").args(["peers", "data"]).required(true))]
@@ -135,8 +136,7 @@ fn stream(args: &BackupArgs, out: &mut Output) -> Result<ExitCode, CliError> {
         Err(admin::Failure::Output(error)) => return Err(error),
         Err(admin::Failure::Admin(error)) => return admin::report(&error, false, out),
     };
-    let flushed = stdout.flush();
-    flushed.map_err(|error| CliError::Message(format!("cannot write the backup: {error}")))?;
+    stdout.flush().map_err(|error| not_written(args, &error))?;
     let from = node.map_or(String::new(), |node| format!(" from node {node}"));
     // The work is done, also if nobody reads this.
     let _ = writeln!(
@@ -169,11 +169,26 @@ fn copy(args: &BackupArgs, to: &mut dyn Write) -> Result<(Option<u32>, u64), adm
         bytes_per_second: args.bytes_per_second,
         begin: Instant::now(),
         written: 0,
+        failure: None,
     };
-    match &args.data {
-        Some(data) => Ok((None, of_directory(data, args, &mut to)?)),
+    let copied = match &args.data {
+        Some(data) => of_directory(data, args, &mut to)
+            .map(|last| (None, last))
+            .map_err(Into::into),
         None => of_cluster(args, &mut to).map(|(node, last)| (Some(node), last)),
-    }
+    };
+    copied.map_err(|error| match to.failure {
+        Some(cause) => not_written(args, &cause).into(),
+        None => error,
+    })
+}
+
+fn not_written(args: &BackupArgs, error: &impl Display) -> CliError {
+    let place = match args.file.as_os_str() == STREAM {
+        true => "standard output".into(),
+        false => args.file.to_string_lossy(),
+    };
+    CliError::Message(format!("cannot write the backup to {place}: {error}"))
 }
 
 fn of_cluster(args: &BackupArgs, to: &mut Paced<'_>) -> Result<(u32, u64), admin::Failure> {
@@ -319,11 +334,21 @@ struct Paced<'a> {
     bytes_per_second: Option<u64>,
     begin: Instant,
     written: u64,
+    /// Why `to` has failed. The source reports that like a failure of its own.
+    failure: Option<String>,
+}
+
+impl Paced<'_> {
+    fn note(&mut self, error: &io::Error) {
+        if error.kind() != io::ErrorKind::Interrupted {
+            self.failure = Some(error.to_string());
+        }
+    }
 }
 
 impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = self.to.write(bytes)?;
+        let taken = self.to.write(bytes).inspect_err(|error| self.note(error))?;
         self.written += taken as u64;
         if let Some(rate) = self.bytes_per_second {
             let due = Duration::from_secs_f64(self.written as f64 / rate as f64);
@@ -333,6 +358,6 @@ impl Write for Paced<'_> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
+        self.to.flush().inspect_err(|error| self.note(error))
     }
 }

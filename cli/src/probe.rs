@@ -1,5 +1,6 @@
 //! `probe`: asks a server whether it is ready, for health checks in an image that has no other HTTP client.
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -26,12 +27,30 @@ pub(crate) struct ProbeArgs {
 
 /// Every failure has the exit code 1, because Docker reserves the others.
 pub(crate) fn run(args: &ProbeArgs, out: &mut Output) -> Result<ExitCode, CliError> {
+    if !is_host_and_port(&args.addr) {
+        out.line(format_args!(
+            "{:?} is not HOST:PORT. Give the address that the server has in --metrics, such as 127.0.0.1:9101",
+            args.addr
+        ))?;
+        return Ok(ExitCode::FAILURE);
+    }
     let path = if args.live { "healthz" } else { "readyz" };
     let url = format!("http://{}/{path}", args.addr);
     let (is_well, text) = ask(&url, Duration::from_secs(args.timeout.into()))
         .unwrap_or_else(|error| (false, format!("no answer from {url}: {error}")));
     out.line(text.trim_end())?;
     Ok(ExitCode::from(u8::from(!is_well)))
+}
+
+/// Anything else would give the URL another meaning.
+fn is_host_and_port(addr: &str) -> bool {
+    let Some((host, port)) = addr.rsplit_once(':') else {
+        return false;
+    };
+    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "-._".contains(char);
+    let is_name = !host.is_empty() && host.chars().all(is_allowed);
+    let is_port = !port.starts_with('+') && port.parse::<u16>().is_ok_and(|port| port > 0);
+    is_port && (is_name || addr.parse::<SocketAddr>().is_ok())
 }
 
 fn ask(url: &str, timeout: Duration) -> Result<(bool, String), ureq::Error> {
@@ -43,4 +62,21 @@ fn ask(url: &str, timeout: Duration) -> Result<(bool, String), ureq::Error> {
     let body = answer.body_mut().with_config().limit(MAX_ANSWER_BYTES);
     let text = body.read_to_string()?;
     Ok((answer.status() == 200, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_host_with_a_port_is_an_address() {
+        for addr in ["127.0.0.1:9101", "[::1]:9101", "zk_a-0.peers.:65535"] {
+            assert!(is_host_and_port(addr), "{addr}");
+        }
+        let wrong =
+            "9101 :9101 zk zk: zk:0 zk:+1 zk:65536 ::1:9101 [::1] a@zk:1 zk:1/readyz http://zk:1";
+        for addr in wrong.split(' ').chain([""]) {
+            assert!(!is_host_and_port(addr), "{addr}");
+        }
+    }
 }

@@ -9,6 +9,11 @@ use crate::out::{self, Output};
 use crate::{CliError, CommonArgs, Verdict, backup, target};
 
 pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Verdict, CliError> {
+    if args.dir.as_os_str() == backup::STREAM && !args.dir.exists() {
+        return Err(CliError::Message(
+            "`ringraft snapshot` does not read standard input. Save the backup to a file, and name that".into(),
+        ));
+    }
     let (dirs, only) = match args.dir.is_file() {
         true => match of_file(&args.dir)? {
             None => return backup::show(&args.dir, args.json, out),

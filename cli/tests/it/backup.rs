@@ -106,6 +106,8 @@ fn a_backup_goes_to_standard_output_and_comes_from_standard_input() {
         assert_eq!(failed.expect("it runs").status.code(), Some(2));
     }
 
+    assert!(says(&["snapshot", "verify", "-"], 2).contains("Save the backup to a file"));
+
     let new = path("new");
     fs::create_dir(&new).expect("created");
     let restore = |bytes: &[u8]| {

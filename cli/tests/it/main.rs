@@ -3,6 +3,7 @@
 mod backup;
 mod journal;
 mod ownership;
+mod probe;
 mod running;
 
 use std::collections::BTreeMap;

@@ -1,12 +1,14 @@
 //! The tool's view of nodes that run in this process.
 
 use std::net::TcpListener;
+use std::process::Command;
 use std::time::Duration;
 
 use ringraft::admin::Hosts;
-use ringraft::{Batch, Config, Guard, NodeId, StateMachine};
+use ringraft::{Batch, CapturedState, Config, Guard, NodeId, StateMachine};
 
 use super::backup::says;
+use super::text;
 
 struct Nothing;
 
@@ -17,6 +19,11 @@ impl StateMachine for Nothing {
     }
 
     fn query(&self, _query: &[u8], _reply: &mut Vec<u8>) {}
+
+    /// Longer than the buffer of standard output.
+    fn snapshot(&mut self) -> std::io::Result<CapturedState> {
+        Ok(Box::new(|file| file.write_all(&[0; 32 << 10])))
+    }
 }
 
 /// Three nodes with their addresses, the leader last.
@@ -87,4 +94,22 @@ fn a_survey_goes_on_with_the_members_when_the_named_host_is_gone() {
         assert_eq!(survey.hosts.len(), 2);
         assert!(survey.silent.keys().eq([addr]), "{:?}", survey.silent);
     }
+}
+
+/// A limit of the length of files stands for the end of the disk.
+#[test]
+fn a_backup_that_cannot_be_written_blames_its_output() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let nodes = three(dir.path());
+    let (_, addr, _) = &nodes[2];
+    for (file, place) in [("file", "file"), ("- > output", "standard output")] {
+        let script = format!("trap '' XFSZ; ulimit -f 0; exec \"$0\" backup --peers {addr} {file}");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, env!("CARGO_BIN_EXE_ringraft")]);
+        let done = shell.current_dir(dir.path()).output().expect("it runs");
+        let blame = format!("ringraft: cannot write the backup to {place}: ");
+        assert!(text(&done).starts_with(&blame), "{done:?}");
+        assert_eq!(done.status.code(), Some(2));
+    }
+    assert!(!dir.path().join("file").exists());
 }
