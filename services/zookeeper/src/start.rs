@@ -33,9 +33,14 @@ pub(crate) fn start_guarded(
         None => (StartOptions::new().renumber(true)).follow_list(setup.follows_list),
     };
     let node = match setup.config.servers.is_empty() {
-        // Nobody connects to a server that is alone, and there may be several on a machine.
+        // Only `ringraft` connects to a server that is alone, and there may be several on a machine.
         true => {
             let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| error.to_string())?;
+            let addr = listener.local_addr().map_err(|error| error.to_string())?;
+            tracing::info!(
+                "raft address for `ringraft admin` and `backup`: {addr}. It changes with each start, unless the configuration has a \
+                 line server.1 and dataDir a file myid"
+            );
             options.start_on(listener, node, machine)
         }
         false => options.start(node, machine),

@@ -58,14 +58,7 @@ impl Site {
 
     /// The addresses of the members that a server has.
     fn members(&self, at: usize) -> Option<Vec<String>> {
-        let limit = Duration::from_secs(10);
-        let mut client = Client::connect(&self.addr(at), &Guard::default(), limit).ok()?;
-        let request = Request::new(Command::Status { detail: false }).of_group(0);
-        let Answer::Status(mut host) = client.ask(&request).ok()? else {
-            return None;
-        };
-        let members = host.groups.pop()?.members.list.into_iter();
-        Some(members.map(|member| member.addr).collect())
+        members_at(&self.addr(at))
     }
 
     /// Waits until these servers have the addresses that the others dial, as members and in `/zookeeper/config`.
@@ -84,6 +77,41 @@ impl Site {
             });
         }
     }
+}
+
+fn members_at(addr: &str) -> Option<Vec<String>> {
+    let limit = Duration::from_secs(10);
+    let mut client = Client::connect(addr, &Guard::default(), limit).ok()?;
+    let request = Request::new(Command::Status { detail: false }).of_group(0);
+    let Answer::Status(mut host) = client.ask(&request).ok()? else {
+        return None;
+    };
+    let members = host.groups.pop()?.members.list.into_iter();
+    Some(members.map(|member| member.addr).collect())
+}
+
+#[test]
+fn a_server_without_a_line_logs_its_raft_address_and_gets_a_fixed_one_from_a_line() {
+    let mut site = Site::new("127.0.0.1");
+    let port = site.servers.client_ports[0];
+    let clients = format!("clientPortAddress=127.0.0.1\nclientPort={port}");
+    site.start(0, "", 0, &clients);
+    let mut client = site.servers.connect(0, Session::default(), 30_000);
+    assert_eq!(client.create("/kept", 0).expect("a reply"), 0);
+    let logged = site.servers.until("it logs the address", || {
+        let log = site.servers.processes.log();
+        let (_, rest) = log.split_once("`backup`: ")?;
+        Some(rest.split_once(". ")?.0.to_owned())
+    });
+    site.servers
+        .until("it answers there", || members_at(&logged));
+
+    site.start(0, "127.0.0.1", 1, "");
+    site.servers.until("it has the address of its line", || {
+        site.members(0).filter(|members| *members == [site.addr(0)])
+    });
+    let mut client = site.servers.connect(0, Session::default(), 30_000);
+    assert!(client.exists("/kept").expect("a reply"));
 }
 
 #[test]
