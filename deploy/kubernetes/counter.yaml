@@ -100,6 +100,25 @@ spec:
   selector: {app.kubernetes.io/name: counter}
   ports:
     - {name: raft, port: 7100, targetPort: raft}
+    # For Prometheus, which has to see the pods that are not ready too.
+    - {name: metrics, port: 9101, targetPort: metrics}
+---
+# The raft port gives backups and changes the members without a login, so only these pods may reach it.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: counter
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: counter}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: counter}
+      ports: [{port: 7100}]
+    # Clients and metrics, from anywhere.
+    - ports: [{port: 6379}, {port: 9101}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

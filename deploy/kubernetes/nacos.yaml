@@ -98,6 +98,25 @@ spec:
   selector: {app.kubernetes.io/name: nacos}
   ports:
     - {name: raft, port: 7848, targetPort: raft}
+    # For Prometheus, which has to see the pods that are not ready too.
+    - {name: metrics, port: 9101, targetPort: metrics}
+---
+# The raft port gives backups and changes the members without a login, so only these pods may reach it.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: nacos
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: nacos}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: nacos}
+      ports: [{port: 7848}]
+    # Clients and metrics, from anywhere.
+    - ports: [{port: 8848}, {port: 9101}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

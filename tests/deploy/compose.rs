@@ -1,6 +1,8 @@
-//! Starts the services of one profile of `deploy/compose.yaml`, and then again on their volumes.
+//! Starts the services of one profile of `deploy/compose.yaml`, then again on their volumes, and then on restored ones.
 
+use std::fs::{self, File};
 use std::os::unix::fs::chown;
+use std::path::Path;
 
 use rustix::process::Signal;
 use serde::Deserialize;
@@ -29,7 +31,13 @@ pub fn play(mut site: Site<'_>, kind: Kind) {
         done.expect("it runs").status.code()
     };
 
-    for round in 0..2 {
+    let backup = site.folder("operator").join("backup");
+    for round in 0..3 {
+        if round == 2 {
+            for (at, (_, service)) in services.iter().enumerate() {
+                restore(&site, kind, at + 1, || spec(&site, &file, service), &backup);
+            }
+        }
         for (name, service) in &services {
             assert_eq!(port_of(service), Some(port));
             let test = [&["CMD".into()], &check[..]].concat();
@@ -52,6 +60,20 @@ pub fn play(mut site: Site<'_>, kind: Kind) {
         let addr = format!("{}:{port}", site.running[services[0].0].ip());
         site.until("a write is acknowledged", |_| kind.write(&addr, round));
         kind.until_all_have(&mut site, port, &Vec::from_iter(0..=round));
+        if round == 1 {
+            let peer = format!("127.0.0.1:{}", raft_port(kind));
+            let mut command =
+                site.running[services[0].0].exec(&["ringraft", "backup", "--peers", &peer, "-"]);
+            site.until("a backup is made", |_| {
+                let output = File::create(&backup).expect("created");
+                command
+                    .stdout(output)
+                    .output()
+                    .expect("it runs")
+                    .status
+                    .success()
+            });
+        }
         site.stop_all(Signal::TERM);
     }
 
@@ -59,6 +81,30 @@ pub fn play(mut site: Site<'_>, kind: Kind) {
     spec.command.clone_from(check);
     let alone = site.job(&spec).output().expect("it runs");
     assert_eq!(alone.status.code(), Some(1), "healthy without a server");
+}
+
+/// The table in docs/deployment.md.
+fn raft_port(kind: Kind) -> u16 {
+    match kind {
+        Kind::Counter => 7100,
+        Kind::ZooKeeper => 2888,
+        Kind::Nacos => 7848,
+    }
+}
+
+/// As docs/deployment.md says. `spec` creates the volume if it is missing.
+fn restore(site: &Site<'_>, kind: Kind, id: usize, spec: impl Fn() -> Spec, backup: &Path) {
+    fs::remove_dir_all(&spec().mounts[0].0).expect("removed");
+    let (name, port, mut spec) = (kind.name(), raft_port(kind), spec());
+    let members = [0, 1, 2]
+        .map(|at| format!("{}={name}-{at}:{port}", at + 1))
+        .join(",");
+    let command =
+        format!("ringraft restore - /data --id {id} --cluster {name} --members {members}");
+    spec.command = command.split(' ').map(Into::into).collect();
+    let input = File::open(backup).expect("it was made");
+    let done = site.job(&spec).stdin(input).output().expect("it runs");
+    assert!(done.status.success(), "{done:?}");
 }
 
 fn spec(site: &Site<'_>, file: &Value, service: &Value) -> Spec {

@@ -99,6 +99,11 @@ impl<'a> Site<'a> {
         assert!(self.running.insert(name.into(), container).is_none());
     }
 
+    /// What all containers with this name have logged.
+    pub fn log(&self, name: &str) -> String {
+        fs::read_to_string(self.folder("logs").join(name)).unwrap_or_default()
+    }
+
     /// A command in a container of its own, which does not talk to others.
     pub fn job(&self, spec: &Spec) -> Command {
         let root = self.new_root(spec);

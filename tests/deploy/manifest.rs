@@ -22,10 +22,7 @@ pub fn items(value: &Value) -> impl Iterator<Item = &Value> {
 impl Manifest {
     /// Also checks what a play cannot show.
     pub fn read(server: &str, image: &Image) -> Self {
-        let file = crate::read(&format!("kubernetes/{server}.yaml"));
-        let documents = serde_yaml_ng::Deserializer::from_str(&file);
-        let objects = documents.map(|one| Value::deserialize(one).expect("YAML"));
-        let manifest = Self(objects.collect());
+        let manifest = Self::parse(&crate::read(&format!("kubernetes/{server}.yaml")));
         let (set, pod) = (&manifest.set()["spec"], manifest.pod());
         let labels = &set["template"]["metadata"]["labels"];
         assert_eq!(&set["selector"]["matchLabels"], labels);
@@ -44,7 +41,48 @@ impl Manifest {
         let budget = &manifest.only("PodDisruptionBudget")["spec"];
         assert_eq!(&budget["selector"]["matchLabels"], labels);
         assert_eq!(budget["maxUnavailable"], 1);
+        manifest.check_ports(labels, peers);
+        manifest.check_restore(labels);
         manifest
+    }
+
+    fn parse(file: &str) -> Self {
+        let documents = serde_yaml_ng::Deserializer::from_str(file);
+        let objects = documents.map(|one| Value::deserialize(one).expect("YAML"));
+        Self(objects.collect())
+    }
+
+    /// Only the pods themselves reach the raft port, and everybody reaches the container's other ports.
+    fn check_ports(&self, labels: &Value, peers: &Value) {
+        let own = json!({ "matchLabels": labels });
+        let open = items(&self.container()["ports"]).filter(|port| port["name"] != "raft");
+        let open = Vec::from_iter(open.map(|port| json!({ "port": port["containerPort"] })));
+        let raft =
+            json!({ "from": [{ "podSelector": own }], "ports": [{ "port": self.raft_port() }] });
+        let policy = json!({ "podSelector": own, "policyTypes": ["Ingress"], "ingress": [raft, { "ports": open }] });
+        assert_eq!(self.only("NetworkPolicy")["spec"], policy);
+        let port = |name: &str| json!({ "name": name, "port": self.port(&name.into()), "targetPort": name });
+        assert_eq!(peers["ports"], json!(["raft", "metrics"].map(port)));
+    }
+
+    /// `deploy/restore.yaml` makes the claim that the StatefulSet would make, and mounts it as its pods do.
+    fn check_restore(&self, labels: &Value) {
+        let file = crate::read("restore.yaml").replace("SERVER", self.name());
+        let restore = Self::parse(&file.replace("ORDINAL", "2"));
+        let (claim, pod) = (restore.only("PersistentVolumeClaim"), restore.only("Pod"));
+        let template = &self.set()["spec"]["volumeClaimTemplates"][0];
+        let volume = text(&template["metadata"]["name"]);
+        let name = format!("{volume}-{}-2", self.name());
+        assert_eq!(claim["metadata"], json!({ "name": name, "labels": labels }));
+        assert_eq!(claim["spec"], template["spec"]);
+        assert_ne!(&pod["metadata"]["labels"], labels, "a service leads to it");
+        let (pod, container) = (&pod["spec"], &pod["spec"]["containers"][0]);
+        let volumes = json!([{ "name": volume, "persistentVolumeClaim": { "claimName": name } }]);
+        assert_eq!(pod["volumes"], volumes);
+        assert_eq!(pod["securityContext"], self.pod()["securityContext"]);
+        assert_eq!(container["image"], image::NAME);
+        let mount = &self.container()["volumeMounts"][0];
+        assert_eq!(container["volumeMounts"], json!([mount]));
     }
 
     pub fn object(&self, kind: &str, name: &Value) -> &Value {

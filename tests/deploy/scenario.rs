@@ -38,6 +38,7 @@ pub fn repairs(site: Site<'_>, kind: Kind) {
         pods.lose_volume(0);
         pods.create([0]);
     });
+    play.step("a restart during a count of 4", restart_with_passing_count);
     play.step("3 to 1 by mistake, and back", |pods| {
         pods.scale(1);
         pods.scale(3);
@@ -145,6 +146,29 @@ fn outage(pods: &mut Pods<'_>) {
     pods.create(3..5);
 }
 
+/// A pod keeps the list of its start, and asks for it until it is deleted.
+fn restart_with_passing_count(pods: &mut Pods<'_>) {
+    let peer = format!("127.0.0.1:{}", pods.manifest.raft_port());
+    let status =
+        |pods: &Pods<'_>| (pods.pod(0)).exec(&["ringraft", "admin", "--peers", &peer, "status"]);
+    pods.delete([2], Signal::TERM);
+    pods.api.set(Some(4));
+    pods.create([2]);
+    pods.until_ready();
+    pods.api.set(Some(3));
+    pods.until_members_are_replicas();
+    let mut before = status(pods);
+    pods.site.until("the status names the list", |_| {
+        let output = before.output().expect("it runs").stdout;
+        String::from_utf8_lossy(&output).contains("the list has changed on 1 of")
+    });
+    pods.delete([2], Signal::TERM);
+    pods.create([2]);
+    let mut after = status(pods);
+    let is_sound = |_: &Site<'_>| after.output().expect("it runs").status.success();
+    pods.site.until("the status is sound", is_sound);
+}
+
 /// `kubectl exec POD -- ringraft backup … - > FILE`
 fn back_up(pods: &mut Pods<'_>) -> PathBuf {
     let peer = format!("127.0.0.1:{}", pods.manifest.raft_port());
@@ -163,7 +187,15 @@ fn empty_majority_waits(pods: &mut Pods<'_>) {
     pods.replicas = 3;
     pods.api.set(Some(3));
     (0..2).for_each(|ordinal| pods.lose_volume(ordinal));
+    let name = pods.name(1);
+    let notices = |site: &Site<'_>| {
+        site.log(&name)
+            .matches("only when all 3 replicas run")
+            .count()
+    };
+    assert_eq!(notices(&pods.site), 1, "only its first start was empty");
     pods.create(0..2);
+    (pods.site).until("it says what it waits for", |site| notices(site) == 2);
     pods.until_all_pass("livenessProbe");
     thread::sleep(USUAL_FOUNDING); // Nothing is to happen, so there is no condition to wait for.
     for pod in pods.site.running.values() {

@@ -121,11 +121,18 @@ impl Pod {
     }
 
     /// Lets the members of `node` follow the replicas of the StatefulSet, until the result is dropped. All servers have `raft_port`.
-    /// `None` with `--replicas`, which only a restart changes.
+    /// `None` with `--replicas`, which only a restart changes. Call it right after the start: it also logs what an empty node waits for.
     ///
     /// # Errors
     /// The process has no thread left.
     pub fn follow(&self, node: &Node, raft_port: u16) -> Result<Option<Scaler>, String> {
+        if self.replicas > 1 && node.status().last == 0 {
+            tracing::info!(
+                "volume is empty: this pod joins its cluster if there is one. A new cluster is founded only when all {} replicas run \
+                 and are connected; a majority is not enough",
+                self.replicas
+            );
+        }
         let start = || {
             Scaler::start(
                 node.clone(),
