@@ -1,4 +1,4 @@
-//! What a client process needs for exactly-once commands on a [ringraft](https://docs.rs/ringraft) cluster that it reaches over the
+//! What a client process needs for exactly-once commands on a ringraft cluster that it reaches over the
 //! servers' own protocol: the encoding of requests and answers, and the numbers of commands. No I/O, no clock, no dependencies.
 //!
 //! The server hands the bytes of each request to `Node::propose`, unchanged, and returns the reply. The client opens a session, and
