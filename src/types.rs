@@ -15,7 +15,7 @@ pub struct StateDigest {
     pub value: u64,
 }
 
-/// Identifies a node for its whole life, whatever its address; never reused for another node. `1 ..= u32::MAX`.
+/// Identifies a node for its whole life, whatever its address. The id of a removed member may be added again. `1 ..= u32::MAX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
@@ -39,7 +39,7 @@ pub struct NewLeader {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// Its id; never reused for another node.
+    /// Its id, which no other member has.
     pub id: NodeId,
     /// `host:port` of its raft listener.
     pub addr: String,

@@ -256,7 +256,7 @@ impl Node {
     ///
     /// A node that is added starts with [`Config::joining`](crate::Config::joining). It has to be a learner first, and may vote once
     /// it has caught up. Requests go on meanwhile. A leader that removes itself steps down at the end. A removed node keeps its
-    /// directory, and its id is not used again for another node. A member that has lost its directory is no member any more: remove it,
+    /// directory, and may be added again with that one or an empty one. A member that has lost its directory is no member any more: remove it,
     /// start it with an empty one in order to join, and add it again.
     ///
     /// If the new voters do not answer, the change is taken back. If the leader is lost before, the group may need them to elect the
