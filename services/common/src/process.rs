@@ -1,8 +1,8 @@
 //! The process of a server: its signals, its limit of open files, and what it tells systemd.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use sd_notify::NotifyState;
@@ -14,20 +14,28 @@ use crate::secrets;
 /// The server is the whole program. A program that merely embeds one decides by itself when it is ready.
 static OWNS_PROCESS: AtomicBool = AtomicBool::new(false);
 
-/// Takes over the signals of the process. SIGTERM and SIGINT set the returned flag; SIGHUP reloads the [`secrets`].
+/// Takes over the signals of the process. SIGTERM and SIGINT set the returned flag; SIGHUP reloads the [`secrets`]. While a caller holds the
+/// flag, further calls return the same one.
+///
+/// Call it before anything that waits: the first process of a container ignores the signals that it does not handle.
 ///
 /// # Errors
 /// The process has no thread or descriptor left.
 pub fn handle_signals() -> Result<Arc<AtomicBool>, String> {
+    static STOP: Mutex<Weak<AtomicBool>> = Mutex::new(Weak::new());
+    let mut current = STOP.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(stop) = current.upgrade() {
+        return Ok(stop);
+    }
     let failed = |error: io::Error| format!("handling signals: {error}");
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(failed)?;
     let stop = Arc::new(AtomicBool::new(false));
-    let flag = stop.clone();
+    let flag = Arc::downgrade(&stop);
     let handle = move || {
         for signal in signals.forever() {
             if signal == SIGHUP {
                 secrets::request_reload();
-            } else {
+            } else if let Some(flag) = flag.upgrade() {
                 notify(NotifyState::Stopping);
                 flag.store(true, Ordering::Relaxed);
             }
@@ -36,6 +44,7 @@ pub fn handle_signals() -> Result<Arc<AtomicBool>, String> {
     let thread = std::thread::Builder::new().name("signals".into());
     thread.spawn(handle).map_err(failed)?;
     OWNS_PROCESS.store(true, Ordering::Relaxed);
+    *current = Arc::downgrade(&stop);
     Ok(stop)
 }
 

@@ -88,7 +88,7 @@ enum Action {
 #[derive(Args)]
 #[command(group = ArgGroup::new("found or join").args(["members", "join", "pod"]).required(true))]
 struct ServeArgs {
-    /// The id of this node, from 1 on. It is never used again for another node.
+    /// The id of this node, from 1 on. No two nodes of a cluster may run with the same one.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), required = false, required_unless_present = "pod",
         conflicts_with = "pod", default_value_if("pod", ArgPredicate::IsPresent, "1"))]
     id: u32,
@@ -355,6 +355,7 @@ pub fn run(program: &'static str) -> ExitCode {
 }
 
 fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Error>> {
+    let stop = process::handle_signals()?;
     args.take_pod()?;
     if args.no_sync {
         log.line("WARNING: --no-sync disables flushing; a power cut may lose acknowledged writes");
@@ -373,7 +374,6 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         args.members.len().max(limits::MIN_MEMBERS) - 1,
         args.max_clients as usize,
     )?;
-    let stop = process::handle_signals()?;
     let mut config = args.config(own);
     config.host.guard = args.guard.load()?;
     let access = args.access.load()?;

@@ -65,6 +65,8 @@ fn main() -> ExitCode {
     let args = Args::parse();
     let log = args.log.clone();
     log.run("ringraft-nacos", Level::INFO, |_| {
+        // A pod waits for Kubernetes in its setup.
+        let _stop = common::process::handle_signals()?;
         nacos::serve_with(&setup(args)?)
     })
 }
