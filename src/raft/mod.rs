@@ -488,14 +488,15 @@ impl Core {
     /// A connection to a peer was made.
     pub(crate) fn peer_up(&mut self, now_us: u64, id: u64, sizes: &impl EntrySizes) {
         self.now_us = now_us;
+        // Also for a node that is no member yet: one that waits to join knows none.
+        self.note_connection(id, now_us);
+        self.lost_peer = self.lost_peer.filter(|lost| *lost != id);
         let Some(at) = self.peers.iter().position(|peer| peer.id == id) else {
             return;
         };
         if self.role == Role::Leader {
             self.wake(now_us); // The peer may lack something.
         }
-        self.note_connection(id, now_us);
-        self.lost_peer = self.lost_peer.filter(|lost| *lost != id);
         let peer = &mut self.peers[at];
         peer.connected = true;
         peer.probe(peer.next);

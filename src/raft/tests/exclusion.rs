@@ -241,3 +241,15 @@ fn a_node_without_a_term_waits_for_its_peers() {
     assert_eq!((core.leader(), core.term()), (Some(3), 2));
     assert_ne!(receive(&mut core, 1_000_000, 2, vote(3, true)), []);
 }
+
+#[test]
+fn a_node_that_waits_to_join_notes_that_a_peer_is_back() {
+    let mut core = started(initial(0, false), 0);
+    core.exclude(1);
+    core.wait_to_join(2);
+    core.peer_down(3, 2);
+    core.peer_up(4, 2, &NoSizes);
+    assert!(core.is_connected(2));
+    receive(&mut core, 5, 2, heartbeat(1));
+    assert!(core.has_live_leader(), "its heartbeats are signs of life");
+}
