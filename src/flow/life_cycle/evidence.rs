@@ -1,6 +1,6 @@
 //! Founding needs evidence: an empty directory is no proof of a new group, and a node with history outranks any list.
 //!
-//! When a node meets one of another group (another cluster id, or another founding number) that has history:
+//! When a node meets one of another group (another cluster id, another founding number, or see [`precedes`]) that has history:
 //!
 //! | this node | the other node | outcome |
 //! |---|---|---|
@@ -78,7 +78,8 @@ pub(crate) fn judge(own: &Own<'_>, other: &Other<'_>) -> Option<Verdict> {
     let (ours, theirs) = (own.standing, other.standing);
     let is_same_cluster = own.cluster == other.cluster;
     let is_same_group = is_same_cluster && [0, theirs.founding].contains(&ours.founding);
-    if !theirs.has_history || is_same_group {
+    let is_predecessor = is_same_cluster && own.has_entries && precedes(other.id, theirs, ours);
+    if !theirs.has_history || is_same_group && !is_predecessor {
         return None;
     }
     let (we_have, they_have) = (has(ours, other.id, theirs), has(theirs, own.id, ours));
@@ -104,7 +105,16 @@ pub(crate) fn judge(own: &Own<'_>, other: &Other<'_>) -> Option<Verdict> {
     let has_founders_place = own.is_founder || ours.founders.contains(&place);
     let overlaps =
         has_founders_place && they_have == Has::Member || other.is_founder && is_in_place;
-    (is_comparable && is_older && overlaps).then_some(Verdict::FoundedOver)
+    (is_comparable && is_older && (overlaps || is_predecessor)).then_some(Verdict::FoundedOver)
+}
+
+/// Whether node `id` has founded a group alone, and a later directory in its place has founded the `younger` one. The two groups have
+/// the same number. No directory of a group is older than its only founder, whose age all its nodes have.
+pub(crate) fn precedes(id: u64, older: &Standing, younger: &Standing) -> bool {
+    let is_in_place = *younger.founders == [(id as u32, older.own_address)];
+    let is_founder = !older.has_joined && older.founding == younger.founding;
+    // Nodes that have joined a directory of an earlier version have the time 1.
+    is_in_place && is_founder && older.created_us.max(1) < younger.created_us
 }
 
 /// Whether a peer that knows this node with another directory speaks of the same group. Two clusters with one name and the same ids

@@ -348,6 +348,8 @@ impl Standings {
         let counts = match (contact.filter(|one| !one.is_earlier_version), theirs) {
             _ if !judged.has_entries => is_member || judged.is_sole_founder || standing.replaces,
             (None, _) => is_member || judged.is_sole_founder,
+            // The peer has to stop.
+            (Some(_), Some(theirs)) if evidence::precedes(own.id, &standing, &theirs) => false,
             (Some(_), Some(theirs)) => evidence::is_same_group(&judged, exclusion.by, &theirs),
             (Some(contact), None) => {
                 contact.refusal = Some(Box::new(exclusion));

@@ -326,24 +326,30 @@ fn a_group_keeps_its_age_when_it_has_replaced_its_founders() {
 
 #[test]
 fn a_node_that_has_joined_stops_when_the_founders_older_directory_returns() {
-    let mut site = Site::new(true);
-    site.start(1, "1");
-    commit(site.node(1), b"older");
-    site.stop(1);
-    let older = site.dir.path().join("older");
-    std::fs::create_dir(&older).expect("a new name");
-    site.swap(1, &older);
-    site.start_all("1 3", "1 3");
-    commit(site.node(1), b"younger");
-    site.start_all("1 3 2", "1 2 3");
-    site.until_members("1 2 3");
-    site.stop_all();
+    // With the same founder, the two groups also have the same number.
+    for founders in ["1 3", "1"] {
+        let mut site = Site::new(true);
+        site.start(1, "1");
+        commit(site.node(1), b"older");
+        site.stop(1);
+        let older = site.dir.path().join("older");
+        std::fs::create_dir(&older).expect("a new name");
+        site.swap(1, &older);
+        site.start_all(founders, founders);
+        (0..2).for_each(|_| drop(commit(site.node(1), b"younger")));
+        site.start_all("1 3 2", "1 2 3");
+        site.until_members("1 2 3");
+        site.stop_all();
 
-    site.swap(1, &older);
-    site.start(1, "1");
-    site.start(2, "1 2 3");
-    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
-    assert_eq!(site.status(1).excluded, None);
+        site.swap(1, &older);
+        site.start(1, "1");
+        site.start(2, "1 2 3");
+        assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
+        site.wipe(2);
+        site.start_all("1 2", "1 2");
+        site.until_members("1 2");
+        site.until_all_have(1);
+    }
 }
 
 #[test]
