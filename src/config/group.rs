@@ -449,13 +449,8 @@ impl GroupConfig {
     }
 
     fn membership(&self) -> Result<Membership, MembershipError> {
-        let mut ids: Vec<String> = self
-            .members
-            .iter()
-            .map(|member| member.id.to_string())
-            .collect();
-        ids.sort();
-        stored(&self.members, hash(&ids.join(",")), 0)
+        let ids = self.members.iter().map(|member| member.id.0.into());
+        stored(&self.members, founding_number(ids), 0)
     }
 
     /// The members as a new directory records them. The configuration has to be checked.
@@ -532,4 +527,11 @@ fn problem_of_member(member: &Member, earlier: &[Member]) -> Option<String> {
         "node {} and node {id} have the same address, {addr}",
         other.id
     ))
+}
+
+/// The number of a group that empty directories with these ids have founded.
+pub(crate) fn founding_number(ids: impl Iterator<Item = u64>) -> u64 {
+    let mut ids: Vec<String> = ids.map(|id| id.to_string()).collect();
+    ids.sort();
+    hash(&ids.join(","))
 }

@@ -57,6 +57,10 @@ pub(crate) struct Standing {
     pub(crate) replaces_anywhere: bool,
     /// Its list has changed, and asks for a change of the members.
     pub(crate) is_pending: bool,
+    /// Its group began with a backup.
+    pub(crate) is_restored: bool,
+    /// It leads, or is connected to its leader. Only peers that are refused hear when that changes.
+    pub(crate) has_leader: bool,
     /// The [`address_number`] of its own address.
     pub(crate) own_address: u32,
     pub(crate) places: Vec<Place>,
@@ -75,7 +79,7 @@ impl Standing {
         places.filter(move |place| u64::from(place.id) == id)
     }
 
-    fn flags(&self) -> [bool; 7] {
+    fn flags(&self) -> [bool; 9] {
         [
             self.has_joined,
             self.has_history,
@@ -84,6 +88,8 @@ impl Standing {
             self.replaces,
             self.replaces_anywhere,
             self.is_pending,
+            self.is_restored,
+            self.has_leader,
         ]
     }
 
@@ -164,6 +170,8 @@ impl Standing {
             replaces: is_set(4),
             replaces_anywhere: is_set(5),
             is_pending: is_set(6),
+            is_restored: is_set(7),
+            has_leader: is_set(8),
             own_address,
             places,
             address: String::from_utf8(address.to_vec()).ok()?,

@@ -92,9 +92,18 @@ impl Engine {
             .set(own && !self.core.is_excluded() && !self.shared.is_removed());
         let has_entries = self.core.leader().is_some() && self.core.last_index() > 0;
         let is_pending = self.list.wish().is_some_and(|wish| wish.is_pending());
-        if (has_entries && life.has_history.set(true)) | life.is_pending.set(is_pending) {
+        if (has_entries && life.has_history.set(true))
+            | life.is_pending.set(is_pending)
+            | life.has_leader.set(self.has_leader())
+        {
             self.network.wake();
         }
+    }
+
+    /// A learner never campaigns, so it names its last leader until it hears of another.
+    fn has_leader(&self) -> bool {
+        let is_there = |leader| leader == self.own.id || self.events.is_up(leader);
+        self.core.leader().is_some_and(is_there)
     }
 
     /// Makes the next change that is due, and reports what is in the way.
@@ -110,9 +119,7 @@ impl Engine {
         self.save_list();
         self.publish_standing();
         let leaderless_us = self.list.leaderless_us.or(Some(now_us));
-        // A learner never campaigns, so it names its last leader until it hears of another.
-        let is_gone = |leader| leader != self.own.id && !self.events.is_up(leader);
-        self.list.leaderless_us = leaderless_us.filter(|_| self.core.leader().is_none_or(is_gone));
+        self.list.leaderless_us = leaderless_us.filter(|_| !self.has_leader());
 
         let standings = self.standings(&members);
         let is_own = |id| id == self.own.id;

@@ -13,7 +13,8 @@
 //! the members that count it, and they follow: its whole side stops.
 //!
 //! "Has as a member" needs the id *and* the address, by the log. So a typing error in a list, which makes a node dial a stranger, stops
-//! no cluster. Clusters with different names never outrank each other once they have history.
+//! no cluster. Clusters with different names never outrank each other once they have history. A restore is no accident, so its group
+//! yields only to a node with a leader, and not to a leftover of the old group that cannot serve.
 
 use storage::Member;
 
@@ -105,7 +106,9 @@ pub(crate) fn judge(own: &Own<'_>, other: &Other<'_>) -> Option<Verdict> {
     let has_founders_place = own.is_founder || ours.founders.contains(&place);
     let overlaps =
         has_founders_place && they_have == Has::Member || other.is_founder && is_in_place;
-    (is_comparable && is_older && (overlaps || is_predecessor)).then_some(Verdict::FoundedOver)
+    let is_rival = theirs.has_leader || !ours.is_restored;
+    (is_comparable && is_rival && is_older && (overlaps || is_predecessor))
+        .then_some(Verdict::FoundedOver)
 }
 
 /// Whether node `id` has founded a group alone, and a later directory in its place has founded the `younger` one. The two groups have

@@ -31,6 +31,8 @@ pub(crate) struct LifeCycle {
     pub(crate) has_history: Flag,
     /// consensus → network: the node's list asks for a change of the members.
     pub(crate) is_pending: Flag,
+    /// consensus → network: the node leads, or is connected to its leader.
+    pub(crate) has_leader: Flag,
     /// consensus → apply: the node has given up founding since its start. The members with which it started are not the group's.
     pub(crate) has_given_up: Flag,
     /// consensus → handles: the members in force include the node, and it is neither removed nor excluded.

@@ -71,6 +71,7 @@ pub(super) enum ContactState {
 struct Version {
     has_history: bool,
     is_pending: bool,
+    has_leader: bool,
 }
 
 pub(crate) struct Standings {
@@ -148,6 +149,7 @@ impl Standings {
         Version {
             has_history: life.has_history.get(),
             is_pending: life.is_pending.get(),
+            has_leader: life.has_leader.get(),
         }
     }
 
@@ -170,8 +172,11 @@ impl Standings {
                 (self.own.created_us, created_us, self.told) = (age, Some(age), None);
             }
             if self.founders_of(founding).is_empty() && !theirs.founders.is_empty() {
-                let places = theirs.founders.clone();
-                self.founders = Founders { founding, places };
+                self.founders = Founders {
+                    founding,
+                    is_restored: theirs.is_restored,
+                    places: theirs.founders.clone(),
+                };
                 (founders, self.told) = (Some(self.founders.clone()), None);
             }
         }
@@ -194,6 +199,8 @@ impl Standings {
             has_joined: own.has_joined,
             has_history: version.has_history && !self.is_excluded,
             is_pending: version.is_pending && !self.is_excluded,
+            is_restored: self.founders.is_restored && self.founders.founding == peers.group(),
+            has_leader: version.has_leader,
             replaces: self.own.replaces && !self.is_excluded,
             places: self.dialed.places(),
             founders: self.founders_of(peers.group()).into(),
@@ -269,8 +276,12 @@ impl Standings {
 
     /// Tells the peers what they do not know yet.
     pub(super) fn tell(&mut self, link: &mut impl Link, own: &Own, peers: &Peers) {
-        let version = Some(self.version());
-        let has_changed = std::mem::replace(&mut self.told, version) != version;
+        let version = self.version();
+        let told = self.told.replace(version);
+        let has_changed = told != Some(version);
+        // An election is no news within the group.
+        let has_leader = version.has_leader;
+        let has_news = told.map(|told| Version { has_leader, ..told }) != Some(version);
         let asks = self.own.replaces || self.own.is_founded_over;
         let listens = |contact: &Contact| match contact.state {
             ContactState::Up => (asks || contact.has_joined) && !contact.is_earlier_version,
@@ -279,7 +290,8 @@ impl Standings {
         };
         self.has_untold = false;
         for contact in &mut self.contacts {
-            contact.is_untold = (contact.is_untold || has_changed) && listens(contact);
+            let is_due = has_news || has_changed && contact.state == ContactState::Refused;
+            contact.is_untold = (contact.is_untold || is_due) && listens(contact);
         }
         let needs_note = has_changed && self.has_own_host;
         if !needs_note && !self.contacts.iter().any(|contact| contact.is_untold) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use storage::{Dir, ExclusionCause, Founders, Log, Membership, Recovered, StartList, StorageError};
 
 use crate::config::Config;
+use crate::config::group::founding_number;
 use crate::config::start::StartOptions;
 use crate::flow::life_cycle::wish::{Wish, is_as_listed};
 use crate::flow::network::standings::Setup;
@@ -69,8 +70,10 @@ pub(crate) fn open_log<D: Dir>(
 
 fn founders_of(founded: &Membership) -> Founders {
     let place = |one: &storage::Member| (one.id as u32, address_number(&one.address));
+    let ids = founded.members().iter().map(|one| one.id);
     Founders {
         founding: founded.founding,
+        is_restored: founded.founding != founding_number(ids),
         places: founded.members().iter().map(place).collect(),
     }
 }

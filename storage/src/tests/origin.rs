@@ -81,6 +81,7 @@ fn a_backdated_directory_keeps_its_identity() {
 fn the_founders_are_saved_whole_or_not_at_all() {
     let founders = Founders {
         founding: 9,
+        is_restored: true,
         places: [(1, 10), (2, u32::MAX)].into(),
     };
     let save = |log: &mut Log<Memory>| log.origin_files().save_founders(&founders);

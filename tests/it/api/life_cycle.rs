@@ -353,6 +353,26 @@ fn a_node_that_has_joined_stops_when_the_founders_older_directory_returns() {
 }
 
 #[test]
+fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
+    let mut site = Site::three(false);
+    let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
+    site.stop_all();
+    storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
+    std::fs::write(&backup, bytes).expect("written");
+    site.wipe(1);
+    let config = Config::new(NodeId(1), site.path(1), site.list("1"));
+    ringraft::restore(&backup, &config).expect("restored");
+    site.start(1, "1");
+    site.start(2, "1 2 3");
+    until("they have met", || !site.status(2).refusals.is_empty());
+    (0..20).for_each(|_| drop(commit(site.node(1), b"restored")));
+    assert_eq!(site.status(1).excluded, None);
+
+    site.start(3, "1 2 3");
+    assert_eq!(site.until_excluded(1), ExclusionCause::FoundedOver);
+}
+
+#[test]
 fn a_learner_names_the_reset_when_the_only_voter_has_lost_its_directory() {
     let mut site = Site::new(true);
     site.start(1, "1");
