@@ -21,7 +21,8 @@ pub(crate) const OFTEN: [&str; 4] = [
 
 /// A key of 60,000 bytes, which takes that much space in the log per write and in every snapshot.
 pub(crate) fn long_key(n: usize) -> String {
-    format!("{n:060000}")
+    let digits = n.to_string();
+    "0".repeat(60_000 - digits.len()) + &digits
 }
 
 /// Sets `keys` long keys, with `count` writes in total.
