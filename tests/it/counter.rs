@@ -215,6 +215,12 @@ fn servers_with_different_threads_and_flush_backends_form_a_cluster() {
         assert_eq!(cluster.incr(n as usize % 3 + 1, "a"), n);
     }
     cluster.until_caught_up();
+    // The gate runs all tests once more with this variable.
+    let is_forced = std::env::var("RINGRAFT_FLUSH").is_ok_and(|backend| backend == "thread");
+    for id in cluster.ids().filter(|&id| id == 2 || is_forced) {
+        let info = cluster.info(id).expect("it runs");
+        assert_eq!(info.text("flush_backend"), "thread", "server {id}");
+    }
 }
 
 #[test]
