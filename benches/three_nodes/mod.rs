@@ -142,6 +142,8 @@ pub struct Load {
     /// Completed proposals, and their latency.
     pub done: u64,
     pub latency: Histogram<u64>,
+    /// Whether proposals may fail, as when a busy machine costs the leader its office. They do not count as done. Otherwise that panics.
+    pub may_fail: bool,
 }
 
 impl std::fmt::Debug for Load {
@@ -167,6 +169,7 @@ impl Load {
             free: (0..inflight as u64).collect(),
             done: 0,
             latency: Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("sound bounds"),
+            may_fail: false,
         }
     }
 
@@ -207,7 +210,7 @@ impl Load {
                 .propose_to(self.completions.id(), queue_tag, command)
             {
                 Ok(()) => self.started_at[tag as usize] = now,
-                Err(ProposeError::Busy) => {
+                Err(error) if self.may_fail || matches!(error, ProposeError::Busy) => {
                     self.free.push(tag);
                     if let Some(tracker) = &mut self.tracker {
                         tracker.ack(sequence); // Rejected; it is sent again under another number.
@@ -232,18 +235,24 @@ impl Load {
             done,
             latency,
             tracker,
+            may_fail,
             ..
         } = self;
         completions.drain(usize::MAX, |completion| {
-            completion.result.expect("an undisturbed cluster commits");
             let tag = completion.tag & 0xff_ffff;
+            free.push(tag);
             if let Some(tracker) = tracker {
                 tracker.ack(completion.tag >> 24);
+            }
+            if *may_fail && completion.result.is_err() {
+                return;
+            }
+            completion.result.expect("an undisturbed cluster commits");
+            if tracker.is_some() {
                 let answer = Answer::decode(completion.reply);
                 assert!(matches!(answer, Answer::Applied(_)), "{answer:?}");
             }
             let _ = latency.record((now - started_at[tag as usize]).as_nanos() as u64);
-            free.push(tag);
             *done += 1;
         })
     }

@@ -86,11 +86,14 @@ fn allocations(
     } else {
         Load::new(node, payload, requests_of(payload))
     };
+    load.may_fail = true;
+    let deadline = Instant::now() + Duration::from_secs(300);
     let mut counts = Vec::with_capacity(ROUNDS);
     while counts.len() < ROUNDS && counts.last() != Some(&0) {
         let before = ALLOCATIONS.load(Ordering::Relaxed);
         let end = load.done + entries_of(payload);
         while load.done < end {
+            assert!(Instant::now() < deadline, "only {} commits", load.done);
             load.poll();
         }
         counts.push(ALLOCATIONS.load(Ordering::Relaxed) - before);
