@@ -480,7 +480,13 @@ impl Clients {
                 if let ReadPath::Bounded(..) | ReadPath::Stale = path {
                     return Ok(Outcome::Done);
                 }
-                self.history.read_answered(pending.call, register, observed);
+                // A read that was open at a reset may see a state from before the history begins. Its floor and its value were checked.
+                let is_earlier = self.beginning.as_ref().is_some_and(|begin| {
+                    reply.index < begin.entry && begin.was_open.get(op as usize) == Some(&true)
+                });
+                if !is_earlier {
+                    self.history.read_answered(pending.call, register, observed);
+                }
                 if let Observed::Value(value) = observed {
                     self.known[usize::from(register)] = value;
                 }
