@@ -5,7 +5,7 @@
 //! | *nodes agree*: all nodes of a history have the same states | a history that is rolled back (`histories.rs`): Raft cannot prevent that |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if the older has the other's node as a member, or the younger as a founder, by id and address | one of them began with a reset, whose operator has to stop the old members; they have different names; a learner that the older has never reached, and that has joined the younger |
+//! | *one history serves* of two that have met, if the older has the other's node as a member, or the younger as a founder, by id and address | one of them began with a reset, whose operator has to stop the old members; they have different names; the younger was restored, and has met only a leftover of the older without a leader; a learner that the older has never reached, and that has joined the younger |
 //! | *no healthy node is excluded*: each exclusion has its cause | none |
 //! | *only a changed list changes the members*: on a majority of the voters; a founder counts for the list with which it was created | a change that an administrator has asked for; a reset; the address of a replaced directory |
 //! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
@@ -361,6 +361,9 @@ impl Site<'_> {
                 member.is_some_and(|it| it.learner && it.incarnation == 0) && !has_founded(theirs);
             let has = has && (ours < theirs && !is_unreached || has_founded(ours));
             let pair = [ours.min(theirs), ours.max(theirs)];
+            let of_older = self.status(if ours < theirs { a } else { b });
+            let is_leftover = of_older.is_some_and(|it| it.removed || it.leader.is_none());
+            let has = has && !(is_leftover && self.histories[pair[1]].begin == Begin::Restored);
             let is_new = ours != theirs && !rivals.contains(&pair);
             let is_named = !one.cluster.is_empty() && !other.cluster.is_empty();
             let has = has && (!is_named || one.cluster == other.cluster);
