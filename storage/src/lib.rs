@@ -59,6 +59,7 @@ compile_error!(
 );
 
 mod backup;
+mod buffer;
 mod damage;
 pub mod decision;
 mod env;

@@ -47,7 +47,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "damage decision medium record",
+            "buffer damage decision medium record",
             "membership",
             "error",
             "files",

@@ -4,6 +4,7 @@
 //! Replayed as it is, the log would open its sessions under other ids, and drop all their commands as expired. With zeros there, the ids
 //! are the old ones. Otherwise that half only tells a process which entries it has proposed, and these processes have ended.
 
+use crate::buffer;
 use crate::error::{Doing, StorageError};
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader};
 use crate::medium::{Dir, File};
@@ -42,7 +43,7 @@ pub(super) fn convert<D: Dir>(
 
     let (mut at, mut wanted, mut has_records) = (RECORDS_AT, PIECE, true);
     while at < len {
-        piece.resize((len - at).min(wanted as u64) as usize, 0);
+        buffer::resize(&mut piece, (len - at).min(wanted as u64) as usize);
         from.read_at(at, &mut piece).doing("read", &path)?;
         wanted = PIECE;
         if has_records {

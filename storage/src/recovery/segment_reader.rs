@@ -9,6 +9,7 @@
 
 use std::ops::Range;
 
+use crate::buffer;
 use crate::error::{Doing, StorageError};
 use crate::log::tail_marker::{Furthest, MARKER_LEN, TailMarker};
 use crate::medium::{File, PAGE, is_medium_error};
@@ -104,7 +105,7 @@ impl<F: File> SegmentReader<F> {
         let least = end.saturating_sub(self.start);
         let size = least.max(PIECE as u64).min(self.len - self.start);
         self.buffer.clear();
-        self.buffer.resize(size as usize, 0);
+        buffer::resize(&mut self.buffer, size as usize);
         self.unreadable.clear();
         match self.file.read_at(self.start, &mut self.buffer) {
             Ok(()) => Ok(()),

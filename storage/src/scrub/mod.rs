@@ -18,6 +18,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::buffer;
 use crate::damage::Damage;
 use crate::error::StorageError;
 use crate::log::Log;
@@ -310,7 +311,7 @@ impl<D: Dir> Scrub<D> {
         };
         let len = view.map.len() as u64;
         let want = (max_bytes.clamp(4096, BUFFER as u64)).min(len.saturating_sub(start)) as usize;
-        self.buffer.resize(want, 0);
+        buffer::resize(&mut self.buffer, want);
         if let Err(error) = file.read_at(start, &mut self.buffer) {
             if !is_medium_error(&error) {
                 let detail = format!("it cannot be read: {error}");
@@ -383,7 +384,7 @@ impl<D: Dir> Scrub<D> {
         let (mut crc, mut at) = (0, 4);
         while at < len {
             let n = BUFFER.min(len - at);
-            self.buffer.resize(n, 0);
+            buffer::resize(&mut self.buffer, n);
             file.read_at(offset + at as u64, &mut self.buffer)
                 .map_err(unread)?;
             crc = crc32c::crc32c_append(crc, &self.buffer);

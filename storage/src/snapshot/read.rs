@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::buffer;
 use crate::error::{Doing, StorageError};
 use crate::medium::{Dir, File};
 use crate::snapshot::blocks::BlockReader;
@@ -88,7 +89,7 @@ pub(super) fn read_piece<F: File>(
         if have == need {
             break;
         }
-        buffer.resize(need, 0);
+        buffer::resize(buffer, need);
         let from = at + have as u64;
         match scan.read_at(from, &mut buffer[have..]) {
             Ok(()) => {}

@@ -69,9 +69,11 @@ pub(crate) fn open<D: Dir>(dir: &D) -> Log<D> {
 
 /// The payload is a function of index and term, so every record is different.
 pub(crate) fn payload(index: u64, term: u64, len: usize) -> Vec<u8> {
-    (0..len as u64)
-        .map(|i| (index * 31 + term * 101 + i) as u8)
-        .collect()
+    // The bytes repeat after 256, and an unoptimised build copies much faster than it computes.
+    let period = (0..len.min(256) as u64).map(|i| (index * 31 + term * 101 + i) as u8);
+    let mut payload = period.collect::<Vec<u8>>().repeat(len.div_ceil(256));
+    payload.truncate(len);
+    payload
 }
 
 pub(crate) fn header(index: u64, term: u64) -> Header {
