@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::workspace::{CRATES, root};
+use crate::workspace::{root, source_folders};
 
 /// The modules of a crate, each with those that it imports. A module's own children in `mod` and `pub use` do not count.
 type Imports = BTreeMap<String, BTreeSet<String>>;
@@ -317,8 +317,7 @@ fn circle(imports: &Imports) -> Option<Vec<String>> {
 #[test]
 fn no_files_import_each_other_in_a_circle() {
     let mut seen = 0;
-    for member in CRATES.iter() {
-        let folder = &member.sources;
+    for folder in source_folders() {
         let imports = imports(folder);
         let count: usize = imports.values().map(BTreeSet::len).sum();
         // Guards against a parser that finds nothing. A few files may well stand alone.
@@ -389,8 +388,7 @@ fn a_layer_imports_only_those_below_it() {
 /// Among single files, the absence of circles is an order already.
 #[test]
 fn every_crate_with_folders_has_layers() {
-    for member in CRATES.iter() {
-        let folder = &member.sources;
+    for folder in source_folders() {
         let is_flat = imports(folder).keys().all(|module| top(module) == module);
         let is_listed = LAYERS.iter().any(|layers| layers.sources == folder);
         assert!(is_flat || is_listed, "{folder} is not in LAYERS");

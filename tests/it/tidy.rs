@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::workspace::{CRATES, root};
+use crate::workspace::{CRATES, root, source_folders};
 
 /// Every file below `dir` whose name ends in `.extension`.
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
@@ -96,8 +96,8 @@ fn libraries_are_used_only_by_the_crate_that_wraps_them() {
 #[test]
 fn every_source_file_starts_with_a_doc_comment() {
     let mut seen = 0;
-    for member in CRATES.iter() {
-        for file in files(&root().join(&member.sources), "rs") {
+    for folder in source_folders() {
+        for file in files(&root().join(folder), "rs") {
             let text = fs::read_to_string(&file).expect("a source file");
             assert!(
                 text.starts_with("//!"),

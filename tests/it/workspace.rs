@@ -9,8 +9,8 @@ use serde_json::Value;
 /// A member of the workspace. Its paths begin at the root of the repository.
 pub struct Crate {
     pub manifest: String,
-    /// The folder of its library and its programs.
-    pub sources: String,
+    /// The folder of its library and its programs; `None` if it has only benchmarks.
+    sources: Option<String>,
     pub is_published: bool,
     /// Its libraries, programs, examples, tests and benchmarks, as `cargo metadata` describes them.
     pub targets: Vec<Value>,
@@ -18,6 +18,11 @@ pub struct Crate {
 
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The folders with the libraries and programs of all crates.
+pub fn source_folders() -> impl Iterator<Item = &'static str> {
+    CRATES.iter().filter_map(|member| member.sources.as_deref())
 }
 
 pub static CRATES: LazyLock<Vec<Crate>> = LazyLock::new(|| {
@@ -38,10 +43,11 @@ pub static CRATES: LazyLock<Vec<Crate>> = LazyLock::new(|| {
         let targets = package["targets"].as_array().expect("a list").clone();
         let of_kind = |kind: &str| targets.iter().find(|target| target["kind"][0] == kind);
         let main = of_kind("lib").or(of_kind("bin"));
-        let main = path(&main.expect("a library or a program")["src_path"]);
+        let main = main.map(|main| path(&main["src_path"]));
+        assert!(main.is_some() || targets.iter().all(|target| target["kind"][0] == "bench"));
         Crate {
             manifest: inside(&path(&package["manifest_path"])),
-            sources: inside(main.parent().expect("a file is in a directory")),
+            sources: main.map(|main| inside(main.parent().expect("a file is in a directory"))),
             is_published: !package["publish"].as_array().is_some_and(Vec::is_empty),
             targets,
         }

@@ -1,12 +1,10 @@
-//! The dashboard and the alert rules: each metric that they query exists.
+//! The dashboard and the alert rules: each metric that they query exists. `promtool.sh` checks the syntax of the queries.
 
 use std::fs;
 use std::path::Path;
 
 use monitoring::{Metrics as Collector, Registry, ServerMetrics};
 use prometheus_client::encoding::prometheus_text;
-use promql_parser::parser::{self, Expr, VectorSelector};
-use promql_parser::util::{ExprVisitor, walk_expr};
 
 /// The metrics with their types.
 type Metrics = Vec<(String, String)>;
@@ -32,47 +30,60 @@ fn file(name: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Collects the metrics that a query reads.
-#[derive(Default)]
-struct Queried(Vec<String>);
-
-impl ExprVisitor for Queried {
-    type Error = String;
-
-    fn pre_visit(&mut self, expr: &Expr) -> Result<bool, String> {
-        let selector: Option<&VectorSelector> = match expr {
-            Expr::VectorSelector(selector) => Some(selector),
-            Expr::MatrixSelector(matrix) => Some(&matrix.vs),
-            _ => None,
+/// The metrics that a query reads: its words, except for labels, durations, functions, operators and numbers.
+fn metrics_of(query: &str) -> Vec<&str> {
+    let is_in_word = |c: char| c.is_ascii_alphanumeric() || "_:.".contains(c);
+    let (mut rest, mut found) = (query, Vec::new());
+    loop {
+        rest = rest.trim_start_matches(|c| !is_in_word(c) && c != '{' && c != '[');
+        assert!(
+            !rest.starts_with('{'),
+            "{query}: a selector without a metric"
+        );
+        let (word, after) = rest.split_at(rest.find(|c| !is_in_word(c)).unwrap_or(rest.len()));
+        let after = after.trim_start();
+        let skip_to = |end| after.split_once(end).expect("a closing bracket").1;
+        rest = match word {
+            "" if after.is_empty() => return found,
+            "" => skip_to(']'),
+            "by" | "without" | "on" | "ignoring" | "group_left" if after.starts_with('(') => {
+                skip_to(')')
+            }
+            "and" | "or" | "unless" | "bool" | "offset" | "sum" | "min" | "max" => after,
+            _ if after.starts_with('(') || word.starts_with(|c: char| c.is_ascii_digit()) => after,
+            _ => {
+                found.push(word);
+                if after.starts_with('{') {
+                    skip_to('}')
+                } else {
+                    after
+                }
+            }
         };
-        if let Some(selector) = selector {
-            let name = selector.name.clone();
-            self.0.push(name.ok_or("a selector without a metric")?);
-        }
-        Ok(true)
     }
 }
 
 /// Checks that each metric in the query exists, and is used as what it is.
 fn check_query(query: &str, metrics: &Metrics) {
-    let query = query
-        .replace("$__rate_interval", "5m")
-        .replace("$group", "0");
-    let parsed = parser::parse(&query).unwrap_or_else(|error| panic!("{query}: {error}"));
-    let mut queried = Queried::default();
-    walk_expr(&mut queried, &parsed).unwrap_or_else(|error| panic!("{query}: {error}"));
-    assert!(!queried.0.is_empty(), "{query}");
-    for series in queried.0 {
+    let queried = metrics_of(query);
+    assert!(!queried.is_empty(), "{query}");
+    for series in queried {
         // A histogram has no series with its own name. Prometheus has `up` for each server that it scrapes.
         let exists = series == "up"
             || metrics.iter().any(|(name, kind)| match kind.as_str() {
                 "histogram" => ["_bucket", "_sum", "_count"]
                     .iter()
                     .any(|suffix| series == format!("{name}{suffix}")),
-                _ => series == *name,
+                _ => series == name,
             });
         assert!(exists, "{query}: there is no {series}");
     }
+}
+
+#[test]
+fn every_metric_of_a_query_is_found() {
+    let query = r#"max by (job, le) (rate(a{b=~"$c", d="e"}[$f]) / g) > 0.1 * time() unless on (h) group_left (k) i[5m] or j"#;
+    assert_eq!(metrics_of(query), ["a", "g", "i", "j"]);
 }
 
 #[test]
