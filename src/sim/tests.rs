@@ -44,17 +44,10 @@ fn tracing_does_not_change_a_run() {
     assert_eq!(lines[0], lines[1]);
 }
 
+/// Runs only as many seeds as it takes to reach these paths. The gate runs thousands.
 #[test]
 fn a_fixed_set_of_seeds_passes() {
-    let mut counts = Counts::default();
-    // Then one where a node sends something and fails in the same step, one where a node without a log meets a peer that has replaced
-    // its directory, and one where only a node that was removed and added again can lead.
-    for seed in (0..60).chain([800_963, 819_549, 1_662]) {
-        let report = run(&Options::new(seed));
-        assert_eq!(report.failure, None, "seed {seed}");
-        counts.merge(&report.counts);
-    }
-    for path in [
+    let mut missing = vec![
         "history: counters checked",
         "history: compare-and-set succeeded",
         "history: compare-and-set failed",
@@ -62,9 +55,20 @@ fn a_fixed_set_of_seeds_passes() {
         "sessions: retry got the first answer",
         "sessions: attempt answered Expired",
         "path: retry answered from a snapshot's session table",
-    ] {
-        assert!(counts.of(path) > 0, "{path}: never reached, in\n{counts}");
+    ];
+    // One where a node sends something and fails in the same step, one where a node without a log meets a peer that has replaced its
+    // directory, and one where only a node that was removed and added again can lead.
+    let special = [800_963, 819_549, 1_662];
+    // Seeds 14 and 20 are short and reach all paths. After a change that gives them other runs, the search goes on.
+    for seed in special.into_iter().chain([14, 20]).chain(0..60) {
+        if missing.is_empty() && !special.contains(&seed) {
+            break;
+        }
+        let report = run(&Options::new(seed));
+        assert_eq!(report.failure, None, "seed {seed}");
+        missing.retain(|path| report.counts.of(path) == 0);
     }
+    assert!(missing.is_empty(), "never reached: {missing:?}");
 }
 
 #[test]
