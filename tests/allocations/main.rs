@@ -180,7 +180,7 @@ fn memory_for_long_commands_is_released_when_idle() {
             "three idle nodes hold {} bytes, at most {most} before",
             held()
         );
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(20));
     }
     println!("{most} bytes held after the load, now {}", held());
     assert!(

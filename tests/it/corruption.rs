@@ -21,6 +21,13 @@ const KEEP: [&str; 4] = [
     "1000000",
 ];
 
+/// The long writes before the first snapshot, before the second, and after it.
+type Writes = [usize; 3];
+/// The first three segments are short. Of the others, the newest snapshot covers two and a part of the third.
+const EIGHT_SEGMENTS: Writes = [90, 90, 150];
+/// Enough for damage outside of the log.
+const FEW: Writes = [10, 10, 10];
+
 /// A byte to flip.
 struct Damage {
     file: PathBuf,
@@ -70,8 +77,8 @@ fn files(dir: PathBuf, extension: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// The segments that contain records.
-fn segments(group: &Path) -> Vec<PathBuf> {
+/// The segments that contain records: at least `least`.
+fn segments(group: &Path, least: usize) -> Vec<PathBuf> {
     let has_records = |path: &PathBuf| {
         let mut word = [0; 8];
         let file = File::open(path).expect("a segment can be read");
@@ -79,7 +86,7 @@ fn segments(group: &Path) -> Vec<PathBuf> {
     };
     let mut segments = files(group.join("log"), "seg");
     segments.retain(has_records);
-    assert!(segments.len() >= 8, "{segments:?}");
+    assert!(segments.len() >= least, "{segments:?}");
     segments
 }
 
@@ -117,17 +124,21 @@ fn take_snapshot(cluster: &Cluster, id: usize) {
 }
 
 /// Damages a file of a stopped follower, and follows it through detection, restart and recovery while clients write.
-fn check_recovery(tool: &str, recovery: Recovery, find: impl FnOnce(&Path) -> Damage) {
+fn check_recovery(
+    tool: &str,
+    recovery: Recovery,
+    writes: Writes,
+    find: impl FnOnce(&Path) -> Damage,
+) {
     let mut cluster = Cluster::start_with_args(3, &KEEP);
     let leader = cluster.until_leader();
     let victim = leader % 3 + 1;
-    // The first three segments are short. Of the others, the newest snapshot covers two and a part of the third.
-    for _ in 0..2 {
-        fill(&cluster, leader, 10, 90);
+    for &count in &writes[..2] {
+        fill(&cluster, leader, 10, count);
         cluster.until_caught_up();
         take_snapshot(&cluster, victim);
     }
-    fill(&cluster, leader, 10, 150);
+    fill(&cluster, leader, 10, writes[2]);
     let load = Load::start(&cluster, "a", 3);
     load.until_more(100);
 
@@ -231,7 +242,7 @@ fn check_online_repair(find: impl FnOnce(&Path) -> Damage) {
     let mut cluster = Cluster::start_with_args(3, &args);
     let leader = cluster.until_leader();
     let victim = leader % 3 + 1;
-    fill(&cluster, leader, 10, 330);
+    fill(&cluster, leader, 10, 110); // Completes the fourth segment.
     cluster.until_caught_up();
     let load = Load::start(&cluster, "a", 3);
     load.until_more(50);
@@ -270,74 +281,74 @@ fn check_online_repair(find: impl FnOnce(&Path) -> Damage) {
 
 #[test]
 fn a_running_node_repairs_a_corrupt_record() {
-    check_online_repair(|group| Damage::at(segments(group)[3].clone(), 1 << 20));
+    check_online_repair(|group| Damage::at(segments(group, 5)[3].clone(), 1 << 20));
 }
 
 #[test]
 fn a_running_node_repairs_a_corrupt_segment_header() {
-    check_online_repair(|group| Damage::at(segments(group)[1].clone(), 20));
+    check_online_repair(|group| Damage::at(segments(group, 5)[1].clone(), 20));
 }
 
 #[test]
 fn a_node_heals_after_damage_to_a_middle_segment() {
-    check_recovery("log", Recovery::Heals, |group| {
-        Damage::at(segments(group)[6].clone(), 1 << 20)
+    check_recovery("log", Recovery::Heals, EIGHT_SEGMENTS, |group| {
+        Damage::at(segments(group, 8)[6].clone(), 1 << 20)
     });
 }
 
 #[test]
 fn a_snapshot_replaces_a_corrupt_segment() {
-    check_recovery("log", Recovery::Repairs, |group| {
-        Damage::at(segments(group)[3].clone(), 1 << 20)
+    check_recovery("log", Recovery::Repairs, EIGHT_SEGMENTS, |group| {
+        Damage::at(segments(group, 8)[3].clone(), 1 << 20)
     });
 }
 
 #[test]
 fn a_node_heals_after_damage_to_the_last_segment() {
-    check_recovery("log", Recovery::Heals, |group| {
-        let last = segments(group).pop().expect("there are segments");
+    check_recovery("log", Recovery::Heals, EIGHT_SEGMENTS, |group| {
+        let last = segments(group, 8).pop().expect("there are segments");
         Damage::at(last, 4096 + 60)
     });
 }
 
 #[test]
 fn a_node_heals_after_damage_to_a_segment_header() {
-    check_recovery("log", Recovery::Heals, |group| {
-        Damage::at(segments(group)[6].clone(), 20)
+    check_recovery("log", Recovery::Heals, EIGHT_SEGMENTS, |group| {
+        Damage::at(segments(group, 8)[6].clone(), 20)
     });
 }
 
 #[test]
 fn a_corrupt_copy_of_term_and_vote_is_repaired() {
-    check_recovery("log", Recovery::Repairs, |group| {
+    check_recovery("log", Recovery::Repairs, FEW, |group| {
         Damage::at(group.join("meta"), 20)
     });
 }
 
 #[test]
 fn a_corrupt_copy_of_the_identity_is_repaired() {
-    check_recovery("log", Recovery::Repairs, |group| {
+    check_recovery("log", Recovery::Repairs, FEW, |group| {
         Damage::at(group.join("identity"), 20)
     });
 }
 
 #[test]
 fn a_corrupt_copy_of_the_peer_list_is_repaired() {
-    check_recovery("log", Recovery::Repairs, |group| {
+    check_recovery("log", Recovery::Repairs, FEW, |group| {
         Damage::at(group.join("peers"), 4096 + 20)
     });
 }
 
 #[test]
 fn a_corrupt_newest_snapshot_is_replaced() {
-    check_recovery("snapshot", Recovery::Repairs, |group| {
+    check_recovery("snapshot", Recovery::Repairs, FEW, |group| {
         Damage::at(snapshots(group)[1].clone(), 300_000)
     });
 }
 
 #[test]
 fn the_scrubber_finds_a_corrupt_older_snapshot() {
-    check_recovery("snapshot", Recovery::Scrubbed, |group| {
+    check_recovery("snapshot", Recovery::Scrubbed, FEW, |group| {
         Damage::at(snapshots(group)[0].clone(), 300_000)
     });
 }

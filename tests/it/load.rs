@@ -4,15 +4,23 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use crate::cluster::{Cluster, Outcome, connect, incr};
 use crate::until;
+
+/// A client's pause after a refusal, and between its increments while the test waits for something else.
+const PAUSE: Duration = Duration::from_millis(25);
+/// So many increments at full speed follow the start and each [`Load::until_more`]. So the next fault meets requests in flight.
+const BURST: usize = 150;
 
 /// Clients that increment one counter; each switches servers when its own fails.
 pub(crate) struct Load {
     key: &'static str,
     clients: Vec<JoinHandle<Tally>>,
     acknowledged: Arc<AtomicUsize>,
+    /// Up to this number of acknowledged increments the clients do not pause.
+    burst_end: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
 }
 
@@ -29,10 +37,12 @@ impl Load {
             Arc::new(AtomicUsize::new(0)),
             Arc::new(AtomicBool::new(false)),
         );
+        let burst_end = Arc::new(AtomicUsize::new(BURST));
         let clients = (0..clients)
             .map(|first| {
                 let (ports, acknowledged, stop) =
                     (ports.clone(), acknowledged.clone(), stop.clone());
+                let burst_end = burst_end.clone();
                 std::thread::spawn(move || {
                     let mut tally = Tally::default();
                     for at in first.. {
@@ -40,7 +50,7 @@ impl Load {
                             if stop.load(Ordering::Relaxed) {
                                 break;
                             }
-                            std::thread::yield_now();
+                            std::thread::sleep(PAUSE);
                             continue;
                         };
                         loop {
@@ -50,9 +60,12 @@ impl Load {
                             match incr(&mut connection, key) {
                                 Outcome::Done(value) => {
                                     tally.values.push(value);
-                                    acknowledged.fetch_add(1, Ordering::Relaxed);
+                                    let before = acknowledged.fetch_add(1, Ordering::Relaxed);
+                                    if before >= burst_end.load(Ordering::Relaxed) {
+                                        std::thread::sleep(PAUSE);
+                                    }
                                 }
-                                Outcome::Refused => std::thread::yield_now(),
+                                Outcome::Refused => std::thread::sleep(PAUSE),
                                 Outcome::Unknown => {
                                     tally.unknown += 1;
                                     break; // Connect to the next server.
@@ -68,6 +81,7 @@ impl Load {
             key,
             clients,
             acknowledged,
+            burst_end,
             stop,
         }
     }
@@ -78,6 +92,7 @@ impl Load {
 
     pub(crate) fn until_more(&self, count: usize) {
         let enough = self.acknowledged() + count;
+        self.burst_end.store(enough + BURST, Ordering::Relaxed);
         until(format_args!("{count} more increments"), || {
             self.acknowledged() >= enough
         });

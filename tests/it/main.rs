@@ -51,6 +51,7 @@ fn until(what: impl Display, mut condition: impl FnMut() -> bool) {
 fn until_some<T>(what: impl Display, mut find: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
+        let begin = Instant::now();
         if let Some(found) = find() {
             return found;
         }
@@ -58,6 +59,8 @@ fn until_some<T>(what: impl Display, mut find: impl FnMut() -> Option<T>) -> T {
             Instant::now() < deadline,
             "timed out after {DEADLINE:?} waiting until {what}"
         );
-        std::thread::sleep(Duration::from_millis(2)); // Polling interval.
+        // A poll that asks servers costs CPU time, so it is repeated less often than one that reads a variable.
+        let pause = 5 * begin.elapsed();
+        std::thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(20)));
     }
 }

@@ -9,7 +9,7 @@ use ringraft::{CapturedState, GroupConfig, Guard, Host, HostConfig, SnapshotErro
 
 use super::*;
 
-/// Keeps every command, one byte each.
+/// Keeps every command, and replies with the first of them.
 #[derive(Default)]
 struct Notes(Vec<u8>);
 
@@ -17,7 +17,7 @@ impl StateMachine for Notes {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, reply)) = batch.next() {
             self.0.extend_from_slice(entry.command);
-            reply.extend_from_slice(&self.0);
+            reply.extend_from_slice(&self.0[..self.0.len().min(MAX_ENTRY)]);
         }
         Ok(())
     }

@@ -387,7 +387,7 @@ impl StateMachine for Endless {
         self.restores.store(true, Ordering::SeqCst);
         loop {
             if from.read(&mut [0])? == 0 {
-                std::thread::yield_now();
+                std::thread::sleep(Duration::from_millis(1));
             }
         }
     }
