@@ -219,6 +219,11 @@ impl SenderCounters {
         increment(&self.sent);
     }
 
+    #[inline]
+    pub(crate) fn count_many_sent(&self, count: u64) {
+        self.sent.store(self.sent.load(Relaxed) + count, Release);
+    }
+
     pub(crate) fn count_full(&self) {
         increment(&self.full);
     }

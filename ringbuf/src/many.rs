@@ -22,7 +22,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread;
 
-use disruptor::{BusySpin, MultiProducer, Producer, SingleConsumerBarrier, build_multi_producer};
+use disruptor::{
+    BusySpin, MissingFreeSlots, MultiProducer, Producer, SingleConsumerBarrier,
+    build_multi_producer,
+};
 
 use crate::gauge::{Counters, Gauge, Line, SenderCounters, Stripe};
 use crate::receiver::{ManyPoller, Mark, Poller, Receiver, Slot};
@@ -89,13 +92,14 @@ struct Handle<T> {
 }
 
 impl<T> Handle<T> {
-    /// Whether the capacity is used up by slots that are still in smaller arrays.
-    fn is_full(&mut self, counters: &Counters) -> bool {
+    /// The most slots that one claim may take: slots that are still in smaller arrays count towards the capacity.
+    fn room(&mut self, counters: &Counters) -> usize {
+        self.is_alone = self.is_alone || !counters.has_larger();
         if self.is_alone {
-            return false;
+            return self.slots;
         }
-        self.is_alone = !counters.has_larger();
-        !self.is_alone && counters.depth() >= counters.capacity() as u64
+        let left = (counters.capacity() as u64).saturating_sub(counters.depth());
+        self.slots.min(left as usize)
     }
 }
 
@@ -151,8 +155,7 @@ impl<T: Send + Sync + 'static> ManySender<T> {
                 continue;
             };
             let handle: &mut Handle<T> = handle.downcast_mut().expect("the type of the slots");
-            let is_full = handle.is_full(&shared.counters);
-            let published = !is_full
+            let published = handle.room(&shared.counters) > 0
                 && handle
                     .producer
                     .try_publish(|slot| {
@@ -168,8 +171,8 @@ impl<T: Send + Sync + 'static> ManySender<T> {
                 counters.count_sent();
                 break;
             }
-            let (slots, capacity) = (handle.slots, shared.counters.capacity());
-            if slots == capacity || shared.counters.depth() >= capacity as u64 {
+            let slots = handle.slots;
+            if !shared.can_grow(slots) {
                 counters.count_full();
                 return Err(Full::of(&shared.counters));
             }
@@ -179,6 +182,60 @@ impl<T: Send + Sync + 'static> ManySender<T> {
         shared.reader.wake();
         outcome.unwrap_or_else(|panic| resume_unwind(panic));
         Ok(())
+    }
+
+    /// Sends up to `count` slots like [`try_send`](Self::try_send), with one claim and one wake-up. Returns
+    /// their number, which is less than `count` if the ring is full. A ring that grows meanwhile takes
+    /// a claim for each of its arrays.
+    ///
+    /// `fill` gets the numbers from 0 on, each with its slot. If it panics, the slots before are sent, the
+    /// reader skips the other claimed ones, and the panic propagates.
+    pub fn try_send_many(&self, count: usize, mut fill: impl FnMut(usize, &mut T)) -> usize {
+        let shared = &*self.shared;
+        let (mut sent, mut outcome) = (0, Ok(()));
+        while sent < count && outcome.is_ok() {
+            let (mut stripe, counters) = shared.free_stripe();
+            let Some(handle) = stripe.as_deref_mut() else {
+                drop(stripe);
+                shared.add_slots(0);
+                continue;
+            };
+            let handle: &mut Handle<T> = handle.downcast_mut().expect("the type of the slots");
+            let mut run = handle.room(&shared.counters).min(count - sent);
+            while run > 0 {
+                let published = handle.producer.try_batch_publish(run, |mut slots| {
+                    outcome = catch_unwind(AssertUnwindSafe(|| {
+                        for (at, slot) in (sent..).zip(&mut slots) {
+                            slot.mark = Mark::Failed;
+                            fill(at, &mut slot.value);
+                            slot.mark = Mark::Value;
+                        }
+                    }));
+                    slots.for_each(|slot| slot.mark = Mark::Failed);
+                });
+                match published {
+                    Ok(_) => break,
+                    Err(MissingFreeSlots(missing)) => run = run.saturating_sub(missing as usize),
+                }
+            }
+            if run > 0 {
+                counters.count_many_sent(run as u64);
+                sent += run;
+                continue;
+            }
+            let slots = handle.slots;
+            if !shared.can_grow(slots) {
+                counters.count_full();
+                break;
+            }
+            drop(stripe);
+            shared.add_slots(slots);
+        }
+        if sent > 0 {
+            shared.reader.wake();
+        }
+        outcome.unwrap_or_else(|panic| resume_unwind(panic));
+        sent
     }
 
     /// The counters of the ring.
@@ -216,6 +273,12 @@ impl<T: Send + Sync + 'static> Shared<T> {
 }
 
 impl<T> Shared<T> {
+    /// Whether a larger array would make room, when that of `slots` has none.
+    fn can_grow(&self, slots: usize) -> bool {
+        let capacity = self.counters.capacity();
+        slots < capacity && self.counters.depth() < capacity as u64
+    }
+
     fn stripes(&self) -> &[Line<Stripe>] {
         let stripes = &self.counters.stripes;
         stripes.get_or_init(|| (0..STRIPES).map(|_| Line::default()).collect())
@@ -335,6 +398,34 @@ mod tests {
         assert_eq!(receiver.drain(8, |value| got.push(*value)), 2);
         assert_eq!(got, [1, 2]);
         assert_eq!(receiver.drain(8, |_| ()), 0);
+    }
+
+    #[test]
+    fn a_run_is_sent_as_far_as_a_growing_ring_has_room() {
+        let (sender, mut receiver) = ring_many("runs", 256, || 0, Waker::none());
+        let send = |first, count| sender.try_send_many(count, |at, slot| *slot = first + at);
+        assert_eq!((send(0, 0), send(0, 100), send(100, 200)), (0, 100, 156));
+        assert_eq!((send(256, 1), sender.gauge().full_count()), (0, 2));
+        let mut got = Vec::new();
+        assert_eq!(receiver.drain(200, |value| got.push(*value)), 200);
+        assert_eq!(send(256, 1000), 200);
+        assert_eq!(receiver.drain(1000, |value| got.push(*value)), 256);
+        assert!(got.into_iter().eq(0..456));
+        assert_eq!(sender.gauge().sent(), 456);
+    }
+
+    #[test]
+    fn a_panic_in_a_run_leaves_no_hole() {
+        let (sender, mut receiver) = ring_many("hole", 64, || 0, Waker::none());
+        let fill = |at, slot: &mut usize| {
+            assert!(at < 2, "as planned");
+            *slot = at + 1;
+        };
+        assert!(catch_unwind(AssertUnwindSafe(|| sender.try_send_many(5, fill))).is_err());
+        sender.try_send(|slot| *slot = 3).unwrap();
+        let mut got = Vec::new();
+        receiver.drain(8, |value| got.push(*value));
+        assert_eq!((got, sender.gauge().depth()), (vec![1, 2, 3], 0));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod committed;
 pub(crate) mod events;
+mod many;
 pub(crate) mod watch;
 
 use std::fmt;
@@ -649,6 +650,17 @@ impl Node {
         caller: Caller,
         command: &[u8],
     ) -> Result<Token, Failure> {
+        self.check(kind, command)?;
+        let token = self.take(caller, &[])?;
+        if !self.send(kind, token, command) {
+            return self.busy(token);
+        }
+        self.answer_if_ended(token);
+        Ok(token)
+    }
+
+    /// Refuses a proposal that this group never takes.
+    fn check(&self, kind: ProposalKind, command: &[u8]) -> Result<(), Failure> {
         let is_for_machine = matches!(
             kind,
             ProposalKind::Command | ProposalKind::LeaderCommand | ProposalKind::Query
@@ -661,12 +673,7 @@ impl Node {
                 max: self.inner.max_entry_bytes,
             });
         }
-        let token = self.take(caller, &[])?;
-        if !self.send(kind, token, command) {
-            return self.busy(token);
-        }
-        self.answer_if_ended(token);
-        Ok(token)
+        Ok(())
     }
 
     /// Writes a proposal into the ring. `false`: there is no room.

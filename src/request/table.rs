@@ -216,10 +216,44 @@ impl Table {
         limit_us: u64,
         query: &[u8],
     ) -> Option<Token> {
-        let at = self.slots.take()?;
+        let deadline_us = now_us.saturating_add(limit_us);
+        let token = self.open(self.slots.take()?, caller, now_us, deadline_us, query);
+        self.announce(deadline_us);
+        Some(token)
+    }
+
+    /// Takes a slot for each of `tokens`, as far as slots are free, and returns their number. `caller` gets the numbers from 0 on.
+    pub(crate) fn take_many(
+        &self,
+        caller: impl Fn(usize) -> Caller,
+        now_us: u64,
+        limit_us: u64,
+        tokens: &mut [Token],
+    ) -> usize {
+        let deadline_us = now_us.saturating_add(limit_us);
+        let mut count = 0;
+        while count < tokens.len()
+            && let Some(at) = self.slots.take()
+        {
+            tokens[count] = self.open(at, caller(count), now_us, deadline_us, &[]);
+            count += 1;
+        }
+        self.announce(deadline_us);
+        count
+    }
+
+    /// Begins the next round of a slot that came from the free list.
+    #[inline]
+    fn open(
+        &self,
+        at: usize,
+        caller: Caller,
+        now_us: u64,
+        deadline_us: u64,
+        query: &[u8],
+    ) -> Token {
         let slot = &self.slots[at];
         let round = ((slot.state.load(Ordering::Acquire) >> 8) + 1) & ROUND_MASK;
-        let deadline_us = now_us.saturating_add(limit_us);
         slot.term.store(NOT_SENT, Ordering::Relaxed);
         slot.since_us.store(now_us, Ordering::Relaxed);
         slot.deadline_us.store(deadline_us, Ordering::Relaxed);
@@ -231,12 +265,16 @@ impl Table {
         answer.bytes.clear();
         answer.bytes.extend_from_slice(query);
         slot.state.store(round << 8 | OPEN, Ordering::Release);
-        // Pairs with the fence in `expire`: either that search finds this slot, or this load returns what it has stored.
+        Token(round << SLOT_BITS | at as u64)
+    }
+
+    /// Tells the `limits` thread the deadline of slots that were just opened, unless it knows an earlier one.
+    fn announce(&self, deadline_us: u64) {
+        // Pairs with the fence in `expire`: either that search finds the slots, or this load returns what it has stored.
         fence(Ordering::SeqCst);
         if deadline_us < self.next_expiry_us.load(Ordering::Relaxed) {
             self.expire_sooner(deadline_us);
         }
-        Some(Token(round << SLOT_BITS | at as u64))
     }
 
     #[cold]
@@ -261,6 +299,18 @@ impl Table {
         slot.state.store(token.state(FREE), Ordering::Release);
         self.release(token);
         true
+    }
+
+    /// Frees the slots of consecutive requests for which there was no room. Returns how many of them, from the first on, get an answer
+    /// all the same: a request that has expired meanwhile has one already, so those before it are answered `Busy`.
+    pub(crate) fn untake_many(&self, tokens: &[Token]) -> usize {
+        let Some(answered) = tokens.iter().rposition(|token| !self.untake(*token)) else {
+            return 0;
+        };
+        for token in &tokens[..answered] {
+            self.complete(*token, Err(Failure::Busy), &[]);
+        }
+        answered + 1
     }
 
     /// Records the term of the leader that got the request.
@@ -473,7 +523,7 @@ impl Table {
     /// Answers the requests whose deadline is not after `now_us`, and unparks the threads that wait for them. Runs no user code.
     /// Returns how many there were.
     pub(crate) fn expire(&self, now_us: u64) -> usize {
-        // A request that this search misses lowers the value again: see `take`.
+        // A request that this search misses lowers the value again: see `announce`.
         self.next_expiry_us.store(NO_LIMIT, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         let (mut expired, mut next_us) = (0, NO_LIMIT);
