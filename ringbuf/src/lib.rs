@@ -21,7 +21,8 @@
 //!   sleeps. A thread with many readers learns from a [`ReadySet`] which of them were woken.
 //!
 //! The slots and cursors come from the `disruptor` crate, which only this crate uses. Of its
-//! interface, only the event poller and `try_publish` are used. There is no unsafe code here.
+//! interface, only the event poller, `try_publish` and `try_batch_publish` are used. There is no
+//! unsafe code here. Items that have a slot elsewhere need no ring: a [`List`] links them.
 //!
 //! ```
 //! use ringbuf::{Backoff, Idle, IdleAction, Sleeper};
@@ -53,6 +54,7 @@
 #![forbid(unsafe_code)]
 
 mod backoff;
+mod list;
 mod marks;
 mod ready;
 mod sleeper;
@@ -73,6 +75,7 @@ mod ring;
 mod tests;
 
 pub use backoff::{Backoff, Idle, IdleAction};
+pub use list::{Link, List};
 pub use ready::ReadySet;
 pub use sleeper::{Notify, Sleeper, Waker};
 

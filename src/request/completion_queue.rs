@@ -2,26 +2,27 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use ringbuf::Notify;
+use ringbuf::{Notify, Sleeper};
 
 use crate::error::RequestError;
-use crate::request::sinks::{PLACE, Reading, SinkId};
+use crate::request::sinks::{PLACE, SinkId};
 use crate::request::table::Table;
-use crate::request::token::Token;
 use crate::types::Index;
 
 /// The answers to many requests, read by one thread.
 ///
-/// For servers: a request made with [`Node::propose_to`](crate::Node::propose_to) or [`Node::read_to`](crate::Node::read_to)
+/// For servers: a request made with [`Node::propose_to`](crate::Node::propose_to),
+/// [`Node::propose_many_to`](crate::Node::propose_many_to) or [`Node::read_to`](crate::Node::read_to)
 /// carries a tag of the caller's choice, and its answer arrives here with that tag, without a lock, an allocation or a wake-up
 /// per request. Replies to commands arrive in log order; errors may arrive earlier. Opened with
 /// [`Node::completion_queue`](crate::Node::completion_queue); dropping it discards the answers that are still to come.
 pub struct CompletionQueue {
     table: Arc<Table>,
     /// `None` only while it is being dropped.
-    reading: Option<Reading>,
+    sleeper: Option<Sleeper>,
+    /// The next slot of the run that was taken from the list last.
+    next: Option<u32>,
     id: SinkId,
 }
 
@@ -53,10 +54,11 @@ pub struct Completion<'a> {
 
 impl CompletionQueue {
     pub(crate) fn open(table: Arc<Table>, notify: impl Notify + 'static) -> Option<Self> {
-        let (id, reading) = table.sinks().open(&|token| table.discard(token), notify)?;
+        let (id, sleeper) = table.sinks().open(notify)?;
         Some(Self {
             table,
-            reading: Some(reading),
+            sleeper: Some(sleeper),
+            next: None,
             id,
         })
     }
@@ -72,31 +74,28 @@ impl CompletionQueue {
     /// Passes up to `limit` answers to `each`, without blocking, and returns their number. A panic in `each` propagates; that
     /// answer counts as taken.
     pub fn drain(&mut self, limit: usize, mut each: impl FnMut(Completion<'_>)) -> usize {
-        let Self { table, reading, id } = self;
-        let reading = reading.as_mut().expect("taken only by drop");
-        let mut heard = 0;
+        let (table, id) = (&*self.table, self.id);
+        let (mut heard, mut is_new_run) = (0, false);
         while heard < limit {
-            let mut mine = 0;
-            let taken = reading.ring.drain(limit - heard, |answered| {
-                let token = Token(answered.0.load(Ordering::Relaxed));
+            let Some(slot) = self.next else {
+                // One new run at most: answers may arrive as fast as `each` takes them.
+                if std::mem::replace(&mut is_new_run, true) {
+                    break;
+                }
+                self.next = table.sinks().list(id).take(|slot| table.link(slot));
+                continue;
+            };
+            table.consume_linked(slot, &mut self.next, |request, outcome, reply| {
                 // An answer for the previous queue in this place has no reader.
-                if table.sink_of(token) == *id {
-                    mine += 1;
-                    table.consume(token, |request, outcome, reply| {
-                        each(Completion {
-                            tag: request.tag,
-                            result: outcome.map_err(|failure| failure.of_request(request.is_read)),
-                            reply,
-                        });
+                if request.sink == id {
+                    heard += 1;
+                    each(Completion {
+                        tag: request.tag,
+                        result: outcome.map_err(|failure| failure.of_request(request.is_read)),
+                        reply,
                     });
-                } else {
-                    table.discard(token);
                 }
             });
-            heard += mine;
-            if taken == mine {
-                break;
-            }
         }
         heard
     }
@@ -105,17 +104,23 @@ impl CompletionQueue {
     /// `notify` that the queue was opened with, which should end the sleep. `notify` may also be called without an answer: drain,
     /// and sleep again.
     pub fn sleep(&mut self, sleep: impl FnOnce()) -> bool {
-        let Reading { ring, sleeper } = self.reading.as_mut().expect("taken only by drop");
-        sleeper.sleep(|| !ring.is_empty(), sleep)
+        let sleeper = self.sleeper.as_ref().expect("taken only by drop");
+        let list = self.table.sinks().list(self.id);
+        self.next.is_none() && sleeper.sleep(|| !list.is_empty(), sleep)
     }
 }
 
 impl Drop for CompletionQueue {
     fn drop(&mut self) {
-        if let Some(reading) = self.reading.take() {
-            self.table
-                .sinks()
-                .close(self.id, reading, &|token| self.table.discard(token));
+        let (table, sinks) = (&*self.table, self.table.sinks());
+        let last_run = sinks.list(self.id).close(|slot| table.link(slot));
+        for mut next in [self.next, last_run] {
+            while let Some(slot) = next {
+                table.consume_linked(slot, &mut next, |_, _, _| ());
+            }
+        }
+        if let Some(sleeper) = self.sleeper.take() {
+            sinks.close(self.id, sleeper);
         }
     }
 }

@@ -1,14 +1,18 @@
-//! Where answers go: a ring of answered slots for callers with a `Pending`, and one for each completion queue.
+//! Where answers go: a ring of answered slots for callers with a `Pending`, and a list of them for each completion queue.
 //!
 //! The reply stage reads sink 0. Every other sink is a [`CompletionQueue`](crate::CompletionQueue), read by the embedder; the stage that
 //! answers calls its `notify`, or leaves that to the reply stage.
 //!
+//! A queue gets each answer at once, and takes all that have gathered as one run, for one wake-up. If the apply stage collected the
+//! runs instead, a slow command would hold back the answers before it. Sink 0 cannot be such a list: a caller may take its answer and
+//! free the slot before the reply stage gets there.
+//!
 //! Invariant: a thread that must not wait for user code ([`own_thread`]) runs none of it: no waker, no callback, no `notify`.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use ringbuf::{ManySender, Notify, Receiver, Sleeper, Waker};
+use ringbuf::{Link, List, ManySender, Notify, Receiver, Sleeper, Waker};
 
 use crate::request::own_thread;
 use crate::request::token::Token;
@@ -28,12 +32,11 @@ pub(crate) type SinkId = u64;
 
 pub(super) const PLACE: u64 = SINKS as u64 - 1;
 
-/// The rings of answered slots, one per sink. A completion queue that is dropped leaves its ring to the next one in its place.
+/// The answered slots of each sink. A completion queue that is dropped leaves its list to the next one in its place.
 pub(crate) struct Sinks {
     replied: ManySender<Answered>,
     /// The completion queues, by their places; the first place has none. Made with the first queue.
     queues: OnceLock<Box<[Queue; SINKS]>>,
-    capacity: usize,
     pub(crate) notifiers: Arc<Notifiers>,
     /// Sink 0 was full: the reply stage searches the whole table.
     pub(crate) missed: AtomicBool,
@@ -42,7 +45,8 @@ pub(crate) struct Sinks {
 
 #[derive(Default)]
 struct Queue {
-    ring: OnceLock<ManySender<Answered>>,
+    /// Closed while no queue is open.
+    list: OnceLock<Box<List>>,
     /// The id of the open completion queue; 0 for none. Written under the lock of the place.
     reader: AtomicU64,
     place: Mutex<Place>,
@@ -53,23 +57,8 @@ struct Queue {
 pub(super) struct Place {
     generation: u64,
     is_open: bool,
-    /// The reading end while no queue is open. A stage that sends an answer before it sees that the queue was closed removes it here
-    /// again.
-    parked: Option<Box<Reading>>,
-}
-
-pub(super) struct Reading {
-    pub(super) ring: Receiver<Answered>,
-    pub(super) sleeper: Sleeper,
-}
-
-impl Reading {
-    /// Frees the slots of answers without a reader.
-    fn discard(&mut self, discard: &impl Fn(Token)) {
-        let mut discarded =
-            |answered: &Answered| discard(Token(answered.0.load(Ordering::Relaxed)));
-        while self.ring.drain(TURN, &mut discarded) > 0 {}
-    }
+    /// The sleeper that the list wakes, while no queue is open.
+    parked: Option<Sleeper>,
 }
 
 type Notified = Mutex<Option<Arc<dyn Notify>>>;
@@ -125,7 +114,6 @@ impl Sinks {
         let sinks = Self {
             replied,
             queues: OnceLock::new(),
-            capacity,
             notifiers: Arc::default(),
             missed: AtomicBool::new(false),
             reply_stage,
@@ -133,6 +121,7 @@ impl Sinks {
         (sinks, receiver)
     }
 
+    #[inline]
     fn queue(&self, at: usize) -> &Queue {
         &self.queues.get_or_init(Box::default)[at]
     }
@@ -143,52 +132,46 @@ impl Sinks {
     }
 
     /// Opens a completion queue; `None` when all places are taken.
-    pub(super) fn open(
-        &self,
-        discard: &impl Fn(Token),
-        notify: impl Notify + 'static,
-    ) -> Option<(SinkId, Reading)> {
+    pub(super) fn open(&self, notify: impl Notify + 'static) -> Option<(SinkId, Sleeper)> {
         for at in 1..SINKS {
             let mut place = self.place(at);
             if place.is_open {
                 continue;
             }
-            let parked = place.parked.take().map(|parked| *parked);
-            let mut reading = parked.unwrap_or_else(|| {
-                let sleeper = Sleeper::new(self.notifier(at));
-                // Writers: any stage that answers a request. Each request of the table can have an answer in the batch that is being
-                // read, and its successor one behind that. So the queue is never full.
-                let (capacity, reader) = (2 * self.capacity, sleeper.waker());
-                let (sender, ring) =
-                    ringbuf::ring_many("completions", capacity, Answered::default, reader);
-                let set = self.queue(at).ring.set(sender);
-                assert!(set.is_ok(), "sink {at} made twice");
-                Reading { ring, sleeper }
-            });
-            reading.discard(discard);
+            let parked = place.parked.take();
+            let sleeper = parked.unwrap_or_else(|| Sleeper::new(self.notifier(at)));
+            // Writers: any stage that answers a request. Reader: the queue.
+            let new = || Box::new(List::new(sleeper.waker()));
+            self.queue(at).list.get_or_init(new).reopen();
             place.is_open = true;
             place.generation += 1;
             let id = place.generation << PLACE.count_ones() | at as u64;
             self.notifiers.set(at, Some(Arc::new(notify)));
             self.queue(at).reader.store(id, Ordering::SeqCst);
-            return Some((id, reading));
+            return Some((id, sleeper));
         }
         None
     }
 
-    /// Closes a completion queue: the answers in its ring, and those still to come, are discarded.
-    pub(super) fn close(&self, id: SinkId, mut reading: Reading, discard: &impl Fn(Token)) {
+    /// Frees the place of a completion queue whose list is closed.
+    pub(super) fn close(&self, id: SinkId, sleeper: Sleeper) {
         let at = (id & PLACE) as usize;
         self.queue(at).reader.store(0, Ordering::SeqCst);
         self.notifiers.set(at, None);
-        fence(Ordering::SeqCst);
         let mut place = self.place(at);
-        reading.discard(discard);
-        place.parked = Some(Box::new(reading));
+        place.parked = Some(sleeper);
         place.is_open = false;
     }
 
+    /// The answered slots of a completion queue.
+    #[inline]
+    pub(super) fn list(&self, id: SinkId) -> &List {
+        let list = self.queue((id & PLACE) as usize).list.get();
+        list.expect("the queue was opened")
+    }
+
     /// Whether the sink still has its reader.
+    #[inline]
     pub(crate) fn is_open(&self, id: SinkId) -> bool {
         id == 0
             || self
@@ -221,21 +204,16 @@ impl Sinks {
         self.missed.load(Ordering::Acquire)
     }
 
-    /// Sends an answered slot. False if sink 0 is full: call [`miss`](Sinks::miss).
-    pub(crate) fn push(&self, id: SinkId, token: Token, discard: &impl Fn(Token)) -> bool {
-        let at = (id & PLACE) as usize;
-        let ring = match at {
-            0 => &self.replied,
-            _ => self.queue(at).ring.get().expect("the queue was opened"),
-        };
-        let sent = ring.try_send(|answered| answered.0.store(token.0, Ordering::Relaxed));
-        // Sending ends with a fence, for a reader that may be asleep. So either this sees that the queue was closed, or closing the queue
-        // saw this answer.
-        if !self.is_open(id)
-            && let Some(parked) = &mut self.place(at).parked
-        {
-            parked.discard(discard);
-        }
-        sent.is_ok()
+    /// Sends an answered slot to the reply stage. False if its ring is full: call [`miss`](Sinks::miss).
+    pub(super) fn push_replied(&self, token: Token) -> bool {
+        let fill = |answered: &mut Answered| answered.0.store(token.0, Ordering::Relaxed);
+        self.replied.try_send(fill).is_ok()
+    }
+
+    /// Sends an answered slot to a completion queue. False if that is closed. If it is closed right now and another one opened in its
+    /// place, that one gets the slot, and discards it.
+    #[inline]
+    pub(super) fn push(&self, id: SinkId, token: Token, link: &Link) -> bool {
+        self.is_open(id) && self.list(id).push(token.slot() as u32, link)
     }
 }

@@ -1,107 +1,194 @@
 //! The slots of the table of requests. They are made when all others are taken.
 //!
-//! A slot never moves: slots are made in chunks, each of which doubles their number.
+//! A slot never moves: slots are made in chunks, each of which doubles their number. A bit for each slot says whether it is free, so
+//! one atomic operation takes up to 64 slots. The search for free slots continues where the last one ended, so that all are used in
+//! turn, and the slots of consecutive requests lie side by side.
 
 use std::ops::Index;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use crossbeam_queue::ArrayQueue;
+use crossbeam_utils::CachePadded;
+use ringbuf::Link;
 
 /// Slots that are made for the first request.
 const FIRST: usize = 4;
 
+const BITS: usize = u64::BITS as usize;
+
 pub(super) struct Slots<T> {
-    capacity: usize,
     chunks: Box<[OnceLock<Box<Chunk<T>>>]>,
-    /// Slots made so far. Written under the lock of `make`, before they are free.
+    /// Slots made so far. Written under the lock of `make`, after their chunk.
     made: AtomicUsize,
+    /// Where the next search begins: a hint. It changes with each request, so it has its own cache line, from the first one on.
+    next: OnceLock<Box<CachePadded<AtomicUsize>>>,
     make: Mutex<Box<dyn FnMut() -> T + Send>>,
 }
 
 struct Chunk<T> {
+    /// The number of its first slot.
+    first: usize,
     slots: Box<[T]>,
-    /// The numbers of the free ones, which are used in turn.
-    free: ArrayQueue<u32>,
+    /// For the list of a completion queue. Apart from the slots, so that following them reads few cache lines.
+    links: Box<[Link]>,
+    /// A bit for each slot, which is set while it is free.
+    free: Box<[AtomicU64]>,
 }
 
-/// The chunk of a slot, and its place there.
-fn place(slot: usize) -> (usize, usize) {
-    match (slot / FIRST).checked_ilog2() {
-        None => (0, slot),
-        Some(log) => (log as usize + 1, slot - (FIRST << log)),
+/// A slot whose chunk has been found.
+pub(super) struct Found<'a, T> {
+    pub(super) slot: &'a T,
+    chunk: &'a Chunk<T>,
+    /// Its place in the chunk.
+    at: usize,
+}
+
+impl<'a, T> Found<'a, T> {
+    #[inline]
+    pub(super) fn link(&self) -> &'a Link {
+        &self.chunk.links[self.at]
+    }
+
+    #[inline]
+    pub(super) fn free(&self) {
+        let bit = 1 << (self.at % BITS);
+        let before = self.chunk.free[self.at / BITS].fetch_or(bit, Ordering::Release);
+        assert!(before & bit == 0, "a slot was freed twice");
+    }
+}
+
+/// The number of the chunk that has a slot.
+#[inline]
+fn chunk_of(slot: usize) -> usize {
+    ((slot | (FIRST - 1)).ilog2() + 1 - FIRST.ilog2()) as usize
+}
+
+/// The lowest `count` of the bits that are set.
+fn lowest(bits: u64, count: usize) -> u64 {
+    match count {
+        BITS.. => bits,
+        _ => bits ^ (0..count).fold(bits, |rest, _| rest & rest.wrapping_sub(1)),
     }
 }
 
 impl<T> Slots<T> {
-    /// At most `capacity` slots, which is a power of two.
+    /// At most `capacity` slots, which is a power of two, and not less than [`FIRST`].
     pub(super) fn new(capacity: usize, make: impl FnMut() -> T + Send + 'static) -> Self {
-        let (last, _) = place(capacity - 1);
+        let chunks = 0..=chunk_of(capacity - 1);
         Self {
-            capacity,
-            chunks: (0..=last).map(|_| OnceLock::new()).collect(),
+            chunks: chunks.map(|_| OnceLock::new()).collect(),
             made: AtomicUsize::new(0),
+            next: OnceLock::new(),
             make: Mutex::new(Box::new(make)),
         }
     }
 
-    /// Takes a free slot. `None`: all are taken.
-    pub(super) fn take(&self) -> Option<usize> {
-        self.take_free().or_else(|| self.take_new())
+    /// Takes `count` slots, or all that are free, and passes each with its number to `each`. Returns how many it took.
+    #[inline]
+    pub(super) fn take(&self, count: usize, mut each: impl FnMut(usize, &T)) -> usize {
+        let (mut taken, mut is_last_search) = (0, false);
+        loop {
+            let made = self.made.load(Ordering::Acquire);
+            taken += self.take_free(made, count - taken, &mut each);
+            if taken == count || is_last_search {
+                return taken;
+            }
+            // A search misses a slot that is freed behind it, so a full table gets a second one.
+            is_last_search = made == self.capacity();
+            if !is_last_search {
+                self.add_chunk(made);
+            }
+        }
     }
 
-    /// Begins with the largest chunk, which has half of the slots.
-    fn take_free(&self) -> Option<usize> {
-        let made = self.made.load(Ordering::Acquire);
-        let last = made.checked_sub(1).map(|slot| place(slot).0)?;
-        let mut chunks = self.chunks[..=last].iter().rev();
-        chunks.find_map(|chunk| Some(chunk.get()?.free.pop()? as usize))
+    /// Searches the first `made` slots once.
+    #[inline]
+    fn take_free(&self, made: usize, count: usize, each: &mut impl FnMut(usize, &T)) -> usize {
+        let hint = self.next();
+        let (mut next, mut passed, mut taken) = (hint.load(Ordering::Relaxed), 0, 0);
+        while taken < count && passed < made {
+            if next >= made {
+                next = 0;
+            }
+            let Found { chunk, at, .. } = self.find(next).expect("it was made");
+            let (word, base) = (&chunk.free[at / BITS], at - at % BITS);
+            let wanted = lowest(
+                word.load(Ordering::Relaxed) & u64::MAX << (at % BITS),
+                count - taken,
+            );
+            if wanted == 0 {
+                let later = chunk.free[at / BITS + 1..].iter();
+                let in_use = later.take_while(|word| word.load(Ordering::Relaxed) == 0);
+                let step = (base + (1 + in_use.count()) * BITS).min(chunk.slots.len()) - at;
+                (next, passed) = (next + step, passed + step);
+                continue;
+            }
+            // Another thread may have taken some of them meanwhile.
+            let mut got = word.fetch_and(!wanted, Ordering::Acquire) & wanted;
+            while got != 0 {
+                let at = base + got.trailing_zeros() as usize;
+                each(chunk.first + at, &chunk.slots[at]);
+                got &= got - 1;
+                taken += 1;
+            }
+            let step = base + wanted.ilog2() as usize + 1 - at;
+            (next, passed) = (next + step, passed + step);
+        }
+        hint.store(next, Ordering::Relaxed);
+        taken
     }
 
-    /// Makes the next chunk and takes its first slot.
+    fn next(&self) -> &AtomicUsize {
+        self.next.get_or_init(Box::default)
+    }
+
+    /// Makes the chunk that begins with slot `first`, unless another thread was faster.
     #[cold]
-    fn take_new(&self) -> Option<usize> {
+    fn add_chunk(&self, first: usize) {
         let mut make = self.make.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(slot) = self.take_free() {
-            return Some(slot); // Another thread was faster.
+        if self.made.load(Ordering::Relaxed) != first {
+            return;
         }
-        let first = self.made.load(Ordering::Relaxed);
-        let upto = (2 * first).max(FIRST).min(self.capacity);
-        if first == upto {
-            return None;
-        }
+        let len = first.max(FIRST);
+        let all_free = |_| AtomicU64::new(lowest(u64::MAX, len));
         let chunk = Chunk {
-            slots: (first..upto).map(|_| make()).collect(),
-            free: ArrayQueue::new(upto - first),
+            first,
+            slots: (0..len).map(|_| make()).collect(),
+            links: (0..len).map(|_| Link::default()).collect(),
+            free: (0..len.div_ceil(BITS)).map(all_free).collect(),
         };
-        let (at, _) = place(first);
-        let set = self.chunks[at].set(Box::new(chunk));
-        assert!(set.is_ok(), "chunk {at} made twice");
-        self.made.store(upto, Ordering::SeqCst);
-        (first + 1..upto).for_each(|slot| self.free(slot));
-        Some(first)
+        let set = self.chunks[chunk_of(first)].set(Box::new(chunk));
+        assert!(set.is_ok(), "slot {first} was made twice");
+        self.made.store(first + len, Ordering::Release);
+        self.next().store(first, Ordering::Relaxed);
     }
 
-    pub(super) fn free(&self, slot: usize) {
-        let chunk = self.chunks[place(slot).0].get();
-        let pushed = chunk.expect("it was taken").free.push(slot as u32);
-        assert_eq!(pushed, Ok(()), "slot {slot} was freed twice");
-    }
-
-    /// The number of slots that are not free. While more are made, those count as taken.
+    /// The number of slots that are not free.
     pub(super) fn taken(&self) -> usize {
-        let free: usize = self.made_chunks().map(|chunk| chunk.free.len()).sum();
-        self.made.load(Ordering::SeqCst).saturating_sub(free)
+        let taken = |chunk: &Chunk<T>| {
+            let free = |word: &AtomicU64| word.load(Ordering::SeqCst).count_ones() as usize;
+            chunk.slots.len() - chunk.free.iter().map(free).sum::<usize>()
+        };
+        self.made_chunks().map(taken).sum()
     }
 
     pub(super) fn capacity(&self) -> usize {
-        self.capacity
+        FIRST << (self.chunks.len() - 1)
     }
 
+    /// `None` for a slot that was never made.
     #[inline]
-    pub(super) fn get(&self, slot: usize) -> Option<&T> {
-        let (chunk, at) = place(slot);
-        self.chunks.get(chunk)?.get()?.slots.get(at)
+    pub(super) fn find(&self, slot: usize) -> Option<Found<'_, T>> {
+        let chunk = &**self.chunks.get(chunk_of(slot))?.get()?;
+        let at = slot - chunk.first;
+        let slot = chunk.slots.get(at)?;
+        Some(Found { slot, chunk, at })
+    }
+
+    /// Finds a slot that was taken before.
+    #[inline]
+    pub(super) fn known(&self, slot: usize) -> Found<'_, T> {
+        self.find(slot).expect("the slot was taken once")
     }
 
     /// All slots made so far, in order.
@@ -120,7 +207,7 @@ impl<T> Index<usize> for Slots<T> {
 
     #[inline]
     fn index(&self, slot: usize) -> &T {
-        self.get(slot).expect("the slot was taken once")
+        self.known(slot).slot
     }
 }
 
@@ -128,24 +215,79 @@ impl<T> Index<usize> for Slots<T> {
 mod tests {
     use super::*;
 
+    /// Slots that contain their numbers.
+    fn numbered(capacity: usize) -> Slots<usize> {
+        let mut numbers = 0..;
+        Slots::new(capacity, move || numbers.next().expect("endless"))
+    }
+
+    fn take(slots: &Slots<usize>, count: usize) -> Vec<usize> {
+        let mut taken = Vec::new();
+        let count = slots.take(count, |at, slot| {
+            assert_eq!(at, *slot);
+            taken.push(at);
+        });
+        assert_eq!(count, taken.len());
+        taken
+    }
+
+    fn free(slots: &Slots<usize>, taken: impl IntoIterator<Item = usize>) {
+        taken.into_iter().for_each(|at| slots.known(at).free());
+    }
+
     #[test]
     fn slots_are_made_when_all_others_are_taken() {
-        let mut next = 0;
-        let slots = Slots::new(64, move || {
-            next += 1;
-            next - 1
-        });
+        let slots = numbered(64);
         assert_eq!((slots.iter().count(), slots.taken()), (0, 0));
-        let mut taken: Vec<usize> = (0..16).map(|_| slots.take().expect("free")).collect();
-        taken.drain(..8).for_each(|slot| slots.free(slot));
-        taken.extend((0..8).map(|_| slots.take().expect("free")));
+        let mut taken: Vec<usize> = (0..16).flat_map(|_| take(&slots, 1)).collect();
+        free(&slots, taken.drain(..8));
+        taken.extend(take(&slots, 8));
         assert_eq!(slots.iter().count(), 16, "eight were free");
-        taken.extend((0..48).map(|_| slots.take().expect("there are more")));
-        assert_eq!((slots.take(), slots.taken()), (None, 64));
+        taken.extend(take(&slots, 50));
+        assert_eq!((take(&slots, 1), slots.taken()), (vec![], 64));
         taken.sort_unstable();
         assert!(taken.into_iter().eq(0..64), "each once");
         assert!(slots.iter().copied().eq(0..64));
         assert!((0..64).all(|slot| slots[slot] == slot));
-        assert_eq!(slots.get(64), None);
+        assert!(slots.find(64).is_none());
+    }
+
+    #[test]
+    fn free_slots_are_used_in_turn_and_found_wherever_they_are() {
+        let slots = numbered(512);
+        free(&slots, take(&slots, 512));
+        for at in (0..512).chain(0..70) {
+            assert_eq!(take(&slots, 1), [at]);
+            free(&slots, [at]);
+        }
+        assert!(take(&slots, 600).into_iter().eq((70..512).chain(0..70)));
+        for at in (0..512).rev().chain((0..512).map(|at| at * 197 % 512)) {
+            free(&slots, [at]);
+            assert_eq!(take(&slots, 2), [at]);
+        }
+    }
+
+    #[test]
+    fn no_slot_is_given_to_two_threads() {
+        let slots = Slots::new(256, || AtomicUsize::new(0));
+        let work = |count: usize| {
+            for _ in 0..300 {
+                let mut taken = Vec::new();
+                slots.take(count, |at, owners| {
+                    assert_eq!(owners.fetch_add(1, Ordering::Relaxed), 0, "slot {at}");
+                    taken.push(at);
+                });
+                for found in taken.into_iter().map(|at| slots.known(at)) {
+                    found.slot.store(0, Ordering::Relaxed);
+                    found.free();
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            for count in [1, 7, 100, 200] {
+                scope.spawn(move || work(count));
+            }
+        });
+        assert_eq!(slots.taken(), 0);
     }
 }

@@ -14,7 +14,7 @@
 //!
 //! Invariants: only the thread that moves a slot to FILLING writes its answer, and it runs no user code in that phase, because other
 //! threads spin meanwhile. After DONE only the holder of the `Pending`, or the reader of the completion queue, accesses the answer. A
-//! slot returns to the free list exactly once per round.
+//! slot is freed exactly once per round.
 
 use std::cell::UnsafeCell;
 use std::fmt;
@@ -24,13 +24,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use atomic_waker::AtomicWaker;
 use crossbeam_utils::CachePadded;
+use ringbuf::Link;
 
 use crate::request::failure::{Failure, FailureCounts};
 use crate::request::latency::Hops;
 use crate::request::own_thread::HostNumber;
 use crate::request::room::WaitingTasks;
 use crate::request::sinks::{SinkId, Sinks};
-use crate::request::slots::Slots;
+use crate::request::slots::{Found, Slots};
 use crate::request::token::{ROUND_MASK, Reply, SLOT_BITS, Token};
 use crate::types::Index;
 use crate::util::panic;
@@ -81,7 +82,33 @@ pub(super) struct Slot {
     answer: UnsafeCell<Answer>,
 }
 
+type FoundSlot<'a> = Found<'a, CachePadded<Slot>>;
+
 impl Slot {
+    /// Begins the next round of slot `at`, which this thread has just taken.
+    #[inline]
+    fn open(
+        &self,
+        at: usize,
+        caller: Caller,
+        (now_us, deadline_us): (u64, u64),
+        query: &[u8],
+    ) -> Token {
+        let round = ((self.state.load(Ordering::Acquire) >> 8) + 1) & ROUND_MASK;
+        self.term.store(NOT_SENT, Ordering::Relaxed);
+        self.since_us.store(now_us, Ordering::Relaxed);
+        self.deadline_us.store(deadline_us, Ordering::Relaxed);
+        self.sink.store(caller.sink, Ordering::Relaxed);
+        self.tag.store(caller.tag, Ordering::Relaxed);
+        self.is_read.store(caller.is_read, Ordering::Relaxed);
+        // SAFETY: the slot was free, so no other thread accesses it until OPEN is stored below.
+        let answer = unsafe { &mut *self.answer.get() };
+        answer.bytes.clear();
+        answer.bytes.extend_from_slice(query);
+        self.state.store(round << 8 | OPEN, Ordering::Release);
+        Token(round << SLOT_BITS | at as u64)
+    }
+
     /// Wakes the thread, the task or the callback that waits for the answer.
     fn wake(&self) {
         self.unpark.wake();
@@ -202,7 +229,7 @@ impl Table {
         self.slots.capacity() - self.taken()
     }
 
-    /// Requests under way, by the length of the free list.
+    /// The number of requests under way.
     pub(crate) fn taken(&self) -> usize {
         self.slots.taken()
     }
@@ -217,9 +244,11 @@ impl Table {
         query: &[u8],
     ) -> Option<Token> {
         let deadline_us = now_us.saturating_add(limit_us);
-        let token = self.open(self.slots.take()?, caller, now_us, deadline_us, query);
-        self.announce(deadline_us);
-        Some(token)
+        let mut token = None;
+        self.slots.take(1, |at, slot| {
+            token = Some(slot.open(at, caller, (now_us, deadline_us), query));
+        });
+        token.inspect(|_| self.announce(deadline_us))
     }
 
     /// Takes a slot for each of `tokens`, as far as slots are free, and returns their number. `caller` gets the numbers from 0 on.
@@ -232,40 +261,14 @@ impl Table {
     ) -> usize {
         let deadline_us = now_us.saturating_add(limit_us);
         let mut count = 0;
-        while count < tokens.len()
-            && let Some(at) = self.slots.take()
-        {
-            tokens[count] = self.open(at, caller(count), now_us, deadline_us, &[]);
+        self.slots.take(tokens.len(), |at, slot| {
+            tokens[count] = slot.open(at, caller(count), (now_us, deadline_us), &[]);
             count += 1;
+        });
+        if count > 0 {
+            self.announce(deadline_us);
         }
-        self.announce(deadline_us);
         count
-    }
-
-    /// Begins the next round of a slot that came from the free list.
-    #[inline]
-    fn open(
-        &self,
-        at: usize,
-        caller: Caller,
-        now_us: u64,
-        deadline_us: u64,
-        query: &[u8],
-    ) -> Token {
-        let slot = &self.slots[at];
-        let round = ((slot.state.load(Ordering::Acquire) >> 8) + 1) & ROUND_MASK;
-        slot.term.store(NOT_SENT, Ordering::Relaxed);
-        slot.since_us.store(now_us, Ordering::Relaxed);
-        slot.deadline_us.store(deadline_us, Ordering::Relaxed);
-        slot.sink.store(caller.sink, Ordering::Relaxed);
-        slot.tag.store(caller.tag, Ordering::Relaxed);
-        slot.is_read.store(caller.is_read, Ordering::Relaxed);
-        // SAFETY: the slot came from the free list, so no other thread accesses it until OPEN is stored below.
-        let answer = unsafe { &mut *slot.answer.get() };
-        answer.bytes.clear();
-        answer.bytes.extend_from_slice(query);
-        slot.state.store(round << 8 | OPEN, Ordering::Release);
-        Token(round << SLOT_BITS | at as u64)
     }
 
     /// Tells the `limits` thread the deadline of slots that were just opened, unless it knows an earlier one.
@@ -293,11 +296,10 @@ impl Table {
     /// its answer already, and its caller must take that.
     #[must_use]
     pub(crate) fn untake(&self, token: Token) -> bool {
-        let Some(slot) = self.claim(token) else {
+        let Some(found) = self.claim(token) else {
             return false;
         };
-        slot.state.store(token.state(FREE), Ordering::Release);
-        self.release(token);
+        release(&found, token);
         true
     }
 
@@ -314,6 +316,7 @@ impl Table {
     }
 
     /// Records the term of the leader that got the request.
+    #[inline]
     pub(crate) fn sent(&self, token: Token, term: u64) {
         let slot = &self.slots[token.slot()];
         // If the round is over already (dropped, or answered by a sweep), this must not change the slot's next request. A race with that
@@ -325,16 +328,42 @@ impl Table {
 
     /// Answers a request. Has no effect if that was done before.
     pub(crate) fn complete(&self, token: Token, outcome: Result<Index, Failure>, reply: &[u8]) {
-        self.complete_with(token, outcome, |bytes| {
-            bytes.clear();
-            bytes.extend_from_slice(reply);
-        });
+        let Some(found) = self.claim(token) else {
+            return;
+        };
+        let slot = found.slot;
+        // SAFETY: this call moved the slot to FILLING, so the answer is ours until DONE.
+        let answer = unsafe { &mut *slot.answer.get() };
+        answer.bytes.clear();
+        answer.bytes.extend_from_slice(reply);
+        if let Err(failure) = &outcome {
+            let is_read = slot.is_read.load(Ordering::Relaxed);
+            self.failures.count(failure, is_read);
+        }
+        answer.outcome = outcome;
+        let sink = slot.sink.load(Ordering::Relaxed);
+        slot.state.store(token.state(DONE), Ordering::Release);
+        if sink == WAITING_CALLER {
+            self.tell_waiting_caller(token);
+        } else if !self.sinks.push(sink, token, found.link()) {
+            self.discard(token);
+        }
+    }
+
+    #[inline(never)] // It would make `complete` save more registers for the answers to completion queues, too.
+    fn tell_waiting_caller(&self, token: Token) {
+        let heard = self.sinks.push_replied(token);
+        if self.ended.load(Ordering::SeqCst) {
+            self.deliver(token); // The reply stage has ended.
+        } else if !heard {
+            self.sinks.miss();
+        }
     }
 
     /// Swaps the query of a read out of its slot into `query`. The slot stays open, so the request can expire while the query runs.
     /// False: the request was answered or dropped.
     pub(crate) fn take_query(&self, token: Token, query: &mut Vec<u8>) -> bool {
-        let Some(slot) = self.claim(token) else {
+        let Some(Found { slot, .. }) = self.claim(token) else {
             return false;
         };
         // SAFETY: `claim` moved the slot to FILLING, so the answer is ours until OPEN is stored.
@@ -345,11 +374,12 @@ impl Table {
     }
 
     /// Moves an open slot to FILLING; frees the slot of a dropped request.
-    fn claim(&self, token: Token) -> Option<&Slot> {
-        let slot = self.slots.get(token.slot())?;
+    #[inline]
+    fn claim(&self, token: Token) -> Option<FoundSlot<'_>> {
+        let found = self.slots.find(token.slot())?;
         let mut from = token.state(OPEN);
         let claimed = loop {
-            match slot.state.compare_exchange(
+            match found.slot.state.compare_exchange(
                 from,
                 token.state(FILLING),
                 Ordering::AcqRel,
@@ -367,45 +397,10 @@ impl Table {
             }
         };
         if claimed == LEFT {
-            slot.state.store(token.state(FREE), Ordering::Release);
-            self.release(token);
+            release(&found, token);
             return None;
         }
-        Some(slot)
-    }
-
-    fn complete_with(
-        &self,
-        token: Token,
-        outcome: Result<Index, Failure>,
-        fill: impl FnOnce(&mut Vec<u8>),
-    ) {
-        let Some(slot) = self.claim(token) else {
-            return;
-        };
-        // SAFETY: this call moved the slot to FILLING, so the answer is ours until DONE.
-        let answer = unsafe { &mut *slot.answer.get() };
-        fill(&mut answer.bytes);
-        if let Err(failure) = &outcome {
-            let is_read = slot.is_read.load(Ordering::Relaxed);
-            self.failures.count(failure, is_read);
-        }
-        answer.outcome = outcome;
-        let sink = slot.sink.load(Ordering::Relaxed);
-        slot.state.store(token.state(DONE), Ordering::Release);
-        let heard = if self.sinks.is_open(sink) {
-            self.sinks.push(sink, token, &|token| self.discard(token))
-        } else {
-            self.discard(token);
-            true
-        };
-        if sink == WAITING_CALLER {
-            if self.ended.load(Ordering::SeqCst) {
-                self.deliver(token); // The reply stage has ended.
-            } else if !heard {
-                self.sinks.miss();
-            }
-        }
+        Some(found)
     }
 
     /// Wakes the waiter of an answered slot; a callback is a waker too. Called by the reply stage.
@@ -427,39 +422,59 @@ impl Table {
         }
     }
 
-    /// The sink for the answer.
-    pub(crate) fn sink_of(&self, token: Token) -> SinkId {
-        self.slots[token.slot()].sink.load(Ordering::Relaxed)
+    /// The link of a slot in the list of a completion queue.
+    #[inline]
+    pub(super) fn link(&self, slot: u32) -> &Link {
+        self.slots.known(slot as usize).link()
     }
 
     /// Frees an answered slot without reading the answer.
     pub(crate) fn discard(&self, token: Token) {
-        self.consume(token, |_, _, _| ());
+        self.consume(self.slots.known(token.slot()), token, |_, _, _| ());
+    }
+
+    /// Consumes a slot of a run that a completion queue has taken. Before that it stores the slot that follows in `next`.
+    #[inline]
+    pub(super) fn consume_linked(
+        &self,
+        slot: u32,
+        next: &mut Option<u32>,
+        each: impl FnOnce(Caller, Result<Index, Failure>, &[u8]),
+    ) {
+        let found = self.slots.known(slot as usize);
+        *next = found.link().next();
+        let token = Token::of(found.slot.state.load(Ordering::Relaxed), slot as usize);
+        self.consume(found, token, each);
     }
 
     /// Reads an answered slot in place and frees it, also when `each` panics.
-    pub(crate) fn consume(
+    #[inline]
+    fn consume(
         &self,
+        found: FoundSlot<'_>,
         token: Token,
         each: impl FnOnce(Caller, Result<Index, Failure>, &[u8]),
     ) {
-        let slot = &self.slots[token.slot()];
-        let state = slot.state.load(Ordering::Acquire);
-        assert_eq!(
-            state,
-            token.state(DONE),
+        let slot = found.slot;
+        assert!(
+            slot.state.load(Ordering::Acquire) == token.state(DONE),
             "a slot is consumed once, after it was answered"
         );
         // SAFETY: the slot is DONE, and only the thread that took it from its sink accesses it until FREE.
         let answer = unsafe { &mut *slot.answer.get() };
-        let outcome = std::mem::replace(&mut answer.outcome, Err(Failure::Stopped));
+        let outcome = std::mem::replace(&mut answer.outcome, Ok(0));
         let caller = Caller {
             sink: slot.sink.load(Ordering::Relaxed),
             tag: slot.tag.load(Ordering::Relaxed),
             is_read: slot.is_read.load(Ordering::Relaxed),
         };
         let seen = catch_unwind(AssertUnwindSafe(|| each(caller, outcome, &answer.bytes)));
-        self.finish(token, answer);
+        self.hops.answered(token.0);
+        answer.bytes.clear();
+        if answer.bytes.capacity() > 4 * self.keep_bytes {
+            answer.bytes = Vec::with_capacity(self.keep_bytes);
+        }
+        release(&found, token);
         if let Err(panic) = seen {
             resume_unwind(panic);
         }
@@ -467,29 +482,14 @@ impl Table {
 
     pub(super) fn collect(&self, token: Token) -> Result<Reply, Failure> {
         let mut result = Err(Failure::Stopped);
-        self.consume(token, |_, outcome, bytes| {
+        let found = self.slots.known(token.slot());
+        self.consume(found, token, |_, outcome, bytes| {
             result = outcome.map(|index| Reply {
                 index,
                 bytes: bytes.to_vec(),
             });
         });
         result
-    }
-
-    fn finish(&self, token: Token, answer: &mut Answer) {
-        self.hops.answered(token.0);
-        answer.bytes.clear();
-        if answer.bytes.capacity() > 4 * self.keep_bytes {
-            answer.bytes = Vec::with_capacity(self.keep_bytes);
-        }
-        self.slots[token.slot()]
-            .state
-            .store(token.state(FREE), Ordering::Release);
-        self.release(token);
-    }
-
-    fn release(&self, token: Token) {
-        self.slots.free(token.slot());
     }
 
     /// Answers every request that was sent to a leader of a term before `term` as dropped. The first entry of `term` was applied, and so
@@ -590,8 +590,8 @@ impl Table {
 
     /// Whether the request is not answered yet.
     pub(crate) fn is_open(&self, token: Token) -> bool {
-        self.slots.get(token.slot()).is_some_and(|slot| {
-            let state = slot.state.load(Ordering::Acquire);
+        self.slots.find(token.slot()).is_some_and(|found| {
+            let state = found.slot.state.load(Ordering::Acquire);
             [OPEN, FILLING, LEFT]
                 .map(|phase| token.state(phase))
                 .contains(&state)
@@ -630,4 +630,11 @@ impl Table {
             }
         }
     }
+}
+
+/// Ends the round of a slot that belongs to this thread.
+#[inline]
+fn release(found: &FoundSlot<'_>, token: Token) {
+    found.slot.state.store(token.state(FREE), Ordering::Release);
+    found.free();
 }

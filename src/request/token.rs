@@ -14,7 +14,7 @@ pub struct Reply {
 
 /// Bits of a token that name the slot, which limits `GroupConfig::max_pending` to [`MAX_SLOTS`]; the others count the slot's rounds.
 ///
-/// An answer may arrive as long as the log keeps the entry, so no token may repeat within a node's life. The free list hands out all
+/// An answer may arrive as long as the log keeps the entry, so no token may repeat within a node's life. The table hands out all
 /// slots in turn, so a token repeats after `slots << 40` requests: at 1,000,000 per second after 570 years with 16,384 slots, and after
 /// 2 years with 64. A table has fewer slots while no more requests are under way at a time; it takes years to use up their rounds, too.
 pub(super) const SLOT_BITS: u32 = 24;
@@ -29,19 +29,23 @@ pub(crate) const MAX_SLOTS: usize = 1 << SLOT_BITS;
 pub(crate) struct Token(pub(crate) u64);
 
 impl Token {
+    #[inline]
     pub(super) fn slot(self) -> usize {
         (self.0 & (MAX_SLOTS as u64 - 1)) as usize
     }
 
     /// The token of a slot's current round, from its state.
+    #[inline]
     pub(super) fn of(state: u64, slot: usize) -> Self {
         Self((state >> 8) << SLOT_BITS | slot as u64)
     }
 
+    #[inline]
     pub(super) fn round(self) -> u64 {
         self.0 >> SLOT_BITS
     }
 
+    #[inline]
     pub(super) fn state(self, phase: u64) -> u64 {
         self.round() << 8 | phase
     }

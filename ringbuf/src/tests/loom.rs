@@ -15,7 +15,7 @@ use loom::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use loom::sync::atomic::{AtomicBool, AtomicUsize, fence};
 use loom::thread;
 
-use crate::{ReadySet, Sleeper, Waker};
+use crate::{Link, List, ReadySet, Sleeper, Waker};
 
 /// The counter that writers publish and the reader checks. (It uses std's `Arc`: loom's aborts the
 /// process if it is dropped while a failed model unwinds, and some models here must fail.)
@@ -93,6 +93,35 @@ fn no_wake_up_is_lost_with_one_writer() {
             waker.notifications() <= 2,
             "a slot needs at most one notification"
         );
+    });
+}
+
+/// Only the writer that finds the list empty wakes the reader.
+#[test]
+fn no_item_of_a_list_is_lost_or_left_to_a_sleeping_reader() {
+    model(|| {
+        let sleeper = Sleeper::parking();
+        let shared = Arc::new((List::new(sleeper.waker()), <[Link; 2]>::default()));
+        let writers = [0, 1].map(|item| {
+            let shared = shared.clone();
+            thread::spawn(move || {
+                let (list, links) = &*shared;
+                assert!(list.push(item, &links[item as usize]));
+            })
+        });
+        let reader = move || {
+            let (list, links) = &*shared;
+            let link = |item| &links[item as usize];
+            let mut got = Vec::new();
+            while got.len() < 2 {
+                sleeper.park(|| !list.is_empty(), None);
+                let run = std::iter::successors(list.take(link), |item| link(*item).next());
+                got.extend(run);
+            }
+            got.sort_unstable();
+            assert_eq!(got, [0, 1], "each once");
+        };
+        run_all(reader, writers.into());
     });
 }
 
