@@ -391,7 +391,7 @@ impl std::error::Error for SnapshotError {
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// From [`Node::propose_to`](crate::Node::propose_to).
+    /// From [`Node::propose_to`](crate::Node::propose_to) or [`Node::propose_many_to`](crate::Node::propose_many_to).
     Propose(ProposeError),
     /// From [`Node::read_to`](crate::Node::read_to) or [`Node::until_applied_to`](crate::Node::until_applied_to).
     Read(ReadError),

@@ -8,14 +8,15 @@ use std::task::{Context, Wake, Waker};
 
 use ringbuf::Receiver;
 
-use crate::error::ProposeError;
+use crate::error::{ProposeError, RequestError};
 use crate::request::completion_queue::CompletionQueue;
+use crate::request::failure::Failure;
 use crate::request::latency::Hops;
 use crate::request::own_thread::HostNumber;
 use crate::request::pending::Pending;
 use crate::request::sinks::{Answered, Sinks};
 use crate::request::table::{Caller, Table};
-use crate::request::token::Reply;
+use crate::request::token::{Reply, Token};
 use crate::util::clock::Clock;
 
 const SLOTS: usize = 64;
@@ -266,4 +267,32 @@ fn a_request_that_expires_before_it_is_sent_is_answered_once() {
     let answer = Pending::<ProposeError>::new(table.clone(), token).wait();
     assert_eq!(answer, Err(ProposeError::Unknown));
     assert_eq!(table.taken(), 0);
+}
+
+/// The caller is told a prefix, so the requests before an expired one need an answer, too.
+#[test]
+fn a_request_that_expires_before_its_run_is_refused_leaves_no_gap() {
+    let (table, _replied) = table();
+    let mut queue = CompletionQueue::open(table.clone(), || ()).expect("a place is free");
+    let sink = queue.id().sink;
+    let caller = |at: usize| Caller {
+        sink,
+        tag: at as u64,
+        is_read: false,
+    };
+    let mut tokens = [Token(0); 4];
+    assert_eq!(table.take_many(caller, 0, 10, &mut tokens), 4);
+    assert_eq!(table.next_expiry_us(), 10);
+    table.complete(tokens[1], Err(Failure::TimedOut), &[]);
+    assert_eq!(table.untake_many(&tokens), 2);
+    let mut answers = Vec::new();
+    queue.drain(usize::MAX, |answer| {
+        answers.push((answer.tag, answer.result))
+    });
+    let failed = |tag, error| (tag, Err(RequestError::Propose(error)));
+    let expected = [
+        failed(1, ProposeError::Unknown),
+        failed(0, ProposeError::Busy),
+    ];
+    assert_eq!((answers, table.taken()), (expected.into(), 0));
 }

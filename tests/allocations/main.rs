@@ -143,6 +143,36 @@ fn an_entry_causes_no_allocation() {
     }
 }
 
+#[test]
+fn many_commands_in_one_call_cause_no_allocation() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let shape = Shape {
+        nodes: 1,
+        flush: Flush::Never,
+        ..Shape::default()
+    };
+    let cluster = Cluster::start(dir.path(), &shape);
+    let (node, reader) = (cluster.leader(), std::thread::current());
+    let queue = node.completion_queue(move || reader.unpark());
+    let mut queue = queue.expect("a queue is free");
+    let command = |tag| (tag, vec![0x5a; if tag == 150 { 1000 } else { 16 }]);
+    let commands: Vec<_> = (0..300).map(command).collect();
+    let mut allocations_of_a_call = || {
+        let before = ALLOCATIONS.load(Ordering::Relaxed);
+        assert_eq!(node.propose_many_to(queue.id(), &commands), Ok(300));
+        let mut open = commands.len();
+        while open > 0 {
+            queue.sleep(|| std::thread::park_timeout(Duration::from_secs(1)));
+            open -= queue.drain(open, |answer| assert!(answer.result.is_ok()));
+        }
+        ALLOCATIONS.load(Ordering::Relaxed) - before
+    };
+    let is_free = (0..ROUNDS).any(|_| (0..4).all(|_| allocations_of_a_call() == 0));
+    assert!(is_free, "{} in a call", allocations_of_a_call());
+    cluster.shutdown();
+}
+
 /// The bound for memory held after the load. Every ring has had a few slots with a long batch.
 const MOST_HELD: u64 = 24 << 20;
 

@@ -16,6 +16,7 @@ mod life;
 mod life_cycle;
 mod limits;
 mod lost_majority;
+mod many;
 mod members;
 mod messages;
 mod panics;
