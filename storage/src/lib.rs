@@ -60,6 +60,7 @@ compile_error!(
 
 mod backup;
 mod buffer;
+mod checksum;
 mod damage;
 pub mod decision;
 mod env;

@@ -15,6 +15,8 @@
 
 use std::fmt;
 
+use crate::checksum;
+
 /// Length of the header before the payload, in bytes.
 pub const HEADER_LEN: usize = 56;
 
@@ -129,10 +131,15 @@ pub const fn encoded_len(payload_len: usize) -> usize {
 ///
 /// # Panics
 /// If `header.kind` is 0 or the payload is longer than [`MAX_PAYLOAD`].
+#[inline]
 pub fn encode_into(out: &mut Vec<u8>, header: &Header, payload: &[u8]) {
-    let at = out.len();
-    out.resize(at + encoded_len(payload.len()), 0);
-    encode_to(&mut out[at..], header, payload);
+    let head = encode_header(header, payload.len());
+    let (at, total) = (out.len(), encoded_len(payload.len()));
+    out.reserve(total);
+    out.extend_from_slice(&head);
+    out.extend_from_slice(payload);
+    out.resize(at + total, 0);
+    store_checksum(&mut out[at..]);
 }
 
 /// Encodes a record to the front of `out`. Returns its length in bytes.
@@ -140,13 +147,25 @@ pub fn encode_into(out: &mut Vec<u8>, header: &Header, payload: &[u8]) {
 /// # Panics
 /// If `out` is shorter than [`encoded_len`] of the payload, and as [`encode_into`].
 pub fn encode_to(out: &mut [u8], header: &Header, payload: &[u8]) -> usize {
+    let head = encode_header(header, payload.len());
+    let (end, total) = (HEADER_LEN + payload.len(), encoded_len(payload.len()));
+    let out = &mut out[..total];
+    out[..HEADER_LEN].copy_from_slice(&head);
+    out[HEADER_LEN..end].copy_from_slice(payload);
+    out[end..].fill(0);
+    store_checksum(out);
+    total
+}
+
+/// The header of a record with a payload of `len` bytes, still without its checksum.
+#[inline]
+fn encode_header(header: &Header, len: usize) -> [u8; HEADER_LEN] {
     assert!(header.kind != 0, "kind 0 is reserved for unwritten space");
-    let (len, total) = (payload.len(), encoded_len(payload.len()));
     assert!(
         len <= MAX_PAYLOAD,
         "payload of {len} bytes, the format allows {MAX_PAYLOAD}"
     );
-    let out = &mut out[..total];
+    let mut out = [0; HEADER_LEN];
     out[4..8].copy_from_slice(&(len as u32).to_le_bytes());
     out[8..16].copy_from_slice(&header.index.to_le_bytes());
     out[16..24].copy_from_slice(&header.term.to_le_bytes());
@@ -155,12 +174,13 @@ pub fn encode_to(out: &mut [u8], header: &Header, payload: &[u8]) -> usize {
     out[40..48].copy_from_slice(&header.token.to_le_bytes());
     out[48] = header.kind;
     out[49] = VERSION;
-    out[50..56].fill(0);
-    out[56..56 + len].copy_from_slice(payload);
-    out[56 + len..].fill(0);
-    let crc = crc32c::crc32c(&out[4..]);
-    out[..4].copy_from_slice(&crc.to_le_bytes());
-    total
+    out
+}
+
+#[inline]
+fn store_checksum(record: &mut [u8]) {
+    let crc = checksum::of_record(record);
+    record[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Decodes and verifies the record at the front of `bytes`. Returns it and its length in bytes.
@@ -171,7 +191,7 @@ pub fn encode_to(out: &mut [u8], header: &Header, payload: &[u8]) -> usize {
 pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
     let record = peek(bytes)?;
     let stored = u32_at(bytes, 0);
-    let computed = crc32c::crc32c(&record.bytes[4..]);
+    let computed = checksum::of_record(record.bytes);
     if stored != computed {
         return Err(RecordError::Checksum { stored, computed });
     }

@@ -47,6 +47,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
+            "checksum",
             "buffer damage decision medium record",
             "membership",
             "error",
