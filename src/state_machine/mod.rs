@@ -5,7 +5,7 @@ pub(crate) mod test_log;
 
 use std::io;
 
-use storage::record::{self, Header};
+use storage::record::Encoded;
 use storage::{MachineFormat, ServiceName};
 
 use crate::entry::KIND_COMMAND;
@@ -344,14 +344,12 @@ pub(crate) trait Lend {
 
 /// Records in the log, which were encoded on this node or verified when they were received.
 struct Records<'a> {
-    records: &'a [u8],
-    /// Offset of the next record.
-    at: usize,
-    /// Index, term and time of the last command taken.
-    last: Index,
-    term: Term,
-    time_us: u64,
-    present: Option<(Header, &'a [u8])>,
+    /// Those after the last command taken.
+    rest: &'a [u8],
+    /// The last command taken.
+    last: Option<Encoded<'a>>,
+    /// That command was proposed by this process, and is not answered yet.
+    owes_answer: bool,
     reply: &'a mut Vec<u8>,
     table: &'a Table,
     own_origin: u64,
@@ -365,8 +363,8 @@ impl std::fmt::Debug for Batch<'_> {
             Source::Log(log) => write!(
                 f,
                 "Batch {{ taken to {}, {} bytes left }}",
-                log.last,
-                log.records.len() - log.at
+                self.taken(),
+                log.rest.len()
             ),
             Source::Lent(_) => f.write_str("Batch { lent by a state machine }"),
         }
@@ -381,12 +379,9 @@ impl<'a> Batch<'a> {
         own_origin: u64,
     ) -> Self {
         Self(Source::Log(Records {
-            records,
-            at: 0,
-            last: 0,
-            term: 0,
-            time_us: 0,
-            present: None,
+            rest: records,
+            last: None,
+            owes_answer: false,
             reply,
             table,
             own_origin,
@@ -416,7 +411,7 @@ impl<'a> Batch<'a> {
     /// The index of the last command taken; 0 before the first.
     pub(crate) fn taken(&self) -> Index {
         match &self.0 {
-            Source::Log(log) => log.last,
+            Source::Log(log) => log.last.map_or(0, |last| last.header().index),
             Source::Lent(_) => 0,
         }
     }
@@ -426,11 +421,12 @@ impl<'a> Batch<'a> {
         match self.0 {
             Source::Log(mut log) => {
                 log.answer();
+                let last = log.last.map(|last| last.header());
                 Taken {
-                    bytes: log.at,
-                    last: log.last,
-                    term: log.term,
-                    time_us: log.time_us,
+                    bytes_left: log.rest.len(),
+                    last: last.map_or(0, |last| last.index),
+                    term: last.map_or(0, |last| last.term),
+                    time_us: last.map_or(0, |last| last.time_us),
                     snapshot: log.snapshot,
                 }
             }
@@ -458,7 +454,7 @@ impl Lend for Batch<'_> {
 
     fn snapshot_here(&mut self) {
         match &mut self.0 {
-            Source::Log(log) => log.snapshot = log.last > 0,
+            Source::Log(log) => log.snapshot = log.last.is_some(),
             Source::Lent(lender) => lender.snapshot_here(),
         }
     }
@@ -466,52 +462,48 @@ impl Lend for Batch<'_> {
 
 impl Records<'_> {
     #[inline]
-    fn is_local(&self, header: &Header) -> bool {
-        header.origin == self.own_origin
-    }
-
-    #[inline]
     fn answer(&mut self) {
-        if let Some((header, _)) = self.present.take()
-            && self.is_local(&header)
-        {
-            self.table
-                .complete(Token(header.token), Ok(header.index), self.reply);
+        if self.owes_answer {
+            self.answer_caller();
         }
         self.reply.clear();
+    }
+
+    fn answer_caller(&mut self) {
+        self.owes_answer = false;
+        let header = self.last.expect("a command was taken").header();
+        self.table
+            .complete(Token(header.token), Ok(header.index), self.reply);
     }
 
     #[inline]
     fn advance(&mut self) -> bool {
         self.answer();
-        if self.snapshot {
-            return false;
-        }
-        let Ok(record) = record::peek(&self.records[self.at..]) else {
+        let Some((record, rest)) = Encoded::split(self.rest) else {
             return false;
         };
-        let header = record.header;
-        if header.kind != KIND_COMMAND {
+        let header = record.header();
+        if header.kind != KIND_COMMAND || self.snapshot {
             return false;
         }
-        self.at += record.bytes.len();
-        (self.last, self.term, self.time_us) = (header.index, header.term, header.time_us);
-        self.present = Some((header, record.payload));
+        (self.rest, self.last) = (rest, Some(record));
+        self.owes_answer = header.origin == self.own_origin;
         true
     }
 
     #[inline]
     fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
-        let (header, command) = self.present.expect("advance found a command");
+        let record = self.last.expect("advance found a command");
+        let header = record.header();
         let entry = Entry {
             index: header.index,
             term: header.term,
             time_us: header.time_us,
             origin: NodeId((header.origin >> 32) as u32),
-            local: self.is_local(&header),
+            local: self.owes_answer,
             session: None,
             opening: header.origin as u32,
-            command,
+            command: record.payload,
         };
         (entry, self.reply)
     }
@@ -519,8 +511,8 @@ impl Records<'_> {
 
 /// The part of a batch that was taken.
 pub(crate) struct Taken {
-    /// Its length in bytes of records.
-    pub(crate) bytes: usize,
+    /// Bytes of the records after it.
+    pub(crate) bytes_left: usize,
     /// Index, term and time of the last command; 0 if none was taken.
     pub(crate) last: Index,
     pub(crate) term: Term,

@@ -7,7 +7,7 @@
 const LONG: usize = 768;
 
 /// The checksum of all bytes of `record` after the first four, in which it is stored.
-#[inline]
+#[inline(always)]
 pub(crate) fn of_record(record: &[u8]) -> u32 {
     if record.len() < LONG
         && let ([first, words @ ..], []) = record.as_chunks::<8>()

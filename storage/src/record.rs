@@ -187,7 +187,7 @@ fn store_checksum(record: &mut [u8]) {
 ///
 /// # Errors
 /// [`RecordError`] if there is no intact record.
-#[inline]
+#[inline(always)] // A caller that loops over records keeps their fields in registers, and drops those that it does not use.
 pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
     let record = peek(bytes)?;
     let stored = u32_at(bytes, 0);
@@ -209,7 +209,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
 ///
 /// # Errors
 /// Only those that the length field shows: [`RecordError::Empty`], `Short`, `TooLong`.
-#[inline]
+#[inline(always)]
 pub fn peek(bytes: &[u8]) -> Result<Record<'_>, RecordError> {
     if bytes.len() < HEADER_LEN {
         return Err(RecordError::Short {
@@ -221,14 +221,7 @@ pub fn peek(bytes: &[u8]) -> Result<Record<'_>, RecordError> {
     if len as usize > MAX_PAYLOAD {
         return Err(RecordError::TooLong { len });
     }
-    let header = Header {
-        index: u64_at(bytes, 8),
-        term: u64_at(bytes, 16),
-        time_us: u64_at(bytes, 24),
-        origin: u64_at(bytes, 32),
-        token: u64_at(bytes, 40),
-        kind: bytes[48],
-    };
+    let header = header_of(bytes);
     if len == 0 && header.index == 0 && header.kind == 0 {
         return Err(RecordError::Empty);
     }
@@ -247,6 +240,45 @@ pub fn peek(bytes: &[u8]) -> Result<Record<'_>, RecordError> {
     })
 }
 
+#[inline]
+fn header_of(bytes: &[u8]) -> Header {
+    Header {
+        index: u64_at(bytes, 8),
+        term: u64_at(bytes, 16),
+        time_us: u64_at(bytes, 24),
+        origin: u64_at(bytes, 32),
+        token: u64_at(bytes, 40),
+        kind: bytes[48],
+    }
+}
+
+/// A record that this process has encoded or verified before. Unlike a [`Record`] it holds no copy of the header, so a loop
+/// over many records reads only the fields that it uses.
+#[derive(Clone, Copy, Debug)]
+pub struct Encoded<'a> {
+    head: &'a [u8; HEADER_LEN],
+    /// The payload, without its padding.
+    pub payload: &'a [u8],
+}
+
+impl<'a> Encoded<'a> {
+    /// The record at the front of `bytes`, and the bytes after it. `None` if they end before it does. Checks nothing else.
+    #[inline]
+    pub fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (head, rest) = bytes.split_first_chunk()?;
+        let len = u32_at(head, 4) as usize;
+        let (padded, rest) = rest.split_at_checked(len.checked_add(7)? & !7)?;
+        let payload = &padded[..len];
+        Some((Self { head, payload }, rest))
+    }
+
+    /// The header fields.
+    #[inline]
+    pub fn header(&self) -> Header {
+        header_of(self.head)
+    }
+}
+
 /// Iterates over the records of a batch and verifies each. Ends after the last record, or after the first error.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
@@ -263,7 +295,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, RecordError>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
@@ -354,6 +386,14 @@ mod tests {
                 (record.header, record.payload, taken),
                 (header(9), &payload[..], bytes.len())
             );
+            let mut more = vec![0xff; bytes.len() + 3];
+            assert_eq!(encode_to(&mut more, &header(9), &payload), bytes.len());
+            assert_eq!(more[..bytes.len()], bytes);
+            let (record, rest) = Encoded::split(&more).expect("whole");
+            assert_eq!(
+                (record.header(), record.payload, rest),
+                (header(9), &payload[..], &[0xff; 3][..])
+            );
         }
     }
 
@@ -391,6 +431,7 @@ mod tests {
                 decode(&good[..len]),
                 Err(RecordError::Short { need, have: len })
             );
+            assert!(Encoded::split(&good[..len]).is_none());
         }
     }
 

@@ -339,12 +339,13 @@ impl Apply {
         let at = if taken == 0 { after + 1 } else { taken };
         outcome.map_err(|failure| machine_fault("apply", at, failure))?;
         let Taken {
-            bytes,
+            bytes_left,
             last,
             term,
             time_us,
             snapshot,
         } = batch.finish();
+        let bytes = records.len() - bytes_left;
         let untaken =
             record::peek(&records[bytes..]).is_ok_and(|next| next.header.kind == KIND_COMMAND);
         if untaken && !snapshot {

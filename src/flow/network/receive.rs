@@ -336,20 +336,17 @@ fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Resu
     let mut term = append.prev_term;
     append.runs.clear();
     records.sizes.clear();
-    records.time_us = 0;
     records.memberships.clear();
+    let mut time_us = 0;
     for record in record::Records::new(body) {
-        let record =
-            record.map_err(|error| format!("entry {} after index {index}: {error}", index + 1))?;
-        let header = record.header;
         index += 1;
-        if header.index != index {
-            return Err(format!("entry {} in place of {index}", header.index));
-        }
-        if header.term < term || header.term > append.term {
-            return Err(format!(
-                "entry {index} has term {}, after term {term}, from a leader of term {}",
-                header.term, append.term
+        let record = record.map_err(|error| undecodable(index, error))?;
+        let header = record.header;
+        if header.index != index || header.term < term || header.term > append.term {
+            return Err(out_of_order(
+                (header.index, header.term),
+                (index, term),
+                append.term,
             ));
         }
         if header.term != term || append.runs.is_empty() {
@@ -361,19 +358,49 @@ fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Resu
             }
         }
         if header.kind == KIND_MEMBERSHIP {
-            let membership = Membership::of_record(&record)
-                .map_err(|error| format!("entry {index}: {error}"))?;
-            records.memberships.push(Arc::new(membership));
+            records
+                .memberships
+                .push(membership_in(record.bytes, index)?);
         }
         records.sizes.push(record.bytes.len() as u32);
-        records.time_us = records.time_us.max(header.time_us);
+        time_us = time_us.max(header.time_us);
     }
+    records.time_us = time_us;
     append.bytes = body.len() as u64;
     if index == append.last {
         Ok(())
     } else {
-        Err(format!("entries to {index}, announced to {}", append.last))
+        Err(incomplete(index, append.last))
     }
+}
+
+// The rare cases of `verify`. They take values, so that its loop can keep its variables in registers.
+
+#[cold]
+fn undecodable(index: u64, error: record::RecordError) -> String {
+    format!("entry {index} after index {}: {error}", index - 1)
+}
+
+#[cold]
+fn out_of_order((found, term): (u64, u64), (index, before): (u64, u64), leader: u64) -> String {
+    match found == index {
+        true => format!(
+            "entry {index} has term {term}, after term {before}, from a leader of term {leader}"
+        ),
+        false => format!("entry {found} in place of {index}"),
+    }
+}
+
+#[cold]
+fn incomplete(index: u64, announced: u64) -> String {
+    format!("entries to {index}, announced to {announced}")
+}
+
+#[cold]
+fn membership_in(verified: &[u8], index: u64) -> Result<Arc<Membership>, String> {
+    let record = record::peek(verified).map_err(|error| undecodable(index, error))?;
+    let membership = Membership::of_record(&record).map(Arc::new);
+    membership.map_err(|error| format!("entry {index}: {error}"))
 }
 
 #[cfg(test)]

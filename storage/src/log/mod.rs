@@ -42,7 +42,7 @@ use crate::log::reader::{Extent, Published, Reader};
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State, segment_name};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
 use crate::medium::{Dir, File, Flusher};
-use crate::record;
+use crate::record::{self, Encoded};
 use crate::snapshot::Snapshots;
 
 /// Segments at the end of the log that stay in memory: the one in use, and the one that peers which keep up still read.
@@ -197,35 +197,7 @@ impl<D: Dir> Log<D> {
             let (segment, base) = self.active();
             let len = segment.view.map.len();
             let room = (len - self.tail as usize) - MARKER_LEN;
-            let (mut taken, mut index, mut term) = (0, self.last + 1, self.last_term);
-            while taken < records.len() {
-                let record = match record::peek(&records[taken..]) {
-                    Ok(record) => record,
-                    Err(e) => {
-                        panic!("record {index} is missing from the batch at byte {taken}: {e}")
-                    }
-                };
-                let header = &record.header;
-                assert!(
-                    header.index == index,
-                    "found record {} where {index} was expected",
-                    header.index
-                );
-                assert!(
-                    header.term >= term,
-                    "record {index} of term {} after {term}",
-                    header.term
-                );
-                if taken + record.bytes.len() > room {
-                    break;
-                }
-                segment
-                    .view
-                    .index
-                    .note(index - base, self.tail + taken as u64);
-                taken += record.bytes.len();
-                (index, term) = (index + 1, header.term);
-            }
+            let (taken, index, term) = self.index_records(records, room);
             segment
                 .view
                 .index
@@ -252,6 +224,34 @@ impl<D: Dir> Log<D> {
             self.roll(records)?;
             is_new = true;
         }
+    }
+
+    /// Notes the positions of the records at the front of `records` that fit into `room` bytes at the tail. Returns their length,
+    /// the index after them, and the last term.
+    fn index_records(&self, records: &[u8], room: usize) -> (usize, u64, u64) {
+        let (segment, base) = self.active();
+        let positions = &segment.view.index;
+        let (mut index, mut term) = (self.last + 1, self.last_term);
+        let fitting = &records[..room.min(records.len())];
+        let (mut rest, mut unnoted) = (fitting, positions.unnoted());
+        let end = self.tail + fitting.len() as u64;
+        while let Some((record, after)) = Encoded::split(rest) {
+            let header = record.header();
+            if header.index != index || header.term < term {
+                break;
+            }
+            let offset = end - rest.len() as u64;
+            if offset >= unnoted {
+                positions.note(index - base, offset);
+                unnoted = positions.unnoted();
+            }
+            (rest, index, term) = (after, index + 1, header.term);
+        }
+        let taken = fitting.len() - rest.len();
+        if taken < records.len() {
+            assert_follows(&records[taken..], index, term);
+        }
+        (taken, index, term)
     }
 
     /// Writes the segment's first block if the segment is new, the records, and a marker after them, in one call.
@@ -541,6 +541,24 @@ impl<D: Dir> Log<D> {
         self.published
             .set_list(self.segments.iter().map(|s| s.view.clone()).collect());
     }
+}
+
+/// Panics unless `records` begins with record `index`, of `term` or a later one.
+fn assert_follows(records: &[u8], index: u64, term: u64) {
+    let header = match record::peek(records) {
+        Ok(record) => record.header,
+        Err(e) => panic!("record {index} is missing from the batch: {e}"),
+    };
+    assert!(
+        header.index == index,
+        "found record {} where {index} was expected",
+        header.index
+    );
+    assert!(
+        header.term >= term,
+        "record {index} of term {} after {term}",
+        header.term
+    );
 }
 
 impl<D: Dir> std::fmt::Debug for Log<D> {

@@ -234,6 +234,11 @@ impl SparseIndex {
         self.filled.store(block + 1, Ordering::Release);
     }
 
+    /// The offset from which on [`note`](Self::note) has an effect.
+    pub(crate) fn unnoted(&self) -> u64 {
+        self.filled.load(Ordering::Relaxed) as u64 * self.block
+    }
+
     /// Notes that a batch ends at `offset`, where record `base + rel` will begin. Called before its records are published.
     pub(crate) fn note_end(&self, rel: u64, offset: u64) {
         let at = self.next_end.load(Ordering::Relaxed);
