@@ -215,8 +215,11 @@ impl<D: Dir> Log<D> {
                 self.published.set_written(self.last);
             }
             if !full {
-                if self.tail >= SPARE_AT.min(len as u64 / 2) {
-                    self.preallocator.request(len as u64, 0);
+                if self.tail >= SPARE_AT.min(len as u64 / 2)
+                    && self.preallocator.request(len as u64, 0)
+                    && self.needs_reserve()
+                {
+                    self.preallocator.request_reserve();
                 }
                 return Ok(());
             }
@@ -224,6 +227,13 @@ impl<D: Dir> Log<D> {
             self.roll(records)?;
             is_new = true;
         }
+    }
+
+    /// Whether the segments have stopped growing, and the log still begins with a shorter one.
+    fn needs_reserve(&self) -> bool {
+        let mut lengths = self.segments.iter().map(|s| s.view.map.len());
+        let (last, before) = (lengths.next_back(), lengths.next_back());
+        before == last && lengths.next().is_some_and(|first| Some(first) < last)
     }
 
     /// Notes the positions of the records at the front of `records` that fit into `room` bytes at the tail. Returns their length,

@@ -4,6 +4,9 @@
 //! the log fills the second half of the segment before, so that the log never waits for it. Segments purged from the
 //! front of the log are reused once no reader holds them.
 //!
+//! The first segments of a log are too short for that, so its first purge frees less than the later ones. A log that has a
+//! snapshot, and will be purged, keeps one more file in reserve until then. So it reuses files from its first purge on.
+//!
 //! Invariants:
 //! - A file gets its final name only after its spare header is durable.
 //! - Purged segments leave the log one by one, each durably before the next, so that a crash leaves no gap.
@@ -23,10 +26,14 @@ use crate::log::segment::{
 use crate::log::tail_marker::{MarkerKind, TailMarker};
 use crate::medium::worker::Work;
 use crate::medium::{Dir, File, Map};
+use crate::snapshot::id::FOLDER;
 
 /// Purged segments kept for reuse; any more are removed. By default a snapshot purges as many, so a log under steady
 /// load creates no new files.
 const MAX_IDLE: usize = 4;
+
+/// A file in reserve is created only if the disk has room for so many of them. Snapshots need the space more.
+const RESERVE_MARGIN: u64 = 16;
 
 /// The most jobs of a log that wait. Beyond that, the log keeps its purged segments a little longer.
 const MAX_JOBS: usize = 64;
@@ -158,6 +165,24 @@ impl<D: Dir> SegmentFactory<D> {
         // Read purged pages back into memory here, not during an append.
         file.will_need();
         self.publish(&segment_name(view.seq), seq, view.map)
+    }
+
+    /// Creates a file that waits like a purged segment, if none waits, a purge is to be expected, and the disk has room.
+    fn reserve(&mut self) {
+        let len = self.wanted_bytes;
+        let has_snapshot = || self.dir.list(FOLDER).is_ok_and(|names| !names.is_empty());
+        let has_room = || (self.dir.free_bytes()).is_none_or(|free| free / RESERVE_MARGIN >= len);
+        if !self.idle.is_empty() || self.failed.is_some() || !has_snapshot() || !has_room() {
+            return;
+        }
+        let header = self.spare_header(self.next_seq, len);
+        // Without it the log creates the file when it needs it, and reports the error then.
+        if let Ok(spare) = self.create(len, &[(0, &header)]) {
+            let name = segment_name(spare.seq);
+            let mut segment = spare.into_segment(0, 0);
+            segment.file.close(&self.dir, name);
+            self.idle.push_back(segment);
+        }
     }
 
     /// Creates the next segment file, of `len` bytes. What `parts` put into it is durable before it has its name.
@@ -316,6 +341,8 @@ enum Job<F> {
         len: u64,
         least: u64,
     },
+    /// See [`SegmentFactory::reserve`].
+    Reserve,
     Retire(Segment<F>),
     Unload(Map),
 }
@@ -356,6 +383,10 @@ impl<D: Dir> Jobs<D> {
             };
             let done = catch_unwind(AssertUnwindSafe(|| match job {
                 Job::Preallocate { len, least } => Some(factory.preallocate(len, least)),
+                Job::Reserve => {
+                    factory.reserve();
+                    None
+                }
                 Job::Retire(segment) => {
                     factory.retire(segment);
                     None
@@ -421,16 +452,22 @@ impl<D: Dir> Preallocator<D> {
     }
 
     /// Requests the next segment, unless that has been done. It follows one of `before` bytes, and must have at least
-    /// `least` bytes.
-    pub(crate) fn request(&mut self, before: u64, least: u64) {
-        if !self.is_requested {
-            self.is_requested = true;
-            let mut len = FIRST_SEGMENT.max(before.saturating_mul(GROWTH));
-            while len < least {
-                len *= GROWTH;
-            }
-            self.add(Job::Preallocate { len, least });
+    /// `least` bytes. Returns whether the request is new.
+    pub(crate) fn request(&mut self, before: u64, least: u64) -> bool {
+        if std::mem::replace(&mut self.is_requested, true) {
+            return false;
         }
+        let mut len = FIRST_SEGMENT.max(before.saturating_mul(GROWTH));
+        while len < least {
+            len *= GROWTH;
+        }
+        self.add(Job::Preallocate { len, least });
+        true
+    }
+
+    /// Requests a file in reserve, as long as the segment that was requested last.
+    pub(crate) fn request_reserve(&self) {
+        self.add(Job::Reserve);
     }
 
     /// Takes the next segment, and waits for it if it is not ready. For the arguments see [`Preallocator::request`].
@@ -455,6 +492,9 @@ impl<D: Dir> Preallocator<D> {
         self.request(before, least);
         let mut spare = self.jobs.queue().spare.take();
         if spare.is_none() {
+            // The log waits, so the reserve has to.
+            let is_urgent = |job: &Job<_>| !matches!(job, Job::Reserve);
+            self.jobs.queue().jobs.retain(is_urgent);
             self.jobs.work();
             spare = self.jobs.queue().spare.take();
         }

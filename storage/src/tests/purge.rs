@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::Disk;
+use crate::log::preallocate::FIRST_SEGMENT;
 use crate::log::segment::segment_name;
 use crate::medium::memory::{Fault, Loss};
+use crate::medium::{File, FileId};
 
 #[test]
 fn whole_segments_below_the_index_are_purged() {
@@ -91,6 +93,99 @@ fn purged_segments_are_reused() {
     assert!(created > 30, "{created}");
     let files = memory.list("log").expect("listed").len();
     assert!(files <= 7, "{files} files for {created} segments");
+}
+
+/// Opens a log whose first segment has a quarter of the full length.
+fn open_growing(memory: &Memory) -> Log<Memory> {
+    let options = Options {
+        segment_bytes: 4 * FIRST_SEGMENT,
+        ..small()
+    };
+    let opened = Log::open(memory.clone(), options, CLUSTER, GROUP, NODE);
+    opened.expect("the directory opens").0
+}
+
+/// The files of `log/`, whatever their names.
+fn files(memory: &Memory) -> Vec<FileId> {
+    let id = |name| memory.open(&format!("log/{name}"))?.id();
+    let names = memory.list("log").expect("listed").into_iter();
+    names.map(|name| id(name).expect("it exists")).collect()
+}
+
+#[test]
+fn no_file_is_created_after_the_first_purge() {
+    let memory = Memory::new(1);
+    let mut log = open_growing(&memory);
+    let (mut older, mut known) = (0, Vec::new());
+    for snapshot in 1..=6 {
+        // Four full segments, as by default.
+        for _ in 0..144 {
+            log.append_some(1, 1, 7000);
+            log.flush();
+            if snapshot > 2 {
+                let is_reused = files(&memory).iter().all(|id| known.contains(id));
+                assert!(is_reused, "a new file before snapshot {snapshot}");
+            }
+        }
+        if snapshot == 1 {
+            let spares = files(&memory).len() - log.segments.len();
+            assert!(spares <= 1, "a log without a snapshot has no reserve");
+        }
+        if snapshot == 2 {
+            known = files(&memory);
+        }
+        log.snapshot_durable();
+        log.purge_before(older + 1).expect("purged");
+        older = log.last();
+    }
+    assert_eq!(log.contents(), run(log.first(), log.last(), 1));
+}
+
+#[test]
+fn a_power_failure_before_any_step_of_the_reserve_is_safe() {
+    let memory = Memory::new(1);
+    let mut log = open_growing(&memory);
+    log.append_some(50, 1, 7000);
+    log.flush();
+    log.snapshot_durable();
+    drop(log);
+    for step in 0.. {
+        let memory = memory.power_cut(Loss::All);
+        let mut log = open_growing(&memory);
+        memory.fail_at(memory.steps() + step, Fault::PowerOff);
+        // The first batch makes the reserve, the second one takes it and makes another, and the third writes to it.
+        let mut durable = 50;
+        let outcome = [70, 106, 120].into_iter().try_for_each(|last| {
+            log.append(&batch(durable + 1, last, 1, 7000), durable + 1, last)?;
+            log.start_flush()?;
+            log.wait_flush().map(|_| durable = last)
+        });
+        for loss in [Loss::All, Loss::Random(step)] {
+            let left = open_growing(&memory.power_cut(loss));
+            assert!(left.last() >= durable, "step {step}: {}", left.last());
+            assert_eq!(left.contents(), run(1, left.last(), 1), "step {step}");
+        }
+        if outcome.is_ok() {
+            assert_eq!(log.segments.len(), 5);
+            assert_eq!(files(&memory).len(), 6, "one is in reserve");
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_reserve_without_room_is_no_error() {
+    let memory = Memory::new(1);
+    memory.set_capacity(Some(15 * FIRST_SEGMENT));
+    let mut log = open_growing(&memory);
+    log.append_some(50, 1, 7000);
+    log.flush();
+    log.snapshot_durable();
+    log.append_some(20, 1, 7000);
+    assert_eq!(files(&memory).len(), log.segments.len() + 1);
+    assert!(log.preallocation_error().is_none());
+    log.append_some(20, 1, 7000);
+    assert_eq!(log.contents(), run(1, 90, 1));
 }
 
 #[test]
