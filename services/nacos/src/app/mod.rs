@@ -3,6 +3,7 @@
 mod addresses;
 pub(crate) mod beats;
 pub(crate) mod body_budget;
+mod many;
 mod passwords;
 mod proposals;
 mod readiness;

@@ -2,10 +2,11 @@
 
 use axum::http::StatusCode;
 use ringraft::ProposeError;
-use tokio::task::yield_now;
+use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::App;
+use super::many::{self, Outcome};
 use crate::error::Refusal;
 use crate::options::LIMIT;
 use crate::store::command::{Change, Proposal};
@@ -23,20 +24,55 @@ impl App {
         let change: Change = change.into();
         let command = Vec::with_capacity(USUAL_BYTES);
         let command = postcard::to_extend(&change, command).map_err(Refusal::internal)?;
-        let deadline = Instant::now() + LIMIT;
-        let mut watch = None;
         // Other requests that have arrived are read first. So their changes come at once, and share a write of the log.
         yield_now().await;
+        self.answer::<C>(&command, None).await
+    }
+
+    /// Proposes changes like [`propose`](Self::propose), but does not wait for one before the next. Their order must not matter: one
+    /// that has to be proposed again comes after the others.
+    ///
+    /// # Errors
+    /// That of the first change that fails. Later ones may have been made.
+    pub(crate) async fn propose_all<C: Proposal>(
+        &self,
+        changes: Vec<C>,
+    ) -> Result<Vec<C::Answer>, Refusal> {
+        let commands = (0..).zip(changes).map(|(tag, change)| {
+            let command =
+                postcard::to_stdvec(&Into::<Change>::into(change)).map_err(Refusal::internal)?;
+            Ok((tag, command))
+        });
+        let commands = commands.collect::<Result<Vec<_>, Refusal>>()?;
+        let node = self.node.with_timeout(LIMIT);
+        let proposed = spawn_blocking(move || (many::propose(&node, &commands), commands));
+        let (outcomes, commands) = proposed.await.map_err(Refusal::internal)?;
+        let (mut outcomes, mut answers) = (outcomes.into_iter(), Vec::new());
+        for (_, command) in commands {
+            answers.push(self.answer::<C>(&command, outcomes.next()).await?);
+        }
+        Ok(answers)
+    }
+
+    /// Proposes a command until it has an answer. `first`: the outcome of the first attempt, if that was made already.
+    async fn answer<C: Proposal>(
+        &self,
+        command: &[u8],
+        mut first: Option<Outcome>,
+    ) -> Result<C::Answer, Refusal> {
+        let deadline = Instant::now() + LIMIT;
+        let mut watch = None;
         loop {
             let left = deadline.duration_since(Instant::now());
-            let outcome = match self.node.with_timeout(left).propose(&command) {
-                Ok(pending) => pending.await,
-                Err(refused) => Err(refused),
+            let outcome = match first.take() {
+                Some(outcome) => outcome,
+                None => match self.node.with_timeout(left).propose(command) {
+                    Ok(pending) => pending.await.map(|reply| reply.bytes),
+                    Err(refused) => Err(refused),
+                },
             };
             let refused = match outcome {
-                Ok(reply) => {
-                    return postcard::from_bytes(&reply.bytes).map_err(Refusal::internal);
-                }
+                Ok(reply) => return postcard::from_bytes(&reply).map_err(Refusal::internal),
                 Err(refused) => refused,
             };
             let until_possible = async {

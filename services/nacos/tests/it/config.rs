@@ -277,6 +277,23 @@ fn an_archive_moves_configurations_to_another_namespace() {
     assert_eq!(cloned.json()["data"]["succCount"], 1);
     let copy = [("dataId", "copy"), ("group", "g"), ("tenant", "t")];
     assert_eq!(servers.get(0, CONFIGS, &copy).text, "a: 1");
+
+    // More than are proposed at once. Each has its own answer.
+    let names = (0..300).map(|at| match at {
+        270 => "copy".to_owned(),
+        _ => format!("copy-{at}"),
+    });
+    let selected = names.map(|name| json!({"cfgId": "1", "dataId": name, "group": ""}));
+    let selected = json!(selected.collect::<Vec<_>>()).to_string();
+    let clone = format!("{clone}&policy=SKIP");
+    let cloned = servers.send(0, "POST", &clone, &json, selected.as_bytes());
+    let cloned = cloned.expect("an answer").json()["data"].clone();
+    assert_eq!(
+        (&cloned["succCount"], &cloned["skipData"]),
+        (&json!(299), &json!([{"dataId": "copy", "group": "g"}]))
+    );
+    let last = [("dataId", "copy-299"), ("group", "g"), ("tenant", "t")];
+    assert_eq!(servers.get(0, CONFIGS, &last).text, "a: 1");
 }
 
 /// A request of a listener, and how long it took.

@@ -150,6 +150,13 @@ impl Clients {
         Some((at, self.slots.get_mut(at).filter(|_| is_current)?))
     }
 
+    /// Has a connection served again soon, if it still exists.
+    pub(crate) fn retry_later(&mut self, id: ConnectionId) {
+        if let Some((at, _)) = self.get(id) {
+            self.slots.retry_later(at);
+        }
+    }
+
     /// [`close`](Self::close), with a line in the log.
     fn cut(&mut self, id: ConnectionId, reason: &'static str) {
         if let Some((_, connection)) = self.get(id).filter(|(_, it)| !it.is_cut) {

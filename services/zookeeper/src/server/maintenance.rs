@@ -139,12 +139,10 @@ impl Server {
     }
 
     /// Proposes a command of the servers themselves. If it fails, they try again later.
-    fn propose_own(&self, command: &Command<'_>) {
-        let mut encoded = Vec::new();
-        command.write(&mut encoded);
-        let _ = self
-            .node
-            .propose_to(self.completions.id(), IGNORED, &encoded);
+    fn propose_own(&mut self, command: &Command<'_>) {
+        if self.outbox.make_room(&self.node, self.completions.id()) {
+            self.outbox.push(IGNORED, |out| command.write(out));
+        }
     }
 
     /// Asks the state machine for nodes that the servers delete.
@@ -161,7 +159,7 @@ impl Server {
         );
     }
 
-    pub(super) fn delete_expired(&self, paths: &[u8]) {
+    pub(super) fn delete_expired(&mut self, paths: &[u8]) {
         let paths = Input(paths)
             .list(|input| input.string())
             .unwrap_or_default();
@@ -170,13 +168,13 @@ impl Server {
             .for_each(|path| self.update(op::DELETE_CONTAINER, path));
     }
 
-    pub(super) fn update(&self, operation: i32, text: &str) {
+    pub(super) fn update(&mut self, operation: i32, text: &str) {
         let mut body = Vec::new();
         body.string(text);
         self.update_as(Ids::NONE, operation, &body);
     }
 
-    pub(super) fn update_as(&self, ids: Ids<'_>, operation: i32, body: &[u8]) {
+    pub(super) fn update_as(&mut self, ids: Ids<'_>, operation: i32, body: &[u8]) {
         let request = Request {
             session: 0,
             connection: 0,

@@ -118,7 +118,7 @@ impl Server {
     }
 
     /// Has no effect if the node has changed since.
-    fn write_configuration(&self, node: &Configured, text: &[u8]) {
+    fn write_configuration(&mut self, node: &Configured, text: &[u8]) {
         let (mut ids, mut body) = (OwnedIds::from(Ids::NONE), Vec::new());
         ids.add(&Id::new("super", ""));
         body.string(CONFIG);

@@ -6,6 +6,7 @@
 mod maintenance;
 mod members;
 mod operators;
+mod outbox;
 mod requests;
 
 use std::io;
@@ -15,12 +16,13 @@ use std::time::{Duration, Instant};
 
 use common::clients::{cut_off, due};
 use common::event_loop::{Service, Slots, Socket, Turn, Waker};
-use ringraft::{CompletionQueue, Index, Node, Role, Watch};
+use ringraft::{CompletionQueue, Index, Node, RequestError, Role, Watch};
 
 use crate::clients::connection::Connection;
 use crate::clients::{Clients, MAX_CLIENTS};
 use crate::config::Config;
 use crate::protocol::jute::Malformed;
+use crate::server::outbox::Outbox;
 use crate::store::notifications::{News, Shared};
 
 /// Tags of the server's own requests, which no connection has.
@@ -41,6 +43,7 @@ pub(crate) struct Server {
     watch: Watch,
     shared: Shared,
     completions: CompletionQueue,
+    outbox: Outbox,
     /// The listener for operators and their tools, over HTTP.
     admin_listener: Option<usize>,
     clients: Clients,
@@ -88,6 +91,7 @@ impl Server {
             watch: node.watch(),
             completions: completions
                 .ok_or_else(|| io::Error::other("the node has no queue left"))?,
+            outbox: Outbox::default(),
             node,
             shared,
             admin_listener,
@@ -107,6 +111,18 @@ impl Server {
         })
     }
 
+    /// Proposes the commands of the last turn. Called between turns only: an error cannot reach a connection that is being served.
+    fn submit(&mut self) {
+        let (clients, now) = (&mut self.clients, self.now);
+        let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
+        let queue = self.completions.id();
+        self.outbox.submit(&self.node, queue, |id, error| {
+            clients.complete(id, Err(RequestError::Propose(error)), &[], now, zxid);
+        });
+        // The loop must not sleep for long while commands wait.
+        self.outbox.tags().for_each(|id| clients.retry_later(id));
+    }
+
     /// The number of connections from this address, if it may have no more.
     fn at_limit(&self, peer: SocketAddr) -> Option<usize> {
         let (same, most) = (self.clients.from(peer.ip()), self.config.max_connections);
@@ -123,7 +139,7 @@ impl Service for Server {
     }
 
     /// Passes on replies and news. The state machine hands over the news of an entry before it answers, so before each reply there may be
-    /// more.
+    /// more. Then proposes the commands that have gathered.
     fn deliver(&mut self) -> usize {
         let Self {
             shared,
@@ -155,6 +171,8 @@ impl Service for Server {
         if !expired.is_empty() {
             self.delete_expired(&expired);
         }
+        // The answers have made room.
+        self.submit();
         count
     }
 

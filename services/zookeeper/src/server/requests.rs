@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use common::clients::{cut_off, cut_off_with};
-use ringraft::{Consistency, ProposeError, ReadError};
+use ringraft::{Consistency, ReadError};
 
 use super::{NO_LEADER, NO_MEMBER, Server, Taken};
 use crate::clients;
@@ -123,7 +123,7 @@ impl Server {
                     xid: number,
                 };
                 let asked = self.asked(Pending::Update, operation, number);
-                self.propose(connection, at, asked, |_, out| command.write(out))
+                Ok(self.propose(connection, at, asked, |_, out| command.write(out)))
             }
             op::RECONFIG if !self.config.may_reconfigure => {
                 Ok(refuse(connection, number, Code::RECONFIG_DISABLED))
@@ -154,7 +154,7 @@ impl Server {
                         body,
                     };
                     Command::Update(request).write(out);
-                })?;
+                });
                 if let Taken::Yes = taken {
                     attached.updates += 1;
                     connection.phase = Phase::Up(attached);
@@ -263,7 +263,7 @@ impl Server {
             }
         };
         let asked = self.asked(Pending::Update, op::CREATE_SESSION, 0);
-        let taken = self.propose(connection, at, asked, |_, out| command.write(out))?;
+        let taken = self.propose(connection, at, asked, |_, out| command.write(out));
         if let Taken::Yes = taken {
             let password = bytes;
             connection.phase = Phase::Connecting {
@@ -324,25 +324,19 @@ impl Server {
         at: usize,
         asked: Asked,
         write: impl FnOnce(Ids<'_>, &mut Vec<u8>),
-    ) -> Result<Taken, Malformed> {
+    ) -> Taken {
         if connection.has_to_wait(Pending::Update) {
-            return Ok(Taken::Later);
+            return Taken::Later;
         }
-        self.encoded.clear();
-        write(connection.ids.get(), &mut self.encoded);
-        let (to, tag) = (self.completions.id(), self.clients.id(at));
-        match self.node.propose_to(to, tag, &self.encoded) {
-            Ok(()) => {
-                connection.pending.push_back(asked);
-                self.has_asked = true;
-                Ok(Taken::Yes)
-            }
-            Err(ProposeError::Busy) => {
-                self.clients.slots.retry_later(at);
-                Ok(Taken::Later)
-            }
-            Err(_) => Err(Malformed),
+        if !self.outbox.make_room(&self.node, self.completions.id()) {
+            self.clients.slots.retry_later(at);
+            return Taken::Later;
         }
+        let (tag, ids) = (self.clients.id(at), connection.ids.get());
+        self.outbox.push(tag, |out| write(ids, out));
+        connection.pending.push_back(asked);
+        self.has_asked = true;
+        Taken::Yes
     }
 
     /// A query waits for earlier changes of its connection, which it has to see.

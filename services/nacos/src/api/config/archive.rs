@@ -1,5 +1,6 @@
 //! Export, import, and copies from one namespace to another.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -138,7 +139,8 @@ fn policy(parameters: &Parameters) -> Result<Policy, Refusal> {
     }
 }
 
-/// Publishes one after the other, since the first that exists may end it. Nothing is published unless the sender may write all.
+/// Publishes all together, or one after the other if the order matters: the first that exists may end it, or a key occurs twice.
+/// Nothing is published unless the sender may write all.
 async fn publish(
     app: &App,
     parameters: &Parameters,
@@ -154,9 +156,10 @@ async fn publish(
         checks::content(&item.content)?;
         checked.push((key, item));
     }
-    let mut outcome = Outcome::default();
-    let mut checked = checked.into_iter();
-    while let Some((key, item)) = checked.next() {
+    let keys: BTreeSet<_> = checked.iter().map(|(key, _)| key).collect();
+    let is_ordered = policy == Policy::Abort || keys.len() < checked.len();
+    let (mut names, mut changes) = (Vec::new(), Vec::new());
+    for (key, item) in checked {
         let named = Named {
             data_id: item.data_id,
             group: item.group,
@@ -178,23 +181,32 @@ async fn publish(
             source: source.clone(),
             policy,
         };
-        let answer = app.propose(Change::Publish(Box::new(change))).await?;
+        names.push(named);
+        changes.push(Change::Publish(Box::new(change)));
+    }
+    let mut answers = Vec::new();
+    if is_ordered {
+        for change in changes {
+            answers.push(app.propose(change).await?);
+            if policy == Policy::Abort && answers.last() == Some(&Answer::Refused) {
+                break;
+            }
+        }
+    } else {
+        answers = app.propose_all(changes).await?;
+    }
+    let (mut outcome, mut names) = (Outcome::default(), names.into_iter());
+    for (answer, named) in answers.into_iter().zip(&mut names) {
         match (answer, policy) {
             (Answer::Done, _) => outcome.succ_count += 1,
-            (Answer::Refused, Policy::Abort) => {
-                outcome.fail_data.push(named);
-                let left = checked.by_ref().map(|(_, item)| Named {
-                    data_id: item.data_id,
-                    group: item.group,
-                });
-                outcome.skip_data.extend(left);
-            }
+            (Answer::Refused, Policy::Abort) => outcome.fail_data.push(named),
             (Answer::Refused, _) => {
                 outcome.skip_count += 1;
                 outcome.skip_data.push(named);
             }
         }
     }
+    outcome.skip_data.extend(names);
     Ok(outcome)
 }
 
