@@ -211,6 +211,7 @@ impl<D: Dir> Append<D> {
         self.shared.hops.pass(Stamp::Flushed, durable);
         let entries = durable.saturating_sub(before);
         watermarks.count_flush_size(entries);
+        watermarks.set_direct_flushes(self.log.direct_flushes());
         if let Some(took) = self.log.take_flush_time() {
             watermarks.count_flush_time(micros(took));
         }

@@ -3,7 +3,7 @@
 use storage::decision::Found;
 
 /// Counters that must not be 0 after a long run.
-pub(crate) const EXPECTED: [&str; 86] = [
+pub(crate) const EXPECTED: [&str; 87] = [
     "change: done",
     "change: node has not caught up",
     "change: not the leader",
@@ -46,6 +46,7 @@ pub(crate) const EXPECTED: [&str; 86] = [
     "path: node started healing",
     "path: node could not start because of a disk fault",
     "path: node healed",
+    "path: log of a single group in its journal",
     "path: old journal returned",
     "path: node shut down cleanly",
     "path: node stopped with a fault",

@@ -77,6 +77,8 @@ pub struct Status {
     pub flush_times: Histogram,
     /// The number of entries that each flush made durable; 0 for one of only term and vote.
     pub flush_sizes: Histogram,
+    /// How many of the flushes were one direct write of the host's journal through io_uring. The others took `fdatasync`.
+    pub direct_flushes: u64,
     /// How long the state machine took for each batch of entries, in microseconds. While it applies one, it answers no read.
     pub apply_times: Histogram,
     /// Calls of the state machine that took longer than 100 ms, by method.

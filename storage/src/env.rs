@@ -81,21 +81,21 @@ impl Env {
     }
 
     /// A descriptor that becomes readable when flushes complete. Watch it edge-triggered, because nothing reads it, and
-    /// call [`Env::reap`] then. `None` if a thread flushes: it calls [`Options::on_complete`] itself, as the journal always does.
+    /// call [`Env::reap`] then. `None` if a thread flushes: it calls [`Options::on_complete`] itself.
     ///
     /// [`Options::on_complete`]: crate::Options::on_complete
     pub fn completion_fd(&self) -> Option<RawFd> {
         self.flusher.completion_fd()
     }
 
-    /// Starts the flushes that share a journal. Call it once per turn of the event loop, after
+    /// Starts the flushes that go through the journal, also those of a single log. Call it once per turn of the event loop, after
     /// [`Log::start_flush`](crate::Log::start_flush) of all logs. Never waits.
     pub fn submit(&self) {
         self.journal.submit();
     }
 
     /// Takes the flushes that have completed, and calls [`Options::on_complete`] of their logs, once for each flush.
-    /// Never waits, and makes no system call if there are none.
+    /// Begins the next round of the journal, if one was submitted meanwhile. Never waits, and makes no system call if there are none.
     ///
     /// [`Options::on_complete`]: crate::Options::on_complete
     pub fn reap(&self) {
@@ -105,7 +105,8 @@ impl Env {
     /// Whether a flush may be running whose end [`Env::reap`] has to find, for a thread that does not wait for
     /// [`Env::completion_fd`].
     pub fn is_flushing(&self) -> bool {
-        self.flusher.is_flushing()
+        // In this order: a round that is due becomes a request in the ring.
+        self.journal.is_writing_directly() || self.flusher.is_flushing()
     }
 
     /// The flush method in use: `io_uring` or `thread`.

@@ -18,7 +18,7 @@
 //! - [`inspect`]: shows the same without changing anything.
 //! - [`scrub`]: rereads the disk in the background, and repairs damaged records.
 //! - [`Env`]: what the logs of a process share: flusher, background thread, descriptors.
-//! - [`journal`]: one file for what many logs flush at the same time.
+//! - [`journal`]: one file for short flushes, and for what many logs flush at the same time.
 //! - [`medium`]: the interface to disks, implemented by [`medium::disk`] and [`medium::memory`]. [`medium::probe`]
 //!   measures the disk itself.
 //!

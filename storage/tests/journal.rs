@@ -1,8 +1,10 @@
-//! A power cut under logs that share a journal (`src/journal/`), on a real ext4.
+//! The journal (`src/journal/`) on real file systems: power cuts on ext4, and the way that the short flushes of a single log take.
 //!
 //! The file system is in an image. What it has not written there is lost when a copy of the image is mounted instead.
 #![cfg(target_os = "linux")]
 
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -20,6 +22,29 @@ const JOURNAL: JournalOptions = JournalOptions {
     from_logs: 4,
 };
 
+thread_local! {
+    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+}
+
+struct Counting;
+
+// SAFETY: every call is passed on unchanged to the system's allocator.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller keeps the contract of `alloc`.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: the caller keeps the contract of `dealloc`.
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
 fn run(program: &str, args: &[&Path]) -> bool {
     let output = Command::new(program).args(args).output();
     output.is_ok_and(|output| output.status.success())
@@ -33,6 +58,32 @@ impl Mounted {
     fn new(image: &Path, at: PathBuf) -> Option<Self> {
         std::fs::create_dir(&at).expect("a directory");
         run("mount", &["-oloop".as_ref(), image, &at]).then_some(Self(at))
+    }
+
+    /// A new ext4 in the file `image` of this directory.
+    fn ext4(dir: &Path, bytes: u64) -> Option<Self> {
+        let image = dir.join("image");
+        let file = std::fs::File::create(&image).expect("created");
+        file.set_len(bytes).expect("longer");
+        let formatted = run("mkfs.ext4", &["-q".as_ref(), &image]);
+        let mounted = Mounted::new(&image, dir.join("before")).filter(|_| formatted);
+        if mounted.is_none() {
+            eprintln!("skipped: it needs root, mkfs.ext4 and loop devices");
+        }
+        mounted
+    }
+
+    /// How often its device was told to flush its cache.
+    fn cache_flushes(&self) -> u64 {
+        let device = rustix::fs::stat(&self.0).expect("mounted").st_dev;
+        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let counts = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"));
+        let count = counts
+            .expect("a device")
+            .split_whitespace()
+            .nth(15)
+            .map(str::parse);
+        count.expect("a count of flushes").expect("a number")
     }
 }
 
@@ -89,12 +140,7 @@ fn flush(env: &Env, logs: &mut [Log<SharedDisk>]) {
 fn a_power_cut_takes_nothing_that_logs_have_flushed_together() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let image = dir.path().join("image");
-    let file = std::fs::File::create(&image).expect("created");
-    file.set_len(32 << 20).expect("longer");
-    let formatted = run("mkfs.ext4", &["-q".as_ref(), &image]);
-    let mounted = Mounted::new(&image, dir.path().join("before"));
-    let Some(mounted) = mounted.filter(|_| formatted) else {
-        eprintln!("skipped: it needs root, mkfs.ext4 and loop devices");
+    let Some(mounted) = Mounted::ext4(dir.path(), 32 << 20) else {
         return;
     };
     for backend in [FlushBackend::Auto, FlushBackend::Thread] {
@@ -131,5 +177,70 @@ fn a_power_cut_takes_nothing_that_logs_have_flushed_together() {
         drop(logs);
         env.close().expect("written back");
         assert!(!mounted.0.join("journal-0").exists());
+    }
+}
+
+#[test]
+fn a_short_flush_allocates_nothing_flushes_the_cache_of_the_disk_and_survives_a_power_cut() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(mounted) = Mounted::ext4(dir.path(), 32 << 20) else {
+        return;
+    };
+    let env = Env::start_with(&mounted.0, FlushBackend::Auto, JOURNAL).expect("a flusher");
+    if env.flush_backend() != "io_uring" {
+        return;
+    }
+    let mut logs = [open(&env, &mounted.0, 1)];
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let (mut direct, mut allocating) = (0, 0);
+    // Both files of the journal are used again.
+    while direct < 300 {
+        assert!(Instant::now() < deadline, "only {direct} direct writes");
+        append(&mut logs[0], 0);
+        let (cache_flushes, allocations) = (mounted.cache_flushes(), ALLOCATIONS.get());
+        flush(&env, &mut logs);
+        if logs[0].direct_flushes() > direct {
+            direct += 1;
+            allocating += u64::from(ALLOCATIONS.get() > allocations);
+            assert!(mounted.cache_flushes() > cache_flushes, "write {direct}");
+        }
+    }
+    // Buffers grow at first, and each new segment has a name.
+    assert!(allocating < 20, "{allocating} flushes have allocated");
+    let copy = dir.path().join("copy");
+    let last = logs[0].last();
+    std::fs::copy(dir.path().join("image"), &copy).expect("copied");
+    let after = Mounted::new(&copy, copy.with_extension("mounted")).expect("mounted");
+    replay(&Disk::new(&after.0)).expect("replayed");
+    let env = Env::start(&after.0, FlushBackend::Auto).expect("a flusher");
+    assert_eq!(open(&env, &after.0, 1).last(), last);
+}
+
+#[test]
+fn a_single_log_gets_no_journal_where_that_is_no_gain_or_space_is_short() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (in_memory, small) = (
+        tempfile::tempdir_in("/dev/shm").ok(),
+        Mounted::ext4(dir.path(), 8 << 20),
+    );
+    let places = [
+        (Some(dir.path()), FlushBackend::Thread),
+        (in_memory.as_ref().map(|dir| dir.path()), FlushBackend::Auto),
+        (
+            small.as_ref().map(|mounted| &*mounted.0),
+            FlushBackend::Auto,
+        ),
+    ];
+    for (place, backend) in places {
+        let Some(place) = place else { continue };
+        let env = Env::start_with(place, backend, JOURNAL).expect("a flusher");
+        let mut logs = [open(&env, place, 1)];
+        for _ in 0..200 {
+            append(&mut logs[0], 0);
+            flush(&env, &mut logs);
+        }
+        assert_eq!(logs[0].direct_flushes(), 0, "in {place:?}");
+        env.close().expect("closed");
+        assert!(!place.join("journal-run").exists(), "in {place:?}");
     }
 }

@@ -114,6 +114,7 @@ fn raft(status: &Status, out: &mut String) -> std::fmt::Result {
     writeln!(out, "flush_backend:{}\r", status.flush_backend)?;
     writeln!(out, "flushes:{}\r", status.flush_times.count())?;
     writeln!(out, "flushed_entries:{}\r", status.flush_sizes.sum)?;
+    writeln!(out, "direct_flushes:{}\r", status.direct_flushes)?;
     for ring in &status.rings {
         writeln!(
             out,

@@ -114,6 +114,8 @@ pub(crate) const FAMILIES: &[Family] = &[
         |status, out| out.histogram(&[], &status.flush_times, MICROSECONDS)),
     family("ringraft_flush_entries", Histogram, "Entries that a flush made durable",
         |status, out| out.histogram(&[], &status.flush_sizes, ENTRIES)),
+    family("ringraft_direct_flushes", Counter, "Flushes that were one direct write of the journal",
+        |status, out| out.value(status.direct_flushes)),
     family("ringraft_apply_seconds", Histogram, "Time that the state machine took for a batch of entries",
         |status, out| out.histogram(&[], &status.apply_times, MICROSECONDS)),
     family("ringraft_slow_calls", Counter, "Calls of the state machine that took longer than 100 ms",

@@ -49,6 +49,7 @@ impl Shared {
             last: watermarks.last.get(),
             flush_times: watermarks.flush_times(),
             flush_sizes: watermarks.flush_sizes(),
+            direct_flushes: watermarks.direct_flushes.get(),
             apply_times: watermarks.apply_times(),
             verified: self.digests.verified.load(Ordering::Relaxed),
             state_mismatches: self.digests.mismatches.load(Ordering::Relaxed),

@@ -52,6 +52,8 @@ pub(crate) struct Numbers {
     pub(crate) durable: Watermark,
     /// append → all: the first index in the log.
     pub(crate) first: Watermark,
+    /// append → status: the number of flushes that were one direct write.
+    pub(crate) direct_flushes: Watermark,
     flush_times: SharedHistogram,
     flush_sizes: SharedHistogram,
 }
@@ -83,6 +85,10 @@ impl AppendWatermarks {
 
     pub(crate) fn set_first(&mut self, index: u64) {
         self.0.first.set(index);
+    }
+
+    pub(crate) fn set_direct_flushes(&mut self, count: u64) {
+        self.0.direct_flushes.set(count);
     }
 
     /// Counts the entries that a flush made durable.

@@ -25,16 +25,25 @@ const JOURNAL: JournalOptions = JournalOptions {
     from_logs: 1,
 };
 
-/// Half of the nodes flush through a journal, as those do that have many groups.
+/// The same for a single group, whose short flushes are direct writes.
+const JOURNAL_OF_ONE: JournalOptions = JournalOptions {
+    from_logs: 4,
+    ..JOURNAL
+};
+
+/// Half of the nodes flush through a journal, as those do that have many groups. Half of the others use one for short flushes.
 pub(crate) fn open(
     disk: &Memory,
     config: &Config,
     (cluster, created_us): (u64, u64),
 ) -> Result<(Log<SimDisk>, Recovered), StorageError> {
     replay(disk)?;
-    let has_journal = config.host.id.0.is_multiple_of(2);
+    let journal = match u64::from(config.host.id.0) {
+        id if id.is_multiple_of(2) => Some(JOURNAL),
+        id => is_journal_of_one(id).then_some(JOURNAL_OF_ONE),
+    };
     let journal =
-        has_journal.then(|| Journal::start(disk.clone(), JOURNAL).expect("it needs no thread"));
+        journal.map(|limits| Journal::start(disk.clone(), limits).expect("it needs no thread"));
     Log::open(
         Journaled::new(disk.clone(), journal),
         options(config, created_us),
@@ -42,6 +51,11 @@ pub(crate) fn open(
         config.group.id,
         u64::from(config.host.id.0),
     )
+}
+
+/// Whether the node with this id uses a journal only for short flushes.
+pub(crate) fn is_journal_of_one(id: u64) -> bool {
+    id % 4 == 1
 }
 
 pub(crate) fn options(config: &Config, created_us: u64) -> storage::Options {

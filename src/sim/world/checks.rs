@@ -8,7 +8,7 @@ use storage::Dir;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::{CheckResult, bounds, promises, violation};
 use crate::sim::node::task::Task;
-use crate::sim::node::{Damage, SimNode};
+use crate::sim::node::{Damage, SimNode, disk};
 use crate::sim::nodes::Place;
 use crate::sim::world::{World, trace};
 use crate::status::Role;
@@ -80,6 +80,10 @@ impl World<'_> {
         )?;
         if process.stages.append.flushing() {
             self.counts.add("path: log written during a flush");
+        }
+        if disk::is_journal_of_one(at.id()) && process.stages.append.log().direct_flushes() > 0 {
+            self.counts
+                .add("path: log of a single group in its journal");
         }
         if followed.replaced {
             self.counts.add("path: snapshot replaced a log");

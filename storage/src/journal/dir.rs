@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crate::journal::pace::Pace;
 use crate::journal::{Journal, LONGEST_PIECE, locked, replay_set_aside};
 use crate::medium::ticket::Ticket;
 use crate::medium::worker::Work;
@@ -95,9 +96,12 @@ impl<D: Dir> Dir for Journaled<D> {
 
     fn create(&self, name: &str, len: u64) -> io::Result<Self::File> {
         self.release(name)?;
-        // The flushes of a file are rare while the journal takes their place.
-        let is_in_use = |journal: &Arc<Journal<D>>| journal.0.gathered().is_in_use();
-        let file = match self.journal.as_ref().is_some_and(is_in_use) {
+        // The flushes of a file are rare while many logs share the journal. A single log leaves it when its batches grow.
+        let is_shared = |journal: &Arc<Journal<D>>| {
+            let gathered = journal.0.gathered();
+            gathered.is_in_use() && gathered.is_shared()
+        };
+        let file = match self.journal.as_ref().is_some_and(is_shared) {
             true => self.dir.allocate(name, len)?,
             false => self.dir.create(name, len)?,
         };
@@ -164,12 +168,13 @@ impl<D: Dir> Dir for Journaled<D> {
 
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher> {
         Ok(JournaledFlusher {
-            direct: self.dir.flusher(options)?,
+            own: self.dir.flusher(options)?,
             journal: self.journal.clone(),
             on_complete: options.on_complete.clone(),
             ticket: None,
             sync: options.sync,
             incarnation: options.incarnation,
+            pace: Pace::default(),
             running: None,
         })
     }
@@ -338,36 +343,37 @@ impl<D: Dir> File for JournaledFile<D> {
     }
 }
 
-/// Flushes the files of one log: directly, or through the journal.
+/// Flushes the files of one log: by themselves, or through the journal.
 pub struct JournaledFlusher<D: Dir> {
-    direct: D::Flusher,
+    own: D::Flusher,
     journal: Option<Arc<Journal<D>>>,
     on_complete: Option<OnComplete>,
     /// Made when it is first needed.
     ticket: Option<Arc<Ticket>>,
     sync: bool,
     incarnation: u64,
+    pace: Pace,
     running: Option<Way>,
 }
 
 /// How a running flush is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
-    Direct,
+    Files,
     Journal,
 }
 
 impl<D: Dir> JournaledFlusher<D> {
     fn begin(&mut self, files: &[JournaledFile<D>]) -> Way {
         let Some(journal) = self.journal.as_ref().filter(|_| self.sync) else {
-            return Way::Direct;
+            return Way::Files;
         };
         let journal = &journal.0;
         journal.flushing.fetch_add(1, Ordering::Relaxed);
         let new = || Ticket::new(self.on_complete.clone());
         let ticket = self.ticket.get_or_insert_with(new);
-        if !journal.gather(self.incarnation, files, ticket) {
-            return Way::Direct;
+        if !journal.gather((self.incarnation, &mut self.pace), files, ticket) {
+            return Way::Files;
         }
         if !D::BACKGROUND {
             journal.turn(false);
@@ -404,19 +410,19 @@ impl<D: Dir> Flusher for JournaledFlusher<D> {
             Some(journal) => {
                 let mut files = locked(&journal.0.files);
                 files.extend(inner);
-                self.direct.start(&mut files)
+                self.own.start(&mut files)
             }
-            None => self.direct.start(&mut inner.collect()),
+            None => self.own.start(&mut inner.collect()),
         }
     }
 
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>> {
         let outcome = match self.running? {
-            Way::Direct => self.direct.poll(wait)?,
+            Way::Files => self.own.poll(wait)?,
             Way::Journal => {
                 let (journal, ticket) = (&self.journal.as_ref()?.0, self.ticket.as_ref()?);
                 if wait {
-                    journal.wait(ticket);
+                    journal.wait(ticket, true);
                 } else if !D::BACKGROUND {
                     journal.turn(false);
                 }
@@ -431,11 +437,16 @@ impl<D: Dir> Flusher for JournaledFlusher<D> {
     }
 
     fn completion_fd(&self) -> Option<RawFd> {
-        self.direct.completion_fd()
+        self.own.completion_fd()
+    }
+
+    fn direct_flushes(&self) -> u64 {
+        let count = |ticket: &Arc<Ticket>| ticket.direct_flushes.load(Ordering::Relaxed);
+        self.ticket.as_ref().map_or(0, count)
     }
 
     fn backend(&self) -> &'static str {
-        self.direct.backend()
+        self.own.backend()
     }
 }
 

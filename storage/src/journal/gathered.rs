@@ -5,14 +5,30 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use crate::journal::format::{self, Kind, ROUND_LEN};
+use crate::journal::format::{self, Kind, NAMES, ROUND_LEN};
 use crate::journal::health::Health;
+use crate::journal::pace::Demand;
 use crate::medium::ticket::Ticket;
-use crate::medium::{File, FlushError, Map};
+use crate::medium::{Dir, File, FlushError, Map};
 
 /// Flushes without a journal after its files could not be created, until that is tried again.
 const PAUSE: u32 = 100_000;
+
+/// The journal counts as shared for so many flushes after many logs have flushed at the same time.
+const SHARED_FOR: u32 = 1024;
+
+/// Who writes a round at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Writing {
+    Nothing,
+    Thread,
+    /// A direct write runs.
+    Direct,
+    /// It was incomplete, and the thread has to repeat it.
+    ToRepeat,
+}
 
 /// Whether logs can use the journal.
 #[derive(Debug, Default)]
@@ -83,10 +99,24 @@ pub(super) struct Gathered<F> {
     pub(super) written_back: u64,
     /// A durable round says so for this number: a replay leaves out entries below it.
     pub(super) void_below: u64,
+    /// The last durable round says so for this number. That counts when another one follows.
+    declared_void: u64,
+    /// Bytes that were gathered since the last write-back for short flushes.
+    pub(super) unwritten_bytes: u64,
+    /// Files whose entries are void. The thread closes them: that may free a removed segment, which takes long.
+    pub(super) to_close: Vec<F>,
     /// A round was submitted.
     pub(super) is_due: bool,
-    /// The thread is writing one.
-    pub(super) is_busy: bool,
+    pub(super) writing: Writing,
+    /// Direct writes are possible, as far as is known.
+    pub(super) takes_direct: bool,
+    /// The thread sleeps without a time limit.
+    pub(super) is_asleep: bool,
+    /// Other threads that sleep until a round ends.
+    pub(super) waiting: usize,
+    pub(super) demand: Demand,
+    /// Flushes until the journal no longer counts as shared.
+    shared_for: u32,
     pub(super) stop: bool,
     /// Flushes until the files may be created.
     pause: u32,
@@ -102,7 +132,15 @@ impl<F> Default for Gathered<F> {
             written_back: 0,
             void_below: 0,
             is_due: false,
-            is_busy: false,
+            declared_void: 0,
+            unwritten_bytes: 0,
+            to_close: Vec::new(),
+            writing: Writing::Nothing,
+            takes_direct: false,
+            is_asleep: false,
+            waiting: 0,
+            demand: Demand::default(),
+            shared_for: 0,
             stop: false,
             pause: 0,
         }
@@ -112,6 +150,19 @@ impl<F> Default for Gathered<F> {
 impl<F: File> Gathered<F> {
     pub(super) fn is_in_use(&self) -> bool {
         matches!(self.phase, Phase::InUse)
+    }
+
+    /// Counts a flush, which is one of many at the same time or not.
+    pub(super) fn count_flush(&mut self, is_many: bool) {
+        self.shared_for = match is_many {
+            true => SHARED_FOR,
+            false => self.shared_for.saturating_sub(1),
+        };
+    }
+
+    /// Whether many logs have flushed at the same time lately.
+    pub(super) fn is_shared(&self) -> bool {
+        self.shared_for > 0
     }
 
     /// Whether the caller has to create the files.
@@ -134,6 +185,12 @@ impl<F: File> Gathered<F> {
                 Phase::Missing
             };
         }
+    }
+
+    /// No attempt was made, so the next one need not wait.
+    pub(super) fn not_created(&mut self) {
+        self.pause = 0;
+        self.created(false);
     }
 
     /// Whether the journal has entries of this file.
@@ -231,6 +288,16 @@ impl<F: File> Gathered<F> {
         }
     }
 
+    /// The round is durable, and no empty one follows it. It confirms the one before.
+    pub(super) fn is_durable_unconfirmed(&mut self, round: &Round<F>) {
+        let below = std::mem::replace(&mut self.declared_void, round.live_from);
+        if below > self.void_below {
+            let voided = self.live.values().filter(|live| live.last < below);
+            self.to_close.extend(voided.map(|live| live.file.clone()));
+            self.void(below);
+        }
+    }
+
     /// Entries below this number are void.
     pub(super) fn void(&mut self, below: u64) {
         if below > self.void_below {
@@ -242,21 +309,22 @@ impl<F: File> Gathered<F> {
         }
     }
 
-    /// The files with entries below this number.
-    pub(super) fn to_write_back(&self, below: u64) -> Vec<Live<F>> {
-        self.files(|live| live.first < below)
+    /// Lists the files with entries below this number.
+    pub(super) fn to_write_back(&self, below: u64, list: &mut Vec<Live<F>>) {
+        self.list(|live| live.first < below, list);
     }
 
     /// The files below this directory.
     pub(super) fn files_in(&self, dir: &Path) -> Vec<Live<F>> {
-        self.files(|live| live.file.path().starts_with(dir))
+        let mut list = Vec::new();
+        self.list(|live| live.file.path().starts_with(dir), &mut list);
+        list
     }
 
     /// In the order of their last entries, so that a simulated run repeats.
-    fn files(&self, is_wanted: impl FnMut(&&Live<F>) -> bool) -> Vec<Live<F>> {
-        let mut wanted: Vec<_> = self.live.values().filter(is_wanted).cloned().collect();
-        wanted.sort_unstable_by_key(|live| live.last);
-        wanted
+    fn list(&self, is_wanted: impl FnMut(&&Live<F>) -> bool, list: &mut Vec<Live<F>>) {
+        list.extend(self.live.values().filter(is_wanted).cloned());
+        list.sort_unstable_by_key(|live| live.last);
     }
 
     /// Takes no more entries: a file could not be written back.
@@ -305,8 +373,17 @@ pub(super) struct Round<F> {
 
 impl<F> Default for Round<F> {
     fn default() -> Self {
+        let mut round = Self::placeholder();
+        round.clear();
+        round
+    }
+}
+
+impl<F> Round<F> {
+    /// A round without memory, which has to be cleared before its use.
+    pub(super) fn placeholder() -> Self {
         Self {
-            bytes: vec![0; ROUND_LEN],
+            bytes: Vec::new(),
             first: 0,
             count: 0,
             live_from: 0,
@@ -316,15 +393,18 @@ impl<F> Default for Round<F> {
             forgotten: Vec::new(),
         }
     }
-}
 
-impl<F> Round<F> {
+    /// Whether it has entries, and needs nothing but its own write.
+    pub(super) fn has_only_writes(&self) -> bool {
+        self.count > 0 && self.apart.is_empty() && self.forgotten.is_empty()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.tickets.is_empty()
     }
 
     fn clear(&mut self) {
-        self.bytes.truncate(ROUND_LEN);
+        self.bytes.resize(ROUND_LEN, 0);
         self.count = 0;
         self.tickets.clear();
         self.apart.clear();
@@ -378,15 +458,23 @@ impl<F: File> Round<F> {
         }
     }
 
-    /// Tells the logs how the round ended. `journal` is its path, for an error.
-    pub(super) fn report(&mut self, journal: &Path, error: Option<&Arc<io::Error>>) {
+    /// Tells the logs how the round ended. `root` is the directory of the journal, for an error.
+    pub(super) fn report(
+        &mut self,
+        root: &impl Dir,
+        error: Option<&Arc<io::Error>>,
+        is_direct: bool,
+    ) {
         for (ticket, failed) in self.tickets.drain(..) {
             let of_round = || {
                 error.map(|error| FlushError {
-                    path: journal.to_owned(),
+                    path: root.path(NAMES[self.file]),
                     source: io::Error::new(error.kind(), error.clone()),
                 })
             };
+            ticket
+                .direct_flushes
+                .fetch_add(is_direct.into(), Ordering::Relaxed);
             ticket.finish(failed.or_else(of_round));
         }
     }

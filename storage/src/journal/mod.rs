@@ -1,8 +1,11 @@
-//! One file for what many logs flush at the same time.
+//! One file for short flushes, and for what many logs flush at the same time.
 //!
 //! The segments of 64 logs are 64 files, and each is a request of its own to the disk. So a flush copies what was written to them
 //! since their last one into the journal: one write and one flush, however many logs there are. The segments themselves reach the
 //! disk later, when the kernel writes them back. After a stop, [`replay`] restores them before any log opens.
+//!
+//! A round of the journal can be one direct write, which no other thread takes part in (`direct.rs`). That is quicker than the flush of a
+//! segment, so a busy log uses the journal for short flushes even if it is alone (`pace.rs`).
 //!
 //! ```text
 //!  append ─▶ segment, in the page cache ───────────────────── kernel, write_back ──▶ segment, on the disk
@@ -23,14 +26,16 @@
 //! - An entry is replayed only into the directory that it came from, and that directory does not open without it.
 //! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
 //!
-//! Few logs that flush at the same time do without: their files go to the disk directly, and in parallel.
+//! Few logs with long flushes do without: they flush their own files, in parallel.
 
 mod dir;
+mod direct;
 mod format;
 mod gathered;
 mod health;
 mod newer;
 mod overlay;
+mod pace;
 mod replay;
 mod run;
 #[cfg(test)]
@@ -41,20 +46,23 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
-use format::{NAMES, STEP};
-use gathered::{Gathered, Phase, Round, Written};
+use direct::Guard;
+use format::STEP;
+use gathered::{Gathered, Live, Phase, Round, Writing, Written};
 pub use overlay::{NoFlusher, Overlay, OverlayFile};
+use pace::Pace;
 pub(crate) use replay::Pending;
 pub use replay::{replay, replay_set_aside};
 use writer::Writer;
 
+use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::ticket::Ticket;
 use crate::medium::worker::Work;
 use crate::medium::{Dir, File, FlushError, FlushOptions, Flusher};
@@ -71,7 +79,7 @@ pub struct JournalOptions {
     /// Length of each of its two files, in bytes: a multiple of 4096, and at least 32 KiB if they are to take turns. Longer
     /// ones are written back less often.
     pub file_bytes: u64,
-    /// How many logs have to flush at the same time. Fewer do without the journal.
+    /// How many logs have to flush at the same time. Fewer use the journal only for short flushes, and only with direct writes.
     pub from_logs: usize,
 }
 
@@ -81,6 +89,18 @@ impl Default for JournalOptions {
             file_bytes: 32 << 20,
             from_logs: 4,
         }
+    }
+}
+
+impl JournalOptions {
+    /// The most bytes of one log in a round. One that has written more is flushed by itself, and does not delay the others.
+    fn most_of_log(&self) -> u64 {
+        (self.file_bytes / 128).max(16 << 10)
+    }
+
+    /// The bytes of short flushes that are written back at a time. Few enough that no round waits long behind them at the disk.
+    fn write_back_bytes(&self) -> u64 {
+        (self.file_bytes / 32).max(16 << 10)
     }
 }
 
@@ -103,8 +123,15 @@ struct Core<D: Dir> {
     changed: Condvar,
     /// Held while a round is written and flushed. `None` while there are no files.
     writer: Mutex<Option<Writer<D>>>,
-    /// Held by whoever writes files back.
-    writing_back: Mutex<()>,
+    /// `None` if the medium has no direct writes. It holds no state that a panic could leave half changed, nor does the work below.
+    direct: AssertUnwindSafe<Option<Box<dyn DirectWriter<D::File>>>>,
+    /// The round of the running direct write, or the memory for the next one. Locked after `gathered`, for moments.
+    direct_round: Mutex<Round<D::File>>,
+    /// Held by whoever writes files back. Empty, and keeps the memory for their list.
+    writing_back: Mutex<Vec<Live<D::File>>>,
+    /// The background thread writes back the entries below this number.
+    write_back_due: AtomicU64,
+    write_back_work: AssertUnwindSafe<Work>,
     thread: Mutex<Option<JoinHandle<()>>>,
     /// Empty, and keeps its memory: the files of a flush without the journal, on their way to it.
     files: Mutex<Vec<D::File>>,
@@ -120,13 +147,18 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<D: Dir> Journal<D> {
-    /// Starts the journal in `root`. Its files are created when enough logs flush at the same time. Call [`replay`] before.
+    /// Starts the journal in `root`. Its files are created when enough logs flush at the same time, or short flushes are frequent.
+    /// Call [`replay`] before.
     ///
     /// # Errors
     /// Its thread cannot be started.
     pub fn start(root: D, options: JournalOptions) -> io::Result<Arc<Self>> {
         let prefix = root.path("f").as_os_str().len() - 1;
-        let core = Arc::new(Core {
+        let core = Arc::new_cyclic(|core| Core {
+            direct: AssertUnwindSafe(root.direct_writer(Core::on_written_of(core.clone()))),
+            direct_round: Mutex::new(Round::placeholder()),
+            write_back_due: AtomicU64::new(0),
+            write_back_work: AssertUnwindSafe(Core::write_back_of(core.clone())),
             root,
             prefix,
             options,
@@ -139,6 +171,7 @@ impl<D: Dir> Journal<D> {
             thread: Mutex::default(),
             files: Mutex::default(),
         });
+        core.gathered().takes_direct = core.direct.is_some();
         if D::BACKGROUND {
             // Here, because a thread inherits the priority of the one that starts it.
             let thread = thread::Builder::new().name("ringraft-journal".into());
@@ -165,6 +198,12 @@ impl<D: Dir> Journal<D> {
     pub(crate) fn submit(&self) {
         self.0.submit();
     }
+
+    /// Whether a direct write runs, or may begin without another call.
+    pub(crate) fn is_writing_directly(&self) -> bool {
+        let gathered = self.0.gathered();
+        gathered.writing == Writing::Direct || gathered.takes_direct && gathered.is_due
+    }
 }
 
 impl<D: Dir> Drop for Journal<D> {
@@ -174,6 +213,22 @@ impl<D: Dir> Drop for Journal<D> {
 }
 
 impl<D: Dir> Core<D> {
+    fn on_written_of(core: Weak<Self>) -> OnWritten {
+        Arc::new(move |outcome| {
+            if let Some(core) = core.upgrade() {
+                core.on_written(outcome);
+            }
+        })
+    }
+
+    fn write_back_of(core: Weak<Self>) -> Work {
+        Arc::new(move || {
+            if let Some(core) = core.upgrade() {
+                drop(core.write_back(core.write_back_due.load(Ordering::Relaxed)));
+            }
+        })
+    }
+
     fn gathered(&self) -> MutexGuard<'_, Gathered<D::File>> {
         locked(&self.gathered)
     }
@@ -184,15 +239,33 @@ impl<D: Dir> Core<D> {
     }
 
     /// Takes the flush of a log, which ends with its ticket. `false`: it is better made without the journal.
-    fn gather(&self, incarnation: u64, files: &[JournaledFile<D>], ticket: &Arc<Ticket>) -> bool {
+    fn gather(
+        &self,
+        (incarnation, pace): (u64, &mut Pace),
+        files: &[JournaledFile<D>],
+        ticket: &Arc<Ticket>,
+    ) -> bool {
         let is_many = self.flushing.load(Ordering::Relaxed) >= self.options.from_logs;
         let bytes: u64 = files.iter().map(|file| len(&file.written())).sum();
-        let is_small = bytes <= self.most_of_log();
+        let is_small = bytes <= self.options.most_of_log();
+        let seals = files.iter().filter_map(JournaledFile::known_map).count() > 1;
         let mut gathered = self.gathered();
-        let is_wanted = is_many && is_small && gathered.is_in_use();
+        gathered.count_flush(is_many);
+        let is_shared = gathered.is_shared();
+        let is_short = pace.count(bytes, &self.options) && gathered.takes_direct;
+        // Few logs have few descriptors: the journal keeps at most one full segment of each open.
+        let is_behind = seals && !is_shared && gathered.void_below < pace.sealed_below;
+        let may_stay = is_small && (is_shared || is_short && !is_behind);
+        if !is_small || is_behind {
+            pace.reset();
+        }
+        let is_wanted = (is_many || is_short) && may_stay && gathered.is_in_use();
         let has_entries = |file: &JournaledFile<D>| gathered.has(self.name_of(file.path()));
         if !is_wanted && (gathered.is_settled() || !files.iter().any(has_entries)) {
-            if is_many && gathered.should_create() {
+            let is_missing = matches!(gathered.phase, Phase::Missing);
+            let now = || D::BACKGROUND.then(Instant::now);
+            let is_demanded = is_short && is_missing && gathered.demand.count(&self.options, now());
+            if (is_many || is_demanded) && gathered.should_create() {
                 drop(gathered);
                 match D::BACKGROUND {
                     true => self.changed.notify_all(),
@@ -211,13 +284,25 @@ impl<D: Dir> Core<D> {
                 map: file.known_map(),
                 range: file.take_written(),
             };
-            let most_bytes = if is_small { self.most_bytes() } else { 0 };
+            let most_bytes = if may_stay { self.most_bytes() } else { 0 };
             if let Err(source) = gathered.add(name, part, is_wanted, most_bytes) {
                 let path = file.path().to_owned();
                 failed = Some(FlushError { path, source });
             }
         }
         gathered.round.ends_with(ticket.clone(), failed);
+        if is_wanted && !is_shared {
+            let next = gathered.next;
+            if seals {
+                pace.sealed_below = next;
+            }
+            gathered.unwritten_bytes += bytes;
+            if seals || gathered.unwritten_bytes >= self.options.write_back_bytes() {
+                gathered.unwritten_bytes = 0;
+                drop(gathered);
+                self.write_back_soon(next);
+            }
+        }
         true
     }
 
@@ -226,20 +311,17 @@ impl<D: Dir> Core<D> {
         self.options.file_bytes as usize / 4
     }
 
-    /// The most bytes of one log in a round. One that has written more is flushed by itself, and does not delay the others.
-    fn most_of_log(&self) -> u64 {
-        (self.options.file_bytes / 128).max(16 << 10)
-    }
-
     /// The offset up to which zeros follow a write at the end of a log.
     ///
     /// The kernel caches a file in the pieces in which it was first written. It allocates, maps and writes back a long piece several
-    /// times as fast as single pages. So a write that begins a piece fills it. A file that is flushed directly gets no zeros: its
-    /// next flush would wait for them.
+    /// times as fast as single pages. So a write that begins a piece fills it. A file that is flushed by itself gets no zeros: its
+    /// next flush would wait for them. Nor do the files of few logs, which were filled when they were created.
     fn zeros_end(&self, path: &Path, write: Range<usize>) -> usize {
-        let piece = (self.most_of_log() as usize / 4).min(LONGEST_PIECE);
+        let piece = (self.options.most_of_log() as usize / 4).min(LONGEST_PIECE);
         let begins_piece = write.start.next_multiple_of(piece) < write.end;
-        match begins_piece && self.gathered().has(self.name_of(path)) {
+        let is_wanted =
+            |gathered: Guard<'_, D>| gathered.is_shared() && gathered.has(self.name_of(path));
+        match begins_piece && is_wanted(self.gathered()) {
             true => write.end.next_multiple_of(piece),
             false => write.end,
         }
@@ -247,18 +329,29 @@ impl<D: Dir> Core<D> {
 
     fn submit(&self) {
         let mut gathered = self.gathered();
-        if !gathered.round.is_empty() {
-            gathered.is_due = true;
-            let is_busy = gathered.is_busy;
-            drop(gathered);
-            if !is_busy {
-                self.changed.notify_all();
-            }
+        if gathered.round.is_empty() {
+            return;
+        }
+        gathered.is_due = true;
+        // The thread sees to the end of the direct write before its own round, in case no other thread reaps.
+        let wakes = gathered.writing == Writing::Direct && !gathered.round.has_only_writes();
+        self.begin_due(gathered, wakes);
+    }
+
+    /// Begins the round that is due, or has the thread do that, unless one is being written. With `wakes`, wakes all threads anyway.
+    fn begin_due(&self, gathered: Guard<'_, D>, mut wakes: bool) {
+        match gathered.is_due && gathered.writing == Writing::Nothing {
+            true => wakes |= self.start_direct(gathered).is_some(),
+            false => drop(gathered),
+        }
+        if wakes {
+            self.changed.notify_all();
         }
     }
 
-    /// Waits until the ticket is complete.
-    fn wait(self: &Arc<Self>, ticket: &Ticket) {
+    /// Waits until the ticket is complete. Only a caller that `reaps` waits for a direct write itself: other flushes end through it
+    /// meanwhile, which a thread of low priority would delay.
+    fn wait(self: &Arc<Self>, ticket: &Ticket, reaps: bool) {
         if !D::BACKGROUND {
             while !ticket.is_complete() {
                 self.turn(true);
@@ -268,8 +361,16 @@ impl<D: Dir> Core<D> {
         self.submit();
         let mut gathered = self.gathered();
         while !ticket.is_complete() {
-            let waited = self.changed.wait(gathered);
-            gathered = waited.unwrap_or_else(PoisonError::into_inner);
+            if reaps && gathered.writing == Writing::Direct {
+                drop(gathered);
+                self.poll_direct(true);
+                gathered = self.gathered();
+            } else {
+                gathered.waiting += 1;
+                let waited = self.changed.wait(gathered);
+                gathered = waited.unwrap_or_else(PoisonError::into_inner);
+                gathered.waiting -= 1;
+            }
         }
     }
 
@@ -295,7 +396,7 @@ impl<D: Dir> Core<D> {
         gathered.forget(name, below);
         gathered.round.ends_with(ticket.clone(), None);
         drop(gathered);
-        self.wait(&ticket);
+        self.wait(&ticket, false);
         ticket.outcome().map_err(|failed| failed.source)
     }
 
@@ -311,20 +412,18 @@ impl<D: Dir> Core<D> {
         files.iter().try_for_each(|live| self.sync(&live.file))
     }
 
-    fn in_background(self: &Arc<Self>, work: impl Fn(&Arc<Self>) + Send + Sync + 'static) {
-        let journal = Arc::downgrade(self);
-        let work: Work = Arc::new(move || {
-            if let Some(journal) = journal.upgrade() {
-                work(&journal);
-            }
-        });
-        self.root.in_background(&work);
-    }
-
     /// Creates the files. If that fails, the logs go on without a journal.
     fn create(&self) {
         let mut writer = locked(&self.writer);
+        let is_shared = self.gathered().is_shared();
+        if !is_shared && !self.is_worth_creating() {
+            return self.gathered().not_created();
+        }
         *writer = Writer::create(&self.root, self.options.file_bytes).ok();
+        if let Some(writer) = writer.as_mut() {
+            let takes_direct = self.direct.is_some() && writer.allow_direct();
+            self.gathered().takes_direct = takes_direct;
+        }
         self.gathered().created(writer.is_some());
     }
 
@@ -343,35 +442,76 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    /// Waits for a round, and takes it. Meanwhile it creates the files, or settles an idle journal. `false`: the thread is to end.
+    /// Waits for a round that is no direct write, and takes it. Meanwhile it creates the files, looks after direct writes, or settles an
+    /// idle journal. `false`: the thread is to end.
     fn next_round(self: &Arc<Self>, round: &mut Round<D::File>) -> bool {
         loop {
             let mut gathered = self.gathered();
-            gathered.is_busy = gathered.is_due;
-            if gathered.is_due {
-                gathered.take(round);
-                return true;
+            if gathered.writing == Writing::Thread {
+                gathered.writing = Writing::Nothing;
+            }
+            if gathered.writing == Writing::ToRepeat {
+                drop(gathered);
+                self.repeat_direct();
+            } else if gathered.is_due && gathered.writing == Writing::Nothing {
+                if let Some(mut gathered) = self.start_direct(gathered) {
+                    gathered.writing = Writing::Thread;
+                    gathered.take(round);
+                    return true;
+                }
+            } else if gathered.is_due && !gathered.round.has_only_writes() {
+                drop(gathered);
+                self.poll_direct(true);
+            } else if let Some(file) = gathered.to_close.pop() {
+                drop(gathered);
+                drop(file);
             } else if gathered.stop {
                 return false;
             } else if matches!(gathered.phase, Phase::Creating) {
                 drop(gathered);
                 self.create();
-            } else if gathered.is_settled() {
-                *round = Round::default(); // Frees its memory.
-                drop(self.changed.wait(gathered));
+            } else if gathered.is_settled() && gathered.writing == Writing::Nothing {
+                // Frees their memory.
+                *round = Round::placeholder();
+                *locked(&self.direct_round) = Round::placeholder();
+                gathered.is_asleep = true;
+                let waited = self.changed.wait(gathered);
+                waited.unwrap_or_else(PoisonError::into_inner).is_asleep = false;
             } else {
-                let waited = self.changed.wait_timeout(gathered, IDLE);
-                let (gathered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-                if timeout.timed_out() && !gathered.is_due {
-                    drop(gathered);
-                    self.settle();
-                }
+                self.wait_for_idle(gathered);
             }
+        }
+    }
+
+    /// Sleeps until the thread is woken, or for [`IDLE`]. Direct writes do not wake it.
+    fn wait_for_idle(self: &Arc<Self>, gathered: Guard<'_, D>) {
+        let next = gathered.next;
+        let waited = self.changed.wait_timeout(gathered, IDLE);
+        let (gathered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (is_idle, writing) = (
+            timeout.timed_out() && gathered.next == next,
+            gathered.writing,
+        );
+        let is_due = gathered.is_due;
+        drop(gathered);
+        if is_idle && writing == Writing::Direct {
+            self.poll_direct(true); // Its logs are gone, or no longer polled.
+        } else if is_idle && !is_due {
+            self.settle();
         }
     }
 
     /// Takes the place of the thread where there is none: finishes the running round if its flush is over, and begins the next one.
     fn turn(self: &Arc<Self>, wait: bool) {
+        if self.gathered().writing == Writing::Direct {
+            self.poll_direct(wait);
+        }
+        let writing = self.gathered().writing;
+        match writing {
+            Writing::Direct => return,
+            Writing::ToRepeat => self.repeat_direct(),
+            Writing::Nothing | Writing::Thread => {}
+        }
         let mut held = locked(&self.writer);
         let Some(writer) = held.as_mut() else { return };
         if let Some((mut flusher, mut round)) = writer.running.take() {
@@ -381,13 +521,15 @@ impl<D: Dir> Core<D> {
             };
             self.finish(&mut round, done.map_err(|failed| failed.source));
         }
-        let mut gathered = self.gathered();
-        if gathered.round.is_empty() {
+        drop(held);
+        let gathered = Some(self.gathered()).filter(|gathered| !gathered.round.is_empty());
+        let Some(mut gathered) = gathered.and_then(|gathered| self.start_direct(gathered)) else {
             return;
-        }
+        };
         let mut round = Round::default();
         gathered.take(&mut round);
         drop(gathered);
+        let mut held = locked(&self.writer);
         let begin = |file: Option<D::File>| {
             let Some(file) = file else { return Ok(None) };
             let mut flusher = self.root.flusher(&FlushOptions {
@@ -418,8 +560,7 @@ impl<D: Dir> Core<D> {
         if let Phase::Failed(error) = &self.gathered().phase {
             return Err(io::Error::new(error.kind(), error.clone()));
         }
-        let closed = || io::Error::other("the journal is closed");
-        let writer = writer.as_mut().ok_or_else(closed)?;
+        let writer = writer.as_mut().ok_or_else(writer::closed)?;
         let in_other = writer.end_of_other();
         if !writer.has_room(round.bytes.len() + self.most_bytes()) && self.gathered().is_in_use() {
             // If this fails, the other file cannot be reused. The logs need the rest of this one to leave the journal.
@@ -435,9 +576,7 @@ impl<D: Dir> Core<D> {
             writer.turn_over();
             round.live_from = self.gathered().written_back;
             if D::BACKGROUND {
-                let in_full = writer.end_of_other();
-                // An error is kept for the log, and for the round that needs the file.
-                self.in_background(move |journal| drop(journal.write_back(in_full)));
+                self.write_back_soon(writer.end_of_other());
             }
         }
         let file = writer.write(round)?;
@@ -462,7 +601,7 @@ impl<D: Dir> Core<D> {
             None => self.gathered().is_durable(round),
             Some(error) => self.gathered().phase = Phase::Failed(error.clone()),
         }
-        round.report(&self.root.path(NAMES[round.file]), error.as_ref());
+        round.report(&self.root, error.as_ref(), false);
         // A thread that found its flush incomplete is asleep once this gets the lock.
         drop(self.gathered());
         self.changed.notify_all();
@@ -474,12 +613,12 @@ impl<D: Dir> Core<D> {
         if is_done() {
             return Ok(()); // Without waiting for the write-back of later entries.
         }
-        let _one_at_a_time = locked(&self.writing_back);
+        let mut files = locked(&self.writing_back);
         if is_done() {
             return Ok(());
         }
-        let files = self.gathered().to_write_back(below);
-        let flushed = files.iter().try_for_each(|live| live.write_back(below));
+        self.gathered().to_write_back(below, &mut files);
+        let flushed = files.drain(..).try_for_each(|live| live.write_back(below));
         flushed.inspect_err(|_| self.gathered().leave())?;
         let mut gathered = self.gathered();
         gathered.written_back = gathered.written_back.max(below);
@@ -496,11 +635,15 @@ impl<D: Dir> Core<D> {
         }
         if gathered.written_back < next {
             drop(gathered);
-            return self.in_background(move |journal| drop(journal.write_back(next)));
+            return self.write_back_soon(next);
         }
         drop(gathered);
         let mut writer = locked(&self.writer);
+        // A direct write may have begun, or failed, meanwhile. None begins while the writer is locked.
+        let is_free =
+            |gathered: Guard<'_, D>| gathered.writing == Writing::Nothing && gathered.is_in_use();
         if let Some(writer) = writer.as_mut().filter(|writer| writer.has_room(0))
+            && is_free(self.gathered())
             && let Err(error) = self.mark(writer)
         {
             self.gathered().phase = Phase::Failed(Arc::new(error));
@@ -509,6 +652,12 @@ impl<D: Dir> Core<D> {
 
     fn close(&self) -> io::Result<()> {
         self.stop();
+        while self.gathered().writing == Writing::Direct {
+            self.poll_direct(true);
+        }
+        if self.gathered().writing == Writing::ToRepeat {
+            self.repeat_direct();
+        }
         if locked(&self.writer).take().is_none() {
             return Ok(());
         }
@@ -517,6 +666,7 @@ impl<D: Dir> Core<D> {
         writer::remove(&self.root)?;
         let mut gathered = self.gathered();
         gathered.void(next);
+        gathered.to_close.clear();
         gathered.phase = Phase::Leaving;
         Ok(())
     }

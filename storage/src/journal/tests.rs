@@ -1,8 +1,9 @@
 //! Several logs with one journal, on a disk whose power can fail at any moment. `src/tests/model.rs` plays random sessions with it.
 
 mod copies;
+mod short;
 
-use super::format::ROUND_LEN;
+use super::format::{NAMES, ROUND_LEN};
 use super::*;
 use crate::medium::memory::{Fault, Loss};
 use crate::record::encode_into;
@@ -142,7 +143,20 @@ fn judge(groups: &[Group], left: &Memory, story: &str) {
 
 #[test]
 fn what_logs_have_flushed_together_survives_a_failure_at_any_step() {
-    let memory = Memory::new(0);
+    fail_at_each_step(|| Memory::new(0));
+}
+
+#[test]
+fn rounds_without_direct_writes_survive_a_failure_at_any_step() {
+    fail_at_each_step(|| {
+        let memory = Memory::new(0);
+        memory.refuse_direct_writes();
+        memory
+    });
+}
+
+fn fail_at_each_step(new_disk: fn() -> Memory) {
+    let memory = new_disk();
     let mut groups = open_all(&memory).expect("new directories");
     let before = memory.steps();
     story(&mut groups).expect("nothing fails");
@@ -150,7 +164,7 @@ fn what_logs_have_flushed_together_survives_a_failure_at_any_step() {
     assert!(steps > 150, "only {steps} steps");
     let faults = [(Fault::PowerOff, 2), (Fault::Io, 1)];
     for (step, (fault, cuts)) in (0..steps).flat_map(|step| faults.map(|fault| (step, fault))) {
-        let memory = Memory::new(0);
+        let memory = new_disk();
         let mut groups = open_all(&memory).expect("new directories");
         memory.fail_at(memory.steps() + step, fault);
         // A failure before the first use of the journal only delays it.
@@ -297,7 +311,9 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
     let ways: [(&str, bool, Leave); 3] = [
         ("by its log", false, |groups| groups[0].log.settle()),
         ("beside a round", false, |groups| groups[0].commit(7, 3000)),
-        ("by the journal", true, |groups| groups[1].commit(1, 8)),
+        ("by the journal", true, |groups| {
+            (0..2).try_for_each(|_| groups[1].commit(1, 8))
+        }),
     ];
     for (way, is_written_back, leave) in ways {
         let (memory, mut groups) = journaled();
@@ -306,7 +322,8 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
             core.settle();
         }
         let below = core.gathered().next + 100;
-        let listed = core.gathered().to_write_back(below);
+        let mut listed = Vec::new();
+        core.gathered().to_write_back(below, &mut listed);
         leave(&mut groups).expect("flushed");
         assert!(!core.gathered().has(SEGMENT.as_bytes()), "{way}");
         memory.fail_next_flush(SEGMENT).expect("it is there");
@@ -583,7 +600,7 @@ fn rounds_are_written_at_the_priority_of_the_host() {
     let (send, seen) = std::sync::mpsc::channel();
     let report = move || send.send(nice()).expect("the test waits");
     let ticket = Ticket::new(Some(Arc::new(report)));
-    while !journal.0.gather(1, &[], &ticket) {
+    while !journal.0.gather((1, &mut Pace::default()), &[], &ticket) {
         thread::yield_now();
     }
     journal.submit();

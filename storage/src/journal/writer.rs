@@ -5,15 +5,20 @@
 //! - The header says "in use" only while both have their full length. Until it is written, they hold only zeros.
 
 use std::io;
+use std::sync::Arc;
 
 use crate::error::StorageError;
 use crate::journal::format::{self, LONG_HEADER_LEN, NAMES, ROUND_LEN, STEP, State};
 use crate::journal::gathered::Round;
 use crate::journal::run::{self, LastRun};
+use crate::medium::direct::Pages;
 use crate::medium::{Dir, File};
 
 /// Length of the two rounds of [`Writer::mark`].
 const MARK_LEN: u64 = 2 * STEP;
+
+/// The most bytes in a direct write.
+const MOST_DIRECT_BYTES: u64 = 512 << 10;
 
 pub(super) struct Writer<D: Dir> {
     files: [D::File; 2],
@@ -28,6 +33,9 @@ pub(super) struct Writer<D: Dir> {
     next: u64,
     /// The same at the end of each file.
     ends: [u64; 2],
+    /// The buffer of all writes, if the files take direct ones. They all bypass the page cache then: the kernel hands a direct write to
+    /// a worker thread if it meets a cached page.
+    pages: Option<Arc<Pages>>,
     /// The round that is being flushed, where no thread waits for that.
     pub(super) running: Option<(D::Flusher, Round<D::File>)>,
 }
@@ -66,8 +74,23 @@ impl<D: Dir> Writer<D> {
             position: STEP,
             next: 0,
             ends: [0; 2],
+            pages: None,
             running: None,
         })
+    }
+
+    /// Prepares the files for direct writes. `false`: their file system has none.
+    pub(super) fn allow_direct(&mut self) -> bool {
+        if self.files.iter().all(File::takes_direct_writes) {
+            self.files.iter().for_each(File::drop_cache);
+            let capacity = MOST_DIRECT_BYTES.min(self.len / 8);
+            self.pages = Some(Arc::new(Pages::with_capacity(capacity as usize)));
+        }
+        self.pages.is_some()
+    }
+
+    pub(super) fn most_direct_bytes(&self) -> usize {
+        self.pages.as_ref().map_or(0, |pages| pages.capacity())
     }
 
     /// Whether so many bytes fit into the file in use, and a mark after them.
@@ -77,6 +100,30 @@ impl<D: Dir> Writer<D> {
 
     /// Writes a round, and returns its file.
     pub(super) fn write(&mut self, round: &mut Round<D::File>) -> io::Result<D::File> {
+        self.seal(round);
+        self.put(&round.bytes)
+    }
+
+    /// Gives a round its place, and returns file, offset and pages for its direct write.
+    pub(super) fn prepare(&mut self, round: &mut Round<D::File>) -> (D::File, u64, Arc<Pages>) {
+        self.seal(round);
+        let (file, offset) = self.advance(round.bytes.len());
+        let pages = self.pages.as_mut().expect("the round fits");
+        unshared(pages).fill(&round.bytes);
+        (file, offset, pages.clone())
+    }
+
+    /// Writes the pages of the last [`Writer::prepare`] through the page cache, durably.
+    pub(super) fn repeat(&self) -> io::Result<()> {
+        let bytes = self.pages.as_ref().expect("a round was prepared").bytes();
+        let file = &self.files[self.at];
+        file.write_at(self.position - bytes.len() as u64, bytes)?;
+        file.sync()?;
+        file.drop_cache();
+        Ok(())
+    }
+
+    fn seal(&mut self, round: &mut Round<D::File>) {
         assert!(
             round.first == self.next,
             "the round begins with entry {}, not {}",
@@ -92,16 +139,27 @@ impl<D: Dir> Writer<D> {
             round.count,
             round.live_from,
         );
-        self.put(&round.bytes)
+    }
+
+    /// Takes the place for so many bytes, and returns its file and offset.
+    fn advance(&mut self, bytes: usize) -> (D::File, u64) {
+        let (offset, end) = (self.position, self.position + bytes as u64);
+        assert!(end <= self.len, "a round ends at {end} of {}", self.len);
+        self.position = end.next_multiple_of(STEP);
+        self.ends[self.at] = self.next;
+        (self.files[self.at].clone(), offset)
     }
 
     fn put(&mut self, bytes: &[u8]) -> io::Result<D::File> {
-        let end = self.position + bytes.len() as u64;
-        assert!(end <= self.len, "a round ends at {end} of {}", self.len);
-        let file = self.files[self.at].clone();
-        file.write_at(self.position, bytes)?;
-        self.position += (bytes.len() as u64).next_multiple_of(STEP);
-        self.ends[self.at] = self.next;
+        let (file, mut offset) = self.advance(bytes.len());
+        let Some(pages) = self.pages.as_mut().map(unshared) else {
+            return file.write_at(offset, bytes).map(|()| file);
+        };
+        for piece in bytes.chunks(pages.capacity()) {
+            pages.fill(piece);
+            file.write_past_cache(offset, pages.bytes())?;
+            offset += piece.len() as u64;
+        }
         Ok(file)
     }
 
@@ -134,6 +192,23 @@ impl<D: Dir> Writer<D> {
     pub(super) fn turn_over(&mut self) {
         (self.at, self.position) = (1 - self.at, STEP);
     }
+}
+
+/// One round is written at a time, and the journal takes no more after one has failed.
+fn unshared(pages: &mut Arc<Pages>) -> &mut Pages {
+    Arc::get_mut(pages).expect("the last direct write has ended")
+}
+
+pub(super) fn closed() -> io::Error {
+    io::Error::other("the journal is closed")
+}
+
+/// Whether the files of a journal in `root` would take direct writes. None is in use.
+pub(super) fn probe<D: Dir>(root: &D) -> io::Result<bool> {
+    remove(root)?;
+    // To a start, this is a creation that has ended early.
+    let takes_direct = root.create_empty(NAMES[0])?.takes_direct_writes();
+    remove(root).map(|()| takes_direct)
 }
 
 /// Writes the header of the first file, durably.

@@ -130,6 +130,11 @@ impl<D: Dir> Log<D> {
         Ok(())
     }
 
+    /// The number of flushes since the log was opened that were one direct write of its journal. The others took `fdatasync`.
+    pub fn direct_flushes(&self) -> u64 {
+        self.flusher.direct_flushes()
+    }
+
     /// Whether a flush is due: something was appended, truncated or saved that no flush covers.
     pub fn is_dirty(&self) -> bool {
         // The meta file stays dirty until its flush completes.

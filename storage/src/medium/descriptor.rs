@@ -27,9 +27,12 @@ const PER_LOG: usize = 3;
 /// Descriptors that a log uses at times: 7 more segments that are not flushed yet, a purged one that is reused, the
 /// segment being preallocated and its folder (2); a snapshot being written or verified and one being received, each
 /// also open for direct I/O, and their folder (5); a segment being scrubbed, one being repaired, one from which records
-/// are sent to a peer, the list of peers and its folder (5). Many logs never use all of these at once, which leaves some for their
-/// journal and the segments that it keeps open.
+/// are sent to a peer, the list of peers and its folder (5). Many logs never use all of these at once, which leaves some for the
+/// segments that their journal keeps open.
 const AT_TIMES: usize = 20;
+
+/// Descriptors of a journal: its two files, each also open for direct I/O, and a full segment that is not written back yet.
+const OF_JOURNAL: usize = 5;
 
 /// Descriptors in reserve, for all logs together: one for each of those that a log uses at times.
 pub(crate) const RESERVED: usize = AT_TIMES;
@@ -43,7 +46,7 @@ pub const fn min_descriptors(logs: usize) -> usize {
 /// The most descriptors that so many logs use while the process has enough: the reserve, and the files that it is for.
 /// Each snapshot sent to a peer uses two more ([`crate::SnapshotSource`]).
 pub const fn max_descriptors(logs: usize) -> usize {
-    min_descriptors(logs) + AT_TIMES * logs
+    min_descriptors(logs) + AT_TIMES * logs + OF_JOURNAL
 }
 
 /// The limit of open files of this process; `None` if there is none.

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use rustix::io::Errno;
 
 use crate::medium::descriptor::ReservedFile;
+use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::disk_env::DiskEnv;
 use crate::medium::disk_file::DiskFile;
 #[cfg(target_os = "linux")]
@@ -266,6 +267,10 @@ impl Dir for Disk {
             Some(service) => DiskFlusher::shared(service.clone(), on_complete),
             None => DiskFlusher::alone(FlushService::start(options.backend)?, on_complete),
         })
+    }
+
+    fn direct_writer(&self, on_written: OnWritten) -> Option<Box<dyn DirectWriter<DiskFile>>> {
+        self.0.env.flusher()?.direct_writer(on_written)
     }
 
     fn in_background(&self, work: &Work) {

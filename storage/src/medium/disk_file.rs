@@ -224,6 +224,21 @@ impl File for DiskFile {
         Ok(done)
     }
 
+    #[cfg(target_os = "linux")]
+    fn takes_direct_writes(&self) -> bool {
+        // A file system that cannot work without waiting refuses this flag, also for a read at the end of the file.
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        let (Some(file), Ok(len)) = (self.direct(), self.length()) else {
+            return false;
+        };
+        let (mut byte, end) = ([0], len.next_multiple_of(ALIGNMENT as u64));
+        let read = || rustix::io::preadv2(file, &mut [io::IoSliceMut::new(&mut byte)], end, flags);
+        !matches!(
+            retry_interrupted(read),
+            Err(Errno::OPNOTSUPP | Errno::NOSYS)
+        )
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }

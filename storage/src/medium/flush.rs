@@ -4,18 +4,21 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
+use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::disk_file::DiskFile;
 use crate::medium::flush_thread::FlushThread;
 use crate::medium::ticket::Ticket;
 #[cfg(all(target_os = "linux", feature = "io-uring"))]
 use crate::medium::uring::Uring;
+#[cfg(all(target_os = "linux", feature = "io-uring"))]
+use crate::medium::uring_writer::UringWriter;
 use crate::medium::{FlushBackend, FlushError, Flusher, OnComplete};
 
 /// Flushes the files of many logs. Flushes of different logs run side by side.
 #[derive(Debug)]
 pub(crate) enum FlushService {
     #[cfg(all(target_os = "linux", feature = "io-uring"))]
-    Uring(Box<Uring>),
+    Uring(Arc<Uring>),
     Thread(FlushThread),
 }
 
@@ -29,7 +32,7 @@ impl FlushService {
         if backend != FlushBackend::Thread {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             match Uring::start() {
-                Ok(uring) => return Ok(FlushService::Uring(Box::new(uring))),
+                Ok(uring) => return Ok(FlushService::Uring(Arc::new(uring))),
                 // The kernel has no io_uring, or a seccomp filter or sysctl forbids it. Use the thread.
                 Err(_) if backend == FlushBackend::Auto => {}
                 Err(e) => return Err(e),
@@ -48,6 +51,23 @@ impl FlushService {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             FlushService::Uring(uring) => uring.flush(ticket.requests(files)),
             FlushService::Thread(thread) => thread.flush(ticket.requests(files)),
+        }
+    }
+
+    /// `None` without io_uring: a thread that waits for a direct write saves nothing.
+    pub(crate) fn direct_writer(
+        &self,
+        on_written: OnWritten,
+    ) -> Option<Box<dyn DirectWriter<DiskFile>>> {
+        match self {
+            #[cfg(all(target_os = "linux", feature = "io-uring"))]
+            FlushService::Uring(uring) => {
+                Some(Box::new(UringWriter::new(uring.clone(), on_written)))
+            }
+            FlushService::Thread(_) => {
+                drop(on_written);
+                None
+            }
         }
     }
 

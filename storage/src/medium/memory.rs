@@ -14,6 +14,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::medium::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
 use crate::medium::shared_bytes::SharedBytes;
 use crate::medium::{Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, PAGE};
 
@@ -75,6 +76,9 @@ struct World {
     counts: Counts,
     hold_flushes: bool,
     fail_reads: bool,
+    refuses_direct_writes: bool,
+    /// The next direct write ends with this outcome after its first sector.
+    short_write: Option<WriteOutcome>,
     /// The most bytes that all files may have together.
     capacity: Option<u64>,
     random: u64,
@@ -383,6 +387,7 @@ impl Memory {
             live: names.clone(),
             durable: names,
             capacity: world.capacity,
+            refuses_direct_writes: world.refuses_direct_writes,
             random: next(&mut world.random),
             ..World::default()
         })
@@ -443,6 +448,16 @@ impl Memory {
     /// Whether flushes stay incomplete until the log waits for them.
     pub fn hold_flushes(&self, hold: bool) {
         self.world().hold_flushes = hold;
+    }
+
+    /// Makes this a file system without direct writes, also after a power cut.
+    pub fn refuse_direct_writes(&self) {
+        self.world().refuses_direct_writes = true;
+    }
+
+    /// Lets the next direct write end with this outcome after its first sector.
+    pub fn shorten_next_direct_write(&self, outcome: WriteOutcome) {
+        self.world().short_write = Some(outcome);
     }
 
     /// Limits the length of all files together. Creating or growing more fails with ENOSPC.
@@ -572,6 +587,14 @@ impl Dir for Memory {
         })
     }
 
+    fn direct_writer(&self, on_written: OnWritten) -> Option<Box<dyn DirectWriter<MemoryFile>>> {
+        Some(Box::new(MemoryWriter {
+            world: self.world.clone(),
+            running: Mutex::new(None),
+            on_written,
+        }))
+    }
+
     fn random(&self) -> u64 {
         next(&mut self.world().random)
     }
@@ -662,6 +685,10 @@ impl File for MemoryFile {
         }
         out.copy_from_slice(inode.live.slice(at..at + out.len()));
         Ok(())
+    }
+
+    fn takes_direct_writes(&self) -> bool {
+        !locked(&self.world).refuses_direct_writes
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -760,6 +787,58 @@ impl Flusher for MemoryFlusher {
 
     fn backend(&self) -> &'static str {
         if self.sync { "memory" } else { "none" }
+    }
+}
+
+/// Direct writes to a [`Memory`]. Each is two operations, a write and the start of a flush, and completes like that flush.
+struct MemoryWriter {
+    world: Arc<Mutex<World>>,
+    /// The file, and how its write ends unless the power fails before.
+    running: Mutex<Option<(MemoryFile, WriteOutcome)>>,
+    on_written: OnWritten,
+}
+
+impl MemoryWriter {
+    fn begin(&self, file: &MemoryFile, offset: u64, bytes: &[u8]) -> io::Result<WriteOutcome> {
+        let short = locked(&self.world).short_write.take();
+        if let Some(outcome) = short {
+            return file.write_at(offset, &bytes[..SECTOR]).map(|()| outcome);
+        }
+        let others = std::mem::take(&mut locked(&file.inode).dirty);
+        let begun = file.write_at(offset, bytes).and_then(|()| {
+            let mut world = locked(&self.world);
+            world.counts.flushes += 1;
+            let mut inode = locked(&file.inode);
+            world.step().and_then(|()| inode.check_flush())?;
+            inode.begin_flush();
+            Ok(WriteOutcome::Durable)
+        });
+        // A direct write makes only its own sectors durable.
+        locked(&file.inode).dirty.extend(others);
+        begun
+    }
+}
+
+impl DirectWriter<MemoryFile> for MemoryWriter {
+    fn start(&self, file: MemoryFile, offset: u64, pages: Arc<Pages>) {
+        let begun = self.begin(&file, offset, pages.bytes());
+        let outcome = begun.unwrap_or_else(WriteOutcome::Failed);
+        let before = locked(&self.running).replace((file, outcome));
+        assert!(before.is_none(), "a write was started while one runs");
+    }
+
+    fn poll(&self, wait: bool) {
+        let world = locked(&self.world);
+        let is_over = |_: &mut _| wait || !world.hold_flushes;
+        let Some((file, mut outcome)) = locked(&self.running).take_if(is_over) else {
+            return;
+        };
+        match world.power_off {
+            true => outcome = WriteOutcome::Failed(io::Error::other("the power is off")),
+            false => locked(&file.inode).finish_flush(),
+        }
+        drop(world);
+        (self.on_written)(outcome);
     }
 }
 

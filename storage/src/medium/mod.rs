@@ -9,6 +9,7 @@
 //! - A created, renamed or removed name is durable after `sync_dir`.
 
 pub(crate) mod descriptor;
+pub mod direct;
 pub mod disk;
 pub(crate) mod disk_env;
 pub(crate) mod disk_file;
@@ -23,6 +24,8 @@ pub(crate) mod shared_bytes;
 pub(crate) mod ticket;
 #[cfg(all(target_os = "linux", feature = "io-uring"))]
 mod uring;
+#[cfg(all(target_os = "linux", feature = "io-uring"))]
+mod uring_writer;
 pub(crate) mod worker;
 
 use std::io::{self, IoSlice};
@@ -31,6 +34,7 @@ use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::shared_bytes::SharedBytes;
 use crate::medium::worker::Work;
 
@@ -128,6 +132,11 @@ pub trait Dir: Clone + Send + Sync + 'static {
     /// Creates the flusher for the files of this directory.
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher>;
 
+    /// Creates a writer for direct writes, which reports their ends to `on_written`. `None` if the medium has none.
+    fn direct_writer(&self, _on_written: OnWritten) -> Option<Box<dyn DirectWriter<Self::File>>> {
+        None
+    }
+
     /// Has `work` called soon on a background thread, or calls it now. The thread may forget it when too much waits, so
     /// a caller that needs the result calls `work` itself.
     fn in_background(&self, work: &Work) {
@@ -204,6 +213,11 @@ pub trait File: Clone + Send + Sync + 'static {
         Ok(len)
     }
 
+    /// Whether the file system lets a [`DirectWriter`] write this file without a thread that waits. Asks the system.
+    fn takes_direct_writes(&self) -> bool {
+        false
+    }
+
     /// Makes everything written so far durable, and waits for it. Too slow for the path of an entry.
     fn sync(&self) -> io::Result<()>;
 
@@ -243,6 +257,11 @@ pub trait Flusher: Send {
     /// it.
     fn completion_fd(&self) -> Option<RawFd> {
         None
+    }
+
+    /// The number of completed flushes that were one direct write ([`direct`]).
+    fn direct_flushes(&self) -> u64 {
+        0
     }
 
     /// Name of the flush method, for logs.

@@ -4,7 +4,7 @@
 //! completes the flush.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
@@ -17,6 +17,8 @@ pub(crate) struct Ticket {
     left: AtomicUsize,
     failed: Mutex<Option<FlushError>>,
     on_complete: Option<OnComplete>,
+    /// Flushes that were one direct write.
+    pub(crate) direct_flushes: AtomicU64,
 }
 
 /// A file to be flushed.
@@ -33,6 +35,7 @@ impl Ticket {
             left: AtomicUsize::new(0),
             failed: Mutex::default(),
             on_complete,
+            direct_flushes: AtomicU64::new(0),
         })
     }
 

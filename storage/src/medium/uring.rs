@@ -1,4 +1,4 @@
-//! Flushes through io_uring: the requests of all logs go to the kernel without waiting, and completions are taken later.
+//! Flushes and direct writes through io_uring: the requests of all logs go to the kernel without waiting, and completions are taken later.
 //!
 //! Each file in the ring has a slot, which keeps the file open and leads back to the log. Further files wait in a queue
 //! for a free slot. A poll that finds nothing makes no system call. For a sleeping caller, an eventfd registered with
@@ -6,7 +6,7 @@
 //!
 //! No thread that flushes or polls waits for a system call of another one:
 //! - The lock of the requests is held only to move them, never during a system call. `io_uring_enter` only queues
-//!   flushes: the kernel runs them on threads of its own.
+//!   requests: the kernel runs flushes on threads of its own, and passes direct writes to the disk.
 //! - The lock of the completions may be held by a thread that sleeps until its flush has ended. All others only try to
 //!   take it, and leave their completions to its holder.
 //!
@@ -20,6 +20,7 @@
 //! - A flush that completes with any other error is final for its log, even with EAGAIN. `fsync` has no such result of
 //!   its own, so it may be the file system's error for a write, and a second flush would succeed although the pages are
 //!   lost.
+//! - A direct write is not repeated here. Its caller still has the bytes, and decides (`uring_writer.rs`).
 
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -28,10 +29,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
-use io_uring::{IoUring, Probe, opcode, types};
+use io_uring::{IoUring, Probe, opcode, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};
+use rustix::io::ReadWriteFlags;
 
-use crate::medium::disk_file::retry_interrupted;
+use crate::medium::direct::Pages;
+use crate::medium::disk_file::{DiskFile, retry_interrupted};
 use crate::medium::ticket::{Request, Ticket};
 
 /// Files in the ring at a time.
@@ -62,11 +65,66 @@ pub(crate) struct Uring {
     test_errors: Mutex<VecDeque<rustix::io::Errno>>,
 }
 
+/// A direct write.
+#[derive(Clone)]
+pub(crate) struct Write {
+    /// Has a handle for direct I/O.
+    pub(crate) file: DiskFile,
+    pub(crate) offset: u64,
+    pub(crate) pages: Arc<Pages>,
+    /// A short write ends with EAGAIN.
+    pub(crate) on_end: Arc<dyn Fn(io::Result<()>) + Send + Sync>,
+}
+
+#[derive(Clone)]
+enum Job {
+    Flush(Request),
+    Write(Write),
+}
+
+impl Job {
+    fn entry(&self) -> squeue::Entry {
+        match self {
+            Job::Flush(request) => opcode::Fsync::new(types::Fd(request.file.file.as_raw_fd()))
+                .flags(types::FsyncFlags::DATASYNC)
+                .build(),
+            Job::Write(write) => {
+                // Through the other handle the write is just as durable.
+                let file = write.file.direct().unwrap_or(&write.file.file);
+                let bytes = write.pages.bytes();
+                opcode::Write::new(
+                    types::Fd(file.as_raw_fd()),
+                    bytes.as_ptr(),
+                    bytes.len() as u32,
+                )
+                .offset(write.offset)
+                .rw_flags(ReadWriteFlags::DSYNC.bits() as _)
+                .build()
+            }
+        }
+    }
+
+    /// Reports the result of the kernel: for a write, the number of bytes.
+    fn finish(self, result: io::Result<usize>) {
+        match self {
+            Job::Flush(request) => request.finish(result.map(drop)),
+            Job::Write(Write { pages, on_end, .. }) => {
+                let len = pages.bytes().len();
+                drop(pages);
+                on_end(match result {
+                    Ok(written) if written < len => Err(rustix::io::Errno::AGAIN.into()),
+                    result => result.map(drop),
+                });
+            }
+        }
+    }
+}
+
 struct Requests {
     /// Those in the ring, by the number that the kernel knows them by.
-    slots: Vec<Option<Request>>,
+    slots: Vec<Option<Job>>,
     free: Vec<usize>,
-    waiting: VecDeque<Request>,
+    waiting: VecDeque<Job>,
     /// Number of flushes that signals have interrupted since the last one that ran to its end.
     interruptions: usize,
     /// Since when the kernel has been refusing requests.
@@ -134,8 +192,17 @@ impl Uring {
 
     /// Starts to flush some files. The outcomes, and any error of the ring, arrive in their tickets.
     pub(crate) fn flush(&self, files: impl Iterator<Item = Request>) {
+        self.add(files.map(Job::Flush));
+    }
+
+    /// Starts a direct write.
+    pub(crate) fn write(&self, write: Write) {
+        self.add(std::iter::once(Job::Write(write)));
+    }
+
+    fn add(&self, jobs: impl Iterator<Item = Job>) {
         let mut requests = self.requests();
-        requests.waiting.extend(files);
+        requests.waiting.extend(jobs);
         if let Some(error) = requests.failed.clone() {
             self.fail(requests, error);
         } else {
@@ -154,13 +221,10 @@ impl Uring {
             && let Some(slot) = requests.free.pop()
         {
             let request = requests.waiting.pop_front().expect("it is not empty");
-            let entry = opcode::Fsync::new(types::Fd(request.file.file.as_raw_fd()))
-                .flags(types::FsyncFlags::DATASYNC)
-                .build()
-                .user_data(slot as u64);
-            // SAFETY: `requests` is locked, so this is the only view of the submission queue. The entry contains no
-            // pointer to our memory. Its file descriptor stays open, because the slot holds the file until its
-            // completion was read.
+            let entry = request.entry().user_data(slot as u64);
+            // SAFETY: `requests` is locked, so this is the only view of the submission queue. The entry's file descriptor stays
+            // open, and the pages of a write stay in place and unchanged, because the slot shares both until the completion was
+            // read. If it never is, `drop` leaks the pages.
             let pushed = unsafe { self.ring.submission_shared().push(&entry) };
             assert!(
                 pushed.is_ok(),
@@ -222,7 +286,7 @@ impl Uring {
     /// The ring itself has failed: all flushes do, now and later. What it does with the files in it is unknown, so they
     /// stay open.
     fn fail(&self, mut requests: MutexGuard<'_, Requests>, error: Arc<io::Error>) {
-        let mut ended: Vec<Request> = requests.waiting.drain(..).collect();
+        let mut ended: Vec<Job> = requests.waiting.drain(..).collect();
         if requests.failed.replace(error.clone()).is_none() {
             ended.extend(requests.slots.iter().flatten().cloned());
         }
@@ -252,10 +316,15 @@ impl Uring {
 
     /// Waits until the flush is complete. Other threads that wait for a flush wait for this one too.
     pub(crate) fn wait(&self, ticket: &Ticket) {
+        self.wait_until(|| ticket.is_complete());
+    }
+
+    /// The same for a condition that the end of a submitted request makes true.
+    pub(crate) fn wait_until(&self, is_over: impl Fn() -> bool) {
         let held = self.completions.lock();
         loop {
             self.take_completions();
-            if ticket.is_complete() {
+            if is_over() {
                 break;
             }
             self.submit(self.requests(), 1);
@@ -280,7 +349,8 @@ impl Uring {
             is_due |= !requests.waiting.is_empty();
             let result = completion.result();
             let is_interrupted = result == -rustix::io::Errno::INTR.raw_os_error();
-            if is_interrupted && requests.interruptions < MAX_INTERRUPTIONS {
+            let is_flush = matches!(request, Job::Flush(_));
+            if is_flush && is_interrupted && requests.interruptions < MAX_INTERRUPTIONS {
                 requests.interruptions += 1;
                 requests.waiting.push_back(request);
                 is_due = true;
@@ -289,12 +359,23 @@ impl Uring {
             requests.interruptions = 0;
             drop(requests);
             request.finish(match result {
-                0.. => Ok(()),
+                0.. => Ok(result as usize),
                 code => Err(io::Error::from_raw_os_error(-code)),
             });
         }
         if is_due {
             self.submit(self.requests(), 0);
+        }
+    }
+}
+
+impl Drop for Uring {
+    fn drop(&mut self) {
+        // Closing the ring does not wait for its requests, so the kernel may still read the pages of a write.
+        for job in self.requests().slots.iter().flatten() {
+            if let Job::Write(write) = job {
+                std::mem::forget(write.pages.clone());
+            }
         }
     }
 }
@@ -312,7 +393,6 @@ mod tests {
 
     use super::*;
     use crate::medium::disk::Disk;
-    use crate::medium::disk_file::DiskFile;
     use crate::medium::{Dir, File, FlushError};
 
     /// `None` if this machine forbids io_uring. The other tests use the thread then.
@@ -412,6 +492,25 @@ mod tests {
         *uring.test_errors.lock().expect("no panic") = [Errno::IO].into();
         flush(&uring, vec![file.clone()]).expect_err("not temporary");
         flush(&uring, vec![file]).expect_err("it is not tried again");
+    }
+
+    #[test]
+    fn a_short_write_is_no_success() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = Disk::new(dir.path()).create("f", 8192).expect("created");
+        let mut pages = Pages::with_capacity(8192);
+        pages.fill(&[7; 8192]);
+        let (report, ends) = std::sync::mpsc::channel();
+        let job = Job::Write(Write {
+            file,
+            offset: 0,
+            pages: Arc::new(pages),
+            on_end: Arc::new(move |end| report.send(end.is_ok()).expect("the test waits")),
+        });
+        for written in [0, 4096, 8192] {
+            job.clone().finish(Ok(written));
+        }
+        assert_eq!(Vec::from_iter(ends.try_iter()), [false, false, true]);
     }
 
     #[test]

@@ -1,0 +1,116 @@
+//! Which logs use the journal although few flush at the same time: those whose flushes are short.
+//!
+//! A short flush is quickest as one direct write of the journal. A long one is better made in the segment, which writes its bytes
+//! only once. Leaving the journal takes three flushes in a row, so a log must not change its way often:
+//!
+//! ```text
+//!                          its credit is full
+//!   flushes its segments ─────────────────────▶ uses the journal        a short flush earns one credit,
+//!                        ◀─────────────────────                         and a long one costs eight
+//!                           its credit is gone
+//! ```
+//!
+//! The limits are those of the default journal. They shrink with its files, so that tests reach them.
+
+use std::time::{Duration, Instant};
+
+use crate::journal::JournalOptions;
+
+/// The most bytes in a short flush.
+const SHORT_BYTES: u64 = 16 << 10;
+const FULL_CREDIT: u64 = 128;
+
+/// So many short flushes within [`DEMAND_TIME`] are worth the files of a journal.
+const DEMAND: u64 = 1024;
+const DEMAND_TIME: Duration = Duration::from_secs(10);
+
+/// A flush count that is `most` for long files, and less for short ones.
+fn scaled(options: &JournalOptions, most: u64) -> u32 {
+    (options.file_bytes >> 15).clamp(2, most) as u32
+}
+
+/// The recent flushes of one log.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    credit: u32,
+    is_short: bool,
+    /// The journal keeps a full segment of the log open until the entries below this number are void.
+    pub(super) sealed_below: u64,
+}
+
+impl Pace {
+    /// Counts a flush. Returns whether the log's flushes are short on the whole.
+    pub(super) fn count(&mut self, bytes: u64, options: &JournalOptions) -> bool {
+        let full = scaled(options, FULL_CREDIT);
+        self.credit = match bytes <= SHORT_BYTES.min(options.most_of_log() / 4) {
+            true => full.min(self.credit + 1),
+            false => self.credit.saturating_sub((full / 16).max(1)),
+        };
+        self.is_short = self.credit == full || self.is_short && self.credit > 0;
+        self.is_short
+    }
+
+    /// The log has to leave the journal, and earns its credit anew.
+    pub(super) fn reset(&mut self) {
+        (self.credit, self.is_short) = (0, false);
+    }
+}
+
+/// The short flushes that have found no journal.
+#[derive(Debug, Default)]
+pub(super) struct Demand {
+    count: u32,
+    since: Option<Instant>,
+}
+
+impl Demand {
+    /// Counts one. Returns whether they come often enough. Without a clock, only their number decides.
+    pub(super) fn count(&mut self, options: &JournalOptions, now: Option<Instant>) -> bool {
+        if self.count == 0 {
+            self.since = now;
+        }
+        self.count = (self.count + 1) % scaled(options, DEMAND);
+        let times = now.zip(self.since);
+        self.count == 0 && times.is_none_or(|(now, since)| now - since <= DEMAND_TIME)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The numbers of the flushes at which a log with these flushes changes its way.
+    fn changes(flushes: impl Iterator<Item = u64>) -> Vec<usize> {
+        let (mut pace, mut way) = (Pace::default(), false);
+        let mut changes = |bytes| {
+            let is_short = pace.count(bytes, &JournalOptions::default());
+            std::mem::replace(&mut way, is_short) != is_short
+        };
+        let changed = (1..).zip(flushes).filter(|(_, bytes)| changes(*bytes));
+        changed.map(|(number, _)| number).collect()
+    }
+
+    #[test]
+    fn a_log_with_mixed_flushes_keeps_its_way() {
+        let (short, long) = (512, 100 << 10);
+        let mixed = |every| (1..5000).map(move |at| if at % every == 0 { long } else { short });
+        let after_short = |every| [short; 200].into_iter().chain(mixed(every));
+        assert_eq!(changes(mixed(2)), [0; 0]);
+        assert_eq!(changes(mixed(8)), [0; 0]);
+        assert_eq!(changes(after_short(10)), [128]);
+        assert_eq!(changes(after_short(2)), [128, 238]);
+        assert_eq!(changes(after_short(1)), [128, 216]);
+    }
+
+    #[test]
+    fn rare_flushes_are_no_demand_for_a_journal() {
+        let first_demand = |pause_ms: u64| {
+            let (mut demand, start) = (Demand::default(), Instant::now());
+            (1..5000).find(|at| {
+                let now = start + Duration::from_millis(at * pause_ms);
+                demand.count(&JournalOptions::default(), Some(now))
+            })
+        };
+        assert_eq!((first_demand(5), first_demand(20)), (Some(1024), None));
+    }
+}

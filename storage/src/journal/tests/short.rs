@@ -1,0 +1,292 @@
+//! A log by itself, whose short flushes are direct writes of the journal.
+
+use super::*;
+use crate::medium::direct::WriteOutcome;
+use crate::{Env, FlushBackend, FlushState, SharedDisk};
+
+/// A log uses this journal after a few flushes of up to 4 KiB. Each file holds 29 of them.
+const FOR_FEW: JournalOptions = JournalOptions {
+    file_bytes: 128 << 10,
+    from_logs: 4,
+};
+
+fn open_few(memory: &Memory) -> Vec<Group> {
+    open_with(memory, FOR_FEW).expect("they open")
+}
+
+/// The first log has just made its first direct write.
+fn busy() -> (Memory, Vec<Group>) {
+    let memory = Memory::new(1);
+    let mut groups = open_few(&memory);
+    for _ in 0..8 {
+        groups[0].commit(1, 100).expect("durable");
+    }
+    assert_eq!(groups[0].log.direct_flushes(), 1);
+    (memory, groups)
+}
+
+/// Short flushes through several segments and both files of the journal, and each way to leave it.
+fn short_story(group: &mut Group) -> Result<(), StorageError> {
+    for round in 1..=100 {
+        group.commit(1, 500)?;
+        match round {
+            15 | 45 => {
+                group.log.vote_for(round, 1);
+                group.commit(1, 8)?;
+            }
+            20 => group.commit(7, 3000)?, // Too much for a round.
+            35 => (0..4).try_for_each(|_| group.commit(2, 3000))?, // Long ones.
+            50 => {
+                let kept = group.log.last() - 2;
+                group.acknowledged.retain(|(index, _)| *index <= kept);
+                group.log.truncate_after(kept)?;
+            }
+            60 => {
+                let index = group.log.durable();
+                take(&group.log.snapshots(), index, 1, 100)?;
+                let first = group.log.purge_before(index)?;
+                group.acknowledged.retain(|(index, _)| *index >= first);
+            }
+            70 => group.log.settle()?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn short_flushes_survive_a_failure_at_any_step() {
+    let memory = Memory::new(0);
+    let mut groups = open_few(&memory);
+    let before = memory.steps();
+    short_story(&mut groups[0]).expect("nothing fails");
+    judge(&groups, &memory.power_cut(Loss::All), "at the end");
+    let direct = groups[0].log.direct_flushes();
+    assert!(direct > 70, "only {direct} direct writes");
+    for step in 0..memory.steps() - before {
+        for fault in [Fault::PowerOff, Fault::Io] {
+            let memory = Memory::new(0);
+            let mut groups = open_few(&memory);
+            memory.fail_at(memory.steps() + step, fault);
+            let _ = short_story(&mut groups[0]);
+            let left = memory.power_cut(Loss::Random(step));
+            judge(&groups, &left, &format!("{fault:?} at step {step}"));
+        }
+    }
+}
+
+#[test]
+fn a_short_flush_is_one_write_and_counts_when_that_has_ended() {
+    let (memory, mut groups) = busy();
+    let group = &mut groups[0];
+    group.append(1, 1, 8).expect("written");
+    let before = memory.counts();
+    memory.hold_flushes(true);
+    group.log.start_flush().expect("begun");
+    assert_eq!(group.log.poll_flush().expect("sound"), FlushState::Running);
+    memory.hold_flushes(false);
+    assert_eq!(group.log.poll_flush().expect("sound"), FlushState::Done);
+    let after = memory.counts();
+    assert_eq!(
+        (after.writes - before.writes, after.syncs),
+        (1, before.syncs)
+    );
+    let found = open_few(&memory.power_cut(Loss::All));
+    assert_eq!(found[0].log.last(), 9);
+}
+
+#[test]
+fn the_files_take_turns_without_a_round_that_waits() {
+    let (_, mut groups) = busy();
+    for _ in 0..200 {
+        groups[0].commit(1, 200).expect("durable");
+    }
+    assert_eq!(groups[0].log.direct_flushes(), 201);
+}
+
+#[test]
+fn a_log_with_long_flushes_leaves_the_journal_and_returns_with_short_ones() {
+    let (memory, mut groups) = busy();
+    let core = groups[0].log.dir.journal().0.clone();
+    for _ in 0..5 {
+        groups[0].commit(2, 2500).expect("durable");
+    }
+    let (before, entries) = (memory.counts(), core.gathered().next);
+    groups[0].commit(1, 4200).expect("durable");
+    assert_eq!(core.gathered().next, entries, "no round");
+    assert_eq!(memory.counts().flushes, before.flushes + 1);
+    let direct = groups[0].log.direct_flushes();
+    for _ in 0..5 {
+        groups[0].commit(1, 8).expect("durable");
+    }
+    assert_eq!(groups[0].log.direct_flushes(), direct + 2);
+}
+
+#[test]
+fn an_incomplete_direct_write_is_repeated_before_it_counts() {
+    let outcomes: [(fn() -> WriteOutcome, u64); 2] = [
+        (|| WriteOutcome::Incomplete, 2),
+        (|| WriteOutcome::Unsupported, 1),
+    ];
+    for (outcome, direct) in outcomes {
+        for step in 0.. {
+            let (memory, mut groups) = busy();
+            memory.shorten_next_direct_write(outcome());
+            memory.fail_at(memory.steps() + step, Fault::PowerOff);
+            let mut commit = || {
+                let committed = groups[0].commit(1, 900);
+                for loss in [Loss::All, Loss::Random(step)] {
+                    judge(&groups, &memory.power_cut(loss), &format!("step {step}"));
+                }
+                committed
+            };
+            if commit().and_then(|()| commit()).is_ok() {
+                assert_eq!(groups[0].log.direct_flushes(), direct);
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_failed_direct_write_is_final_for_its_logs_only() {
+    let (memory, mut groups) = busy();
+    memory.fail_next_flush(NAMES[0]).expect("it is there");
+    let error = groups[0].commit(1, 8).expect_err("it fails").to_string();
+    assert!(error.contains(NAMES[0]), "{error}");
+    groups[0].commit(1, 8).expect_err("it is not repeated");
+    for _ in 0..10 {
+        groups[1].commit(1, 8).expect("durable");
+    }
+    judge(&groups, &memory.power_cut(Loss::All), "after the error");
+}
+
+#[test]
+fn without_direct_writes_or_space_a_single_log_gets_no_journal() {
+    let obstacles: [fn(&Memory); 2] = [Memory::refuse_direct_writes, |memory| {
+        memory.set_capacity(Some(300 << 10));
+    }];
+    for obstacle in obstacles {
+        let memory = Memory::new(1);
+        let mut groups = open_few(&memory);
+        obstacle(&memory);
+        for _ in 0..30 {
+            groups[0].commit(1, 8).expect("durable");
+        }
+        assert!(files(&memory).is_empty());
+        judge(&groups, &memory.power_cut(Loss::All), "without a journal");
+    }
+}
+
+/// The marker of an idle log is a round of its own. So the last round, whose damage passes for a torn write, has no record.
+#[test]
+fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
+    let (memory, mut groups) = busy();
+    for _ in 0..6 {
+        groups[0].commit(1, 300).expect("durable");
+    }
+    assert!(groups[0].log.start_settle().expect("begun"));
+    groups[0].wait().expect("durable");
+    let rounds = (0..40 << 10).step_by(4096).map(|at| (NAMES[0], at + 50));
+    let records = (4096..groups[0].log.tail as usize).step_by(64);
+    let (mut noticed, mut repaired) = (0, 0);
+    for (name, at) in rounds.chain(records.map(|at| (SEGMENT, at))) {
+        for loss in [Loss::All, Loss::Nothing] {
+            let left = memory.power_cut(loss);
+            let flip = |bytes: &mut [u8]| bytes[at] ^= 1;
+            left.damage(name, flip).expect("damaged");
+            match open_all(&left) {
+                Ok(found) => {
+                    assert_eq!(found[0].log.last(), 14, "{name} at {at}");
+                    repaired += 1;
+                }
+                Err(StorageError::Corrupt { .. }) => noticed += 1,
+                Err(error) => panic!("{name} at {at}: {error}"),
+            }
+        }
+    }
+    assert!(noticed > 20 && repaired > 20, "{noticed}, {repaired}");
+}
+
+/// Makes short flushes until one is a direct write. `None` if this machine has none.
+fn busy_on_disk(root: &Path) -> Option<(Env, Log<SharedDisk>)> {
+    let env = Env::start_with(root, FlushBackend::Auto, FOR_FEW).expect("a flusher");
+    let probe = crate::Disk::new(root).create_empty("probe");
+    if env.flush_backend() != "io_uring" || !probe.expect("created").takes_direct_writes() {
+        eprintln!("skipped: no direct writes in {}", root.display());
+        return None;
+    }
+    let (mut log, start) = (open(&env.disk(root.join("group-1"))), Instant::now());
+    while log.direct_flushes() == 0 {
+        assert!(start.elapsed().as_secs() < 60, "no direct write");
+        log.append_some(1, 1, 8);
+        log.flush();
+    }
+    Some((env, log))
+}
+
+#[test]
+fn a_direct_write_that_no_thread_reaps_stops_neither_other_flushes_nor_the_end() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let Some((env, mut log)) = busy_on_disk(root.path()) else {
+        return;
+    };
+    let submit = |log: &mut Log<SharedDisk>| {
+        log.append_some(1, 1, 8);
+        log.start_flush().expect("begun");
+        env.submit();
+    };
+    submit(&mut log);
+    // As the thread that reuses a segment does, while the log's own one waits for that.
+    log.dir.leave_journal().expect("flushed");
+    assert_eq!(log.poll_flush().expect("flushed"), FlushState::Done);
+    submit(&mut log);
+    let last = log.last();
+    drop(log);
+    env.close().expect("closed");
+    assert!(!env.is_flushing() && !root.path().join(NAMES[0]).exists());
+    assert_eq!(open(&env.disk(root.path().join("group-1"))).last(), last);
+}
+
+#[test]
+fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let Some((_env, mut log)) = busy_on_disk(root.path()) else {
+        return;
+    };
+    let core = log.dir.journal().0.clone();
+    let wait_until = |is_over: fn(&Gathered<_>) -> bool| {
+        let start = Instant::now();
+        while !is_over(&core.gathered()) {
+            assert!(start.elapsed().as_secs() < 60, "it does not settle");
+            thread::sleep(Duration::from_millis(20));
+        }
+    };
+    wait_until(|gathered| gathered.is_asleep);
+    log.append_some(1, 1, 8);
+    log.flush();
+    assert!(!core.gathered().is_settled());
+    wait_until(Gathered::is_settled);
+}
+
+#[test]
+fn a_blocked_background_thread_leaves_few_segments_open() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let Some((_env, mut log)) = busy_on_disk(root.path()) else {
+        return;
+    };
+    let (end, ended) = std::sync::mpsc::channel::<()>();
+    let ended = Mutex::new(ended);
+    // Ends when the test drops the other side.
+    let blocks: Work = Arc::new(move || _ = locked(&ended).recv());
+    log.dir.in_background(&blocks);
+    let (core, folder) = (log.dir.journal().0.clone(), log.dir.path("log"));
+    for _ in 0..120 {
+        log.append_some(1, 1, 2000);
+        log.flush();
+        let open = core.gathered().files_in(&folder).len();
+        assert!(open <= 2, "{open} segments");
+    }
+    assert!(log.direct_flushes() > 30, "{}", log.direct_flushes());
+    drop(end);
+}
