@@ -171,7 +171,11 @@ impl Standings {
             if age < self.own.created_us {
                 (self.own.created_us, created_us, self.told) = (age, Some(age), None);
             }
-            if self.founders_of(founding).is_empty() && !theirs.founders.is_empty() {
+            if self
+                .founders_of(founding)
+                .is_none_or(|known| known.places.is_empty())
+                && !theirs.founders.is_empty()
+            {
                 self.founders = Founders {
                     founding,
                     is_restored: theirs.is_restored,
@@ -184,26 +188,23 @@ impl Standings {
     }
 
     /// Empty for a group that began with a reset of the members.
-    fn founders_of(&self, founding: u64) -> &[(u32, u32)] {
-        match self.founders.founding == founding {
-            true => &self.founders.places,
-            false => &[],
-        }
+    fn founders_of(&self, founding: u64) -> Option<&Founders> {
+        Some(&self.founders).filter(|founders| founders.founding == founding)
     }
 
     /// This node's standing.
     pub(super) fn own(&self, own: &Own, peers: &Peers) -> Standing {
-        let version = self.version();
+        let (version, founders) = (self.version(), self.founders_of(peers.group()));
         Standing {
             founding: peers.group(),
             has_joined: own.has_joined,
             has_history: version.has_history && !self.is_excluded,
             is_pending: version.is_pending && !self.is_excluded,
-            is_restored: self.founders.is_restored && self.founders.founding == peers.group(),
+            is_restored: founders.is_some_and(|founders| founders.is_restored),
             has_leader: version.has_leader,
             replaces: self.own.replaces && !self.is_excluded,
             places: self.dialed.places(),
-            founders: self.founders_of(peers.group()).into(),
+            founders: founders.map_or(&[][..], |founders| &founders.places).into(),
             ..self.own.clone()
         }
     }

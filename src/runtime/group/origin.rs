@@ -68,7 +68,7 @@ pub(crate) fn open_log<D: Dir>(
     open(cluster_id)
 }
 
-fn founders_of(founded: &Membership) -> Founders {
+fn founders_in(founded: &Membership) -> Founders {
     let place = |one: &storage::Member| (one.id as u32, address_number(&one.address));
     let ids = founded.members().iter().map(|one| one.id);
     Founders {
@@ -131,7 +131,7 @@ impl Beginning {
             list: wish.as_ref().map(|wish| wish.list().clone()),
             ..Standing::default()
         };
-        let founders = recovered.founding.as_ref().map(founders_of);
+        let founders = recovered.founding.as_ref().map(founders_in);
         let founders = founders.or_else(|| files.founders());
         Ok(Self {
             asks: standing.replaces,
