@@ -24,7 +24,11 @@ pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Verdict, CliErr
         if args.json {
             all.push(as_json(&inspection));
         } else {
-            text(&inspection, out)?;
+            text(
+                &inspection,
+                host.as_ref().and_then(|it| it.last_opened_by),
+                out,
+            )?;
         }
     }
     if args.json {
@@ -61,7 +65,12 @@ fn opened_by(pid: Option<u32>, out: &mut Output) -> Result<(), CliError> {
     }
 }
 
-fn text(inspection: &Inspection, out: &mut Output) -> Result<(), CliError> {
+/// `host_opened_by`: the process that was named for the host already.
+fn text(
+    inspection: &Inspection,
+    host_opened_by: Option<u32>,
+    out: &mut Output,
+) -> Result<(), CliError> {
     out.line(inspection.path.display())?;
     match inspection.identity.value() {
         Some(IdentityFile { identity, founding }) => {
@@ -110,7 +119,12 @@ fn text(inspection: &Inspection, out: &mut Output) -> Result<(), CliError> {
     if let Some(peers) = inspection.peers.value() {
         out.line(format_args!("  known peers: {peers}"))?;
     }
-    opened_by(inspection.last_opened_by, out)?;
+    opened_by(
+        inspection
+            .last_opened_by
+            .filter(|pid| Some(*pid) != host_opened_by),
+        out,
+    )?;
     if inspection.journal_entries > 0 {
         out.line(format_args!(
             "  the journal has {} writes for this group; all that is shown includes them",
