@@ -26,6 +26,7 @@ impl Core {
             return false;
         }
         self.commit = index;
+        self.note_commit();
         self.record(Step::Commit);
         self.memberships.commit(index);
         while let Some(&(last, bytes)) = self.uncommitted.front()

@@ -1,6 +1,6 @@
 //! What a leader does: it replicates, sends heartbeats, and steps down when it cannot lead (thesis §3.5, §6.2).
 //!
-//! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances, followers get it at once, each
+//! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances, followers get it soon (`commit_delay.rs`), each
 //! only up to the entry that it has acknowledged. A leader steps down when it hears from no quorum for an election timeout
 //! (`testdata/check_quorum_step_down.txt`), or when its disk is stalled (`disk_stall_steps_down.txt`).
 //!
@@ -35,6 +35,8 @@ impl Core {
         self.announce_role();
         self.record(Step::Replicate);
         let write = self.append_own(1, 0);
+        self.reset_commit_delay();
+        self.expedite_commit();
         self.outputs.push_back(Output::AppendTermStart {
             write,
             index: next,
@@ -91,6 +93,7 @@ impl Core {
                 return;
             }
         }
+        self.send_commits_due_by(self.now_us);
         self.tick_transfer();
         if self.role == Role::Leader && self.now_us >= self.heartbeat_due_us {
             self.dismiss_former_members();
@@ -130,6 +133,7 @@ impl Core {
     pub(super) fn send_heartbeat(&mut self, at: usize) {
         let (term, round) = (self.term, self.reads.round());
         let peer = &mut self.peers[at];
+        peer.commit_due_us = u64::MAX;
         if !peer.connected {
             return;
         }
@@ -160,10 +164,7 @@ impl Core {
     /// Sends a peer the entries it lacks, and the commit index if no append carried it.
     fn replicate_and_commit(&mut self, at: usize, sizes: &impl EntrySizes) {
         self.replicate(at, sizes);
-        let peer = &self.peers[at];
-        if peer.sent_commit < self.commit.min(peer.matched) {
-            self.send_heartbeat(at);
-        }
+        self.send_commit(at);
     }
 
     /// Sends a peer the entries it lacks, as far as its window allows.
@@ -190,6 +191,7 @@ impl Core {
             let peer = &mut self.peers[at];
             peer.on_sent(append.last, append.bytes, self.now_us);
             peer.sent_commit = peer.sent_commit.max(append.commit.min(append.last));
+            peer.commit_due_us = u64::MAX;
             let to = peer.id;
             self.send(to, Message::Append(append));
         }

@@ -74,6 +74,7 @@ impl Core {
         if !self.has_successor(to) {
             return Err(TransferRefused::Unreachable);
         }
+        self.send_commits_due_by(now_us + self.config.commit_delay_us);
         self.end_lease();
         let until_us = now_us + self.config.election_timeout_us;
         let active = self.peers().filter(|peer| peer.4).map(|peer| peer.0);

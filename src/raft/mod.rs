@@ -24,6 +24,7 @@
 //! | `progress.rs` | what the leader knows of each follower | 3.5, 10.2.2 |
 //! | `follower.rs` | **log matching** | 3.5 |
 //! | `commit.rs` | **the commit rule** | 3.6.2 |
+//! | `commit_delay.rs` | when followers learn of the commit index | not there |
 //! | `change.rs` | **membership changes**: learners, joint consensus | 4.2.1, 4.3 |
 //! | `read.rs` | **linearizable reads**: read index | 6.4 |
 //! | `lease.rs` | linearizable reads by a leader lease | 6.4.1 |
@@ -42,6 +43,7 @@
 
 mod change;
 mod commit;
+mod commit_delay;
 mod divergence;
 mod election;
 mod exclusion;
@@ -83,6 +85,7 @@ pub(crate) use self::trace::Step;
 #[cfg(feature = "sim")]
 pub(crate) use self::trace::Transition;
 
+use self::commit_delay::CommitDelay;
 use self::heal::{HealRequests, LostVote};
 use self::leader_transfer::{Pause, Transfer};
 use self::lease::Lease;
@@ -125,6 +128,8 @@ pub(crate) struct CoreConfig {
     pub(crate) lease_us: Option<u64>,
     /// A group rests when it has had nothing to do for this long; `u64::MAX`: never.
     pub(crate) rest_after_us: u64,
+    /// How long a new commit index may wait for an append that carries it.
+    pub(crate) commit_delay_us: u64,
 }
 
 /// What recovery has found on disk.
@@ -207,6 +212,7 @@ pub(crate) struct Core {
     /// As a leader: `(last index, bytes)` of uncommitted batches.
     uncommitted: VecDeque<(u64, u64)>,
     uncommitted_bytes: u64,
+    commit_delay: CommitDelay,
 
     /// As a candidate: `(voter, granted)`.
     votes: Vec<(u64, bool)>,
@@ -283,6 +289,7 @@ impl Core {
             term_start: 0,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
+            commit_delay: CommitDelay::default(),
             votes: Vec::new(),
             leader_contact_us: None,
             lost_peer: None,
@@ -349,6 +356,7 @@ impl Core {
             Role::Leader => {
                 let due = self.heartbeat_due_us.min(self.election_due_us);
                 due.min(self.transfer_deadline())
+                    .min(self.commit_deadline())
             }
             _ => self.election_due_us,
         };
@@ -461,6 +469,9 @@ impl Core {
         self.wake(now_us);
         let first = self.log.last() + 1;
         (0..count).for_each(|_| self.record(Step::Replicate));
+        if self.follows_a_pause() {
+            self.expedite_commit_upto(self.log.last() + count);
+        }
         let write = self.append_own(count, bytes);
         self.replicate_to_all(sizes);
         Some(Proposed {

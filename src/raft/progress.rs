@@ -99,6 +99,8 @@ pub(crate) struct Progress {
     pub(crate) round: u64,
     /// Highest commit index sent to the peer.
     pub(crate) sent_commit: u64,
+    /// When the peer gets a newer commit index, unless an append carries it before; `u64::MAX` if none waits.
+    pub(crate) commit_due_us: u64,
     /// `(last, when)`: where the leader's log ended at some time; the peer has not acknowledged all of that yet.
     mark: (u64, u64),
     /// The time of the latest mark that the peer has reached. It has caught up if that is recent (§4.2.1).
@@ -122,6 +124,7 @@ impl Progress {
             progress_us: 0,
             round: 0,
             sent_commit: 0,
+            commit_due_us: u64::MAX,
             mark: (0, 0),
             caught_up_us: None,
             accepted_rest: 0,
@@ -139,6 +142,7 @@ impl Progress {
         self.progress_us = now_us;
         self.round = 0;
         self.sent_commit = 0;
+        self.commit_due_us = u64::MAX;
         self.mark = (next - 1, now_us);
         self.caught_up_us = None;
         self.accepted_rest = 0;

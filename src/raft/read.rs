@@ -245,6 +245,7 @@ impl Core {
         if begun {
             self.reads.round += 1;
             self.reads.round_begin = (self.now_us, self.commit);
+            self.expedite_commit_upto(self.commit);
             self.broadcast_heartbeat();
             self.confirm_reads();
         }

@@ -222,6 +222,7 @@ impl Engine {
         }
         if count > 0 {
             self.append(now_us, count);
+            self.core.expedite_commit();
         }
     }
 

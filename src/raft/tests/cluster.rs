@@ -474,6 +474,12 @@ impl Cluster {
         self.step(id, |core, bytes, now_us| core.tick(now_us, bytes));
     }
 
+    pub(super) fn log_deadline(&mut self, id: u64) {
+        let core = self.node_mut(id).core.as_ref();
+        let due_us = core.expect("it runs").next_deadline();
+        self.log_line(format!("in {} us", due_us.saturating_sub(self.now_us)));
+    }
+
     /// Lets the election timer expire. A leader has none.
     pub(super) fn campaign(&mut self, id: u64) {
         self.step(id, |core, bytes, now_us| {
@@ -553,6 +559,11 @@ impl Cluster {
         ));
         self.carry_out_all(id, &[], 0);
         true
+    }
+
+    pub(super) fn expedite_commit(&mut self, id: u64) {
+        let core = self.node_mut(id).core.as_mut();
+        core.expect("it runs").expedite_commit();
     }
 
     /// The number of unfinished writes.
@@ -924,5 +935,6 @@ pub(super) fn config() -> CoreConfig {
         founding_wait_us: 0,
         lease_us: None,
         rest_after_us: u64::MAX,
+        commit_delay_us: 0,
     }
 }

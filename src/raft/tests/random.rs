@@ -87,6 +87,7 @@ impl Rules {
             founding_wait_us: 0,
             lease_us: None,
             rest_after_us: u64::MAX,
+            commit_delay_us: seed % 2 * 1000,
         }
     }
 

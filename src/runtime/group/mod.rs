@@ -470,6 +470,10 @@ fn founding_wait(config: &Config) -> Duration {
         .max(for_dials)
 }
 
+/// How long a new commit index may wait for an append that carries it. A shorter time would not be kept: the poll of the
+/// connections sleeps for whole milliseconds.
+const COMMIT_DELAY_US: u64 = 1000;
+
 fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::CoreConfig {
     raft::CoreConfig {
         id: u64::from(config.host.id.0),
@@ -483,6 +487,7 @@ fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::Cor
         disk_stall_us: micros(config.group.election_timeout * 4),
         founding_wait_us: micros(founding_wait),
         rest_after_us: config.group.rest_after.map_or(u64::MAX, micros),
+        commit_delay_us: COMMIT_DELAY_US,
         lease_us: config.group.lease.map(|lease| {
             raft::lease_duration_us(
                 micros(config.group.election_timeout),
