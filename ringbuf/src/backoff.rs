@@ -3,13 +3,22 @@
 //! Waking a sleeping core takes tens of microseconds. During a burst of work a thread therefore
 //! keeps polling for a grace period before it sleeps. A thread that is woken only now and then, for
 //! a heartbeat, would poll in vain each time: it sleeps at once, until the next burst.
+//!
+//! Polling pays only on a core that nobody else needs. A thread that yields to a busy one gets the core
+//! back after that one's time slice, also if its own work has arrived meanwhile; a sleeping thread is
+//! woken at once. So after a long yield a thread does not poll for a while.
 
 use std::hint;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Idle polls that only run the processor's spin hint, before the first system call.
-const SPINS: u32 = 16;
+/// A yield that takes this long shows that another thread has real work for the core.
+const LONG_YIELD: Duration = Duration::from_micros(200);
+/// After a long yield, the thread sleeps at once for so many times as long. That bounds the share of
+/// its time which it loses to such yields.
+const PAUSE_PER_YIELD: u32 = 500;
+/// The longest such pause.
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// A sleep of this length or more ends a burst.
 const LONG_SLEEP: Duration = Duration::from_millis(1);
 /// Number of consecutive shorter sleeps that mark a burst. A heartbeat and its replies cause fewer.
@@ -24,7 +33,7 @@ pub enum Idle {
     Yield,
     /// Yields for a grace period after the last work, then sleeps until it is woken. Outside a
     /// burst it sleeps at once; in a burst, the last few sleeps were all shorter than a
-    /// millisecond.
+    /// millisecond. It also sleeps at once while other threads keep its core busy.
     Park {
         /// The grace period; zero sleeps at once. A longer one saves wake-ups (tens of microseconds
         /// each), at the cost of that much CPU time after every burst.
@@ -56,8 +65,8 @@ pub enum IdleAction {
 #[derive(Debug)]
 pub struct Backoff {
     idle: Idle,
-    /// Idle polls since the last work, up to [`SPINS`].
-    spins: u32,
+    /// After a long yield: until when the thread does not yield.
+    contended_until: Option<Instant>,
     /// Time of the first yield since the last work.
     idle_since: Option<Instant>,
     /// Start of the current sleep.
@@ -71,7 +80,7 @@ impl Backoff {
     pub fn new(idle: Idle) -> Self {
         Self {
             idle,
-            spins: 0,
+            contended_until: None,
             idle_since: None,
             asleep_since: None,
             short_sleeps: 0,
@@ -81,7 +90,6 @@ impl Backoff {
     /// To be called after a poll that found work. The grace period restarts after that work.
     #[inline]
     pub fn reset(&mut self) {
-        self.spins = 0;
         self.idle_since = None;
         if let Some(since) = self.asleep_since.take() {
             self.record_sleep(since.elapsed());
@@ -110,19 +118,25 @@ impl Backoff {
         if grace.is_zero() {
             return IdleAction::Sleep;
         }
-        let in_burst = self.short_sleeps == BURST_SLEEPS;
-        if in_burst && self.spins < SPINS {
-            self.spins += 1;
-            hint::spin_loop();
-            return IdleAction::PollAgain;
-        }
         let now = Instant::now();
-        if in_burst && self.idle_at(now, grace) == IdleAction::PollAgain {
+        if self.may_yield(now) && self.idle_at(now, grace) == IdleAction::PollAgain {
             thread::yield_now();
+            self.record_yield(now, now.elapsed());
             return IdleAction::PollAgain;
         }
         self.asleep_since.get_or_insert(now);
         IdleAction::Sleep
+    }
+
+    fn may_yield(&self, now: Instant) -> bool {
+        self.short_sleeps == BURST_SLEEPS && self.contended_until.is_none_or(|until| until <= now)
+    }
+
+    fn record_yield(&mut self, begin: Instant, took: Duration) {
+        if took >= LONG_YIELD {
+            let pause = took.saturating_mul(PAUSE_PER_YIELD).min(LONGEST_PAUSE);
+            self.contended_until = Some(begin + took + pause);
+        }
     }
 
     fn idle_at(&mut self, now: Instant, grace: Duration) -> IdleAction {
@@ -187,6 +201,7 @@ mod tests {
         let sleeps_at_once = |backoff: &mut Backoff| {
             let rest = backoff.idle();
             backoff.asleep_since = None; // The test sets its length below.
+            backoff.contended_until = None;
             backoff.reset();
             rest == IdleAction::Sleep
         };
@@ -227,17 +242,30 @@ mod tests {
     }
 
     #[test]
-    fn in_a_burst_it_spins_and_yields_before_it_sleeps() {
+    fn in_a_burst_it_yields_before_it_sleeps() {
         let mut backoff = Backoff::new(Idle::default());
         backoff.short_sleeps = BURST_SLEEPS;
-        let mut polls = 1;
-        while backoff.idle() == IdleAction::PollAgain {
-            polls += 1;
-        }
-        assert!(polls > SPINS, "slept after {polls} polls");
+        assert_eq!(backoff.idle(), IdleAction::PollAgain);
+        while backoff.idle() == IdleAction::PollAgain {}
         assert_eq!(backoff.idle(), IdleAction::Sleep);
-        backoff.asleep_since = None;
+        (backoff.asleep_since, backoff.contended_until) = (None, None);
         backoff.reset();
         assert_eq!(backoff.idle(), IdleAction::PollAgain);
+    }
+
+    #[test]
+    fn after_a_long_yield_it_sleeps_at_once_for_a_while() {
+        let mut backoff = Backoff::new(Idle::default());
+        backoff.short_sleeps = BURST_SLEEPS;
+        let start = Instant::now();
+        backoff.record_yield(start, LONG_YIELD / 2);
+        assert!(backoff.may_yield(start + LONG_YIELD));
+        backoff.record_yield(start, LONG_YIELD);
+        assert!(!backoff.may_yield(start + LONG_YIELD * PAUSE_PER_YIELD));
+        assert!(backoff.may_yield(start + LONG_YIELD * (PAUSE_PER_YIELD + 1)));
+        let suspended = Duration::from_secs(3600);
+        backoff.record_yield(start, suspended);
+        assert_eq!(backoff.idle(), IdleAction::Sleep);
+        assert!(backoff.may_yield(start + suspended + LONGEST_PAUSE));
     }
 }
