@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use crate::admin::server::Nodes;
 use crate::config::Config;
 use crate::config::group::GroupConfig;
-use crate::config::host::HostConfig;
+use crate::config::host::{HostConfig, Threads};
 use crate::config::start::StartOptions;
 use crate::error::{ShutdownError, StartError};
 use crate::flow::shared::Stop;
 use crate::node::Node;
 use crate::runtime::build::{self, Surroundings};
+use crate::runtime::driver::{self, Driven, Driver};
 use crate::runtime::group::Handles;
 use crate::runtime::listen::listen;
 use crate::runtime::threads::HostThreads;
@@ -215,27 +216,63 @@ impl Host {
         Self::launch(|| Ok(listener), &checked(config)?)
     }
 
+    /// Starts a host whose stages run on the caller's thread, in [`Driver::poll`], for all its groups. Only time limits, snapshots and
+    /// transfers have threads of their own. [`HostConfig::threads`] is ignored: the host runs like one with [`Threads::Shared`], which
+    /// states the requirements on user code. Blocks like [`start`](Host::start).
+    ///
+    /// The host runs until it is shut down, or its driver is dropped. [`open`](Host::open) works on any thread; on the driver's, the
+    /// other groups wait meanwhile.
+    ///
+    /// # Errors
+    /// As [`start`](Host::start).
+    pub fn start_driven(config: HostConfig) -> Result<(Self, Driver), StartError> {
+        let config = checked(config)?;
+        Self::launch_driven(|| listen(&config), config.clone())
+    }
+
+    /// Starts a host like [`start_driven`](Host::start_driven), on a listener that the caller has bound.
+    ///
+    /// # Errors
+    /// As [`start`](Host::start).
+    pub fn start_driven_on(
+        listener: TcpListener,
+        config: HostConfig,
+    ) -> Result<(Self, Driver), StartError> {
+        Self::launch_driven(|| Ok(listener), checked(config)?)
+    }
+
     fn launch(
         listener: impl FnOnce() -> Result<TcpListener, StartError>,
         config: &HostConfig,
     ) -> Result<Self, StartError> {
         let nodes = Arc::<Nodes>::default();
-        let surroundings = Surroundings {
-            unnamed_cluster_id: 0, // It has a name.
-            strangers: STRANGERS,
-            on_client: serve_clients(config, &nodes),
-        };
-        let threads = build::start_host(listener, config, surroundings)?;
+        let threads = build::start_host(listener, config, surroundings(config, &nodes))?;
+        Ok(Self::new(config.clone(), threads, nodes))
+    }
+
+    fn launch_driven(
+        listener: impl FnOnce() -> Result<TcpListener, StartError>,
+        mut config: HostConfig,
+    ) -> Result<(Self, Driver), StartError> {
+        config.threads = Threads::Shared;
+        let nodes = Arc::<Nodes>::default();
+        let surroundings = surroundings(&config, &nodes);
+        let (threads, thread) = build::start_driven_host(listener, &config, surroundings)?;
+        let host = Self::new(config, threads, nodes);
+        Ok((host.clone(), Driver::new(thread, host)))
+    }
+
+    fn new(config: HostConfig, threads: HostThreads, nodes: Arc<Nodes>) -> Self {
         let inner = Inner {
-            config: config.clone(),
+            config,
             threads,
             nodes,
             groups: Mutex::default(),
             opened: Condvar::new(),
         };
-        Ok(Self {
+        Self {
             inner: Arc::new(inner),
-        })
+        }
     }
 
     /// Opens a group: its log, its state, its place on the threads. Blocks while log and state are read; several threads can open
@@ -307,7 +344,9 @@ impl Host {
     pub fn shutdown(&self) -> Result<(), ShutdownError> {
         let begin = Instant::now();
         let open = self.inner.close();
-        if self.inner.threads.number().runs_here() {
+        let driving = self.inner.threads.driving();
+        if self.inner.threads.number().runs_here() || driving.is_some_and(|it| it.is_this_thread())
+        {
             self.inner.threads.end_with_last_group();
             return Err(ShutdownError::WouldDeadlock);
         }
@@ -319,7 +358,8 @@ impl Host {
         let ended = ended.chain(late.values().map(|group| (group, late_begin)));
         let ended = ended.map(|(group, begin)| group.ending.wait_for_end(begin));
         let ended = ended.chain([opened]);
-        let errors: Vec<ShutdownError> = ended.filter_map(Result::err).collect();
+        let mut errors: Vec<ShutdownError> = ended.filter_map(Result::err).collect();
+        errors.extend(self.inner.wait_for_driver().err());
         let is_running =
             |error: &ShutdownError| matches!(error, ShutdownError::StillRunning { .. });
         match errors.iter().any(is_running) {
@@ -327,6 +367,29 @@ impl Host {
             false => self.inner.threads.end(),
         }
         errors.into_iter().next().map_or(Ok(()), Err)
+    }
+}
+
+impl Driven for Host {
+    fn drain(&self) -> Vec<Handles> {
+        let open = self.inner.close();
+        self.inner.threads.end_with_last_group();
+        open.into_values().collect()
+    }
+
+    fn groups_ended(&self) {
+        // A group that another thread is opening needs the directory until it is refused.
+        if self.inner.wait_for_openings(Instant::now()).is_ok() {
+            self.inner.threads.end();
+        }
+    }
+}
+
+fn surroundings(config: &HostConfig, nodes: &Arc<Nodes>) -> Surroundings {
+    Surroundings {
+        unnamed_cluster_id: 0, // It has a name.
+        strangers: STRANGERS,
+        on_client: serve_clients(config, nodes),
     }
 }
 
@@ -363,6 +426,19 @@ impl Inner {
         let groups = groups.by_id.iter();
         let open = groups.filter_map(|(id, group)| Some((*id, group.handles.clone()?)));
         open.collect()
+    }
+
+    /// Lets the driver end with the last group, if the host has one, and waits for that.
+    fn wait_for_driver(&self) -> Result<(), ShutdownError> {
+        let Some(driving) = self.threads.driving() else {
+            return Ok(());
+        };
+        self.threads.end_with_last_group();
+        let (stages, limit) = (vec![driver::NAME], ShutdownError::limit(Duration::ZERO));
+        match driving.wait_for_end(limit) {
+            true => Ok(()),
+            false => Err(ShutdownError::StillRunning { stages, limit }),
+        }
     }
 
     /// Waits until no group is being opened, as long as for the end of a group.

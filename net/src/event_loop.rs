@@ -4,6 +4,7 @@
 //! is bounded; an error on one connection ends at most that connection.
 
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use mio::Interest;
@@ -48,15 +49,54 @@ impl<B: AsRef<[u8]>> Net<B> {
         timeout: Option<Duration>,
         on: &mut impl FnMut(Event<'_>),
     ) -> io::Result<usize> {
+        let delivered = self.deliver_notices(on);
+        self.wait(
+            now,
+            if delivered > 0 {
+                Some(Duration::ZERO)
+            } else {
+                timeout
+            },
+        )?;
+        Ok(delivered + self.serve_ready(now, on))
+    }
+
+    /// The first half of [`poll`](Net::poll): waits in the same way, and only notes which sockets are ready. Returns whether
+    /// [`serve_ready`](Net::serve_ready) has something to do, or a waker or a watched descriptor has ended the wait.
+    ///
+    /// # Errors
+    /// As [`poll`](Net::poll).
+    pub fn wait(&mut self, now: Instant, timeout: Option<Duration>) -> io::Result<bool> {
+        let timeout = self.longest_wait(now, timeout);
+        self.note_events(timeout)?;
+        let is_due = self.wake_at.is_some_and(|at| at <= self.now);
+        Ok(is_due || !self.events.is_empty() || self.has_work())
+    }
+
+    /// Writes what is queued, and returns how long [`wait`](Net::wait) would wait at most. For an owner that waits for
+    /// [`descriptor`](Net::descriptor) instead.
+    pub fn longest_wait(&mut self, now: Instant, timeout: Option<Duration>) -> Option<Duration> {
+        self.now = self.now.max(now);
+        self.flush();
+        match self.has_work() {
+            true => Some(Duration::ZERO),
+            false => self.until_timer(timeout),
+        }
+    }
+
+    /// A new descriptor that becomes readable when [`wait`](Net::wait) would find an event.
+    ///
+    /// # Errors
+    /// The process has no descriptor left.
+    pub fn descriptor(&self) -> io::Result<OwnedFd> {
+        self.poll.registry().as_fd().try_clone_to_owned()
+    }
+
+    /// The second half of [`poll`](Net::poll): reads and writes the sockets that are known to be ready, runs the timers, and passes
+    /// the events to `on`. Returns their number. It does not ask the system which sockets are ready.
+    pub fn serve_ready(&mut self, now: Instant, on: &mut impl FnMut(Event<'_>)) -> usize {
         self.now = self.now.max(now);
         let mut delivered = self.deliver_notices(on);
-        self.flush();
-        let timeout = if delivered > 0 || self.has_work() {
-            Some(Duration::ZERO)
-        } else {
-            self.until_timer(timeout)
-        };
-        self.wait(timeout)?;
         if self.acceptable {
             self.accept();
         }
@@ -75,12 +115,13 @@ impl<B: AsRef<[u8]>> Net<B> {
         self.first_served = self.first_served.wrapping_add(1);
         self.flush();
         self.tick();
-        Ok(delivered + self.deliver_notices(on))
+        delivered + self.deliver_notices(on)
     }
 
     /// Whether a poll can make progress without waiting.
     fn has_work(&self) -> bool {
         self.acceptable
+            || self.has_more_events
             || !self.notices.is_empty()
             || (0..self.conns.len())
                 .any(|at| self.conns.at(at).is_some_and(|(_, conn)| conn.has_work()))
@@ -95,7 +136,7 @@ impl<B: AsRef<[u8]>> Net<B> {
     }
 
     /// Waits for events, and records which sockets are readable and writable.
-    fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+    fn note_events(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let began = (timeout != Some(Duration::ZERO)).then(Instant::now);
         match self.poll.poll(&mut self.events, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => self.events.clear(),
@@ -104,6 +145,7 @@ impl<B: AsRef<[u8]>> Net<B> {
         if let Some(began) = began {
             self.now += began.elapsed();
         }
+        self.has_more_events = self.events.iter().count() == self.events.capacity();
         for event in &self.events {
             if event.token() == LISTENER {
                 self.acceptable = self.accept_after.is_none();

@@ -55,6 +55,8 @@ pub struct Net<B> {
     pub(crate) config: Config,
     pub(crate) poll: Poll,
     pub(crate) events: Events,
+    /// The last call has filled `events`, so the system may have further ones.
+    pub(crate) has_more_events: bool,
     pub(crate) listener: mio::net::TcpListener,
     /// Connections may be waiting to be accepted.
     pub(crate) acceptable: bool,
@@ -123,6 +125,7 @@ impl<B: AsRef<[u8]>> Net<B> {
         Ok(Self {
             poll,
             events: Events::with_capacity(EVENTS),
+            has_more_events: false,
             listener,
             acceptable: true,
             accept_after: None,

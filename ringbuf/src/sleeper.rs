@@ -213,19 +213,24 @@ impl Sleeper {
         if slept {
             sleep();
         }
-        // A waker may clear the announcement at the same moment and notify. The next sleep is then
-        // short.
-        self.state.asleep.store(false, Relaxed);
+        self.withdraw();
         slept
     }
 
     /// Announces a sleep without sleeping: the next wake-up notifies, once. For a scheduler that
-    /// polls the readers itself, such as a simulator. The announcement remains until that wake-up.
+    /// polls the readers itself, such as a simulator. The announcement remains until that wake-up, or
+    /// until it is [withdrawn](Sleeper::withdraw).
     pub fn announce(&self) {
         self.check_thread();
         // Release: see `WakeState::notify_if_asleep`.
         self.state.asleep.store(true, Release);
         fence(SeqCst);
+    }
+
+    /// Withdraws the announcement of a sleep. A waker may clear it at the same moment and notify;
+    /// the next sleep is then short.
+    pub fn withdraw(&self) {
+        self.state.asleep.store(false, Relaxed);
     }
 
     /// Like [`Sleeper::sleep`], but parks the thread, for at most `timeout`. Returns whether it

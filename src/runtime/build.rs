@@ -15,7 +15,7 @@ use crate::error::StartError;
 use crate::flow::network::body::Body;
 use crate::flow::shared::Stop;
 use crate::runtime::connections::OnClient;
-use crate::runtime::driver::Driver;
+use crate::runtime::driver::{DrivenThread, Driver};
 use crate::runtime::group::migration::migrate;
 use crate::runtime::group::origin::{Beginning, HostCluster};
 use crate::runtime::group::restore::restore_state;
@@ -82,17 +82,17 @@ pub(crate) fn start_driven(
     on_client: Option<OnClient>,
 ) -> Result<(Handles, HostThreads, Driver), StartError> {
     prepare(config, options)?;
-    let parts = open_host(listener, &config.host, Surroundings::of(config, on_client))?;
-    let (host, worker) = HostThreads::start_driven(parts, &config.host)?;
+    let surroundings = Surroundings::of(config, on_client);
+    let (host, thread) = start_driven_host(listener, &config.host, surroundings)?;
     let opened = open_group(&host, None, (config, options), machine);
     host.end_with_last_group();
     match opened {
         Ok(handles) => {
-            let driver = Driver::new(worker, handles.clone());
+            let driver = Driver::of_node(thread, handles.clone());
             Ok((handles, host, driver))
         }
         Err(error) => {
-            drop(worker);
+            drop(thread);
             host.end();
             Err(error)
         }
@@ -125,6 +125,24 @@ pub(crate) fn start_host(
         (Layout::SeparateApply, _) => "node (consensus, append, network) apply reply".to_owned(),
         (Layout::Shared, _) => "one for all stages".to_owned(),
     };
+    report_host(&host, config, &threads);
+    threads::warn_of_misconfiguration(config, layout);
+    Ok(host)
+}
+
+/// Like [`start_host`], for a host whose stages the embedder polls.
+pub(crate) fn start_driven_host(
+    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    config: &HostConfig,
+    surroundings: Surroundings,
+) -> Result<(HostThreads, DrivenThread), StartError> {
+    let parts = open_host(listener, config, surroundings)?;
+    let (host, thread) = HostThreads::start_driven(parts, config)?;
+    report_host(&host, config, "driven");
+    Ok((host, thread))
+}
+
+fn report_host(host: &HostThreads, config: &HostConfig, threads: &str) {
     tracing::info!(
         node = config.id.0,
         cluster = format_args!("{:#x}", host.cluster_id()),
@@ -134,8 +152,6 @@ pub(crate) fn start_host(
         flush = host.env().flush_backend(),
         "host started"
     );
-    threads::warn_of_misconfiguration(config, layout);
-    Ok(host)
 }
 
 /// Opens what a process has once. The directory before the port: "in use by another process" is the more helpful error for the
@@ -254,6 +270,9 @@ pub(crate) fn open_group(
     );
     report(&group, config);
     let handles = group.handles.clone();
+    if let Some(driving) = host.driving() {
+        handles.ending.set_driving(driving);
+    }
     place.add(group, config);
     // Threads that have ended meanwhile run no part of it, and the others are to end theirs.
     let checked = host.check();

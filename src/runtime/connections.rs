@@ -35,13 +35,6 @@ impl Common<Consensus> for ConsensusPulse {
             self.0.store(true, Ordering::Release);
         }
     }
-
-    fn receive(&mut self, _: &mut Groups<Consensus>, timeout: Duration) -> Result<usize, Fault> {
-        if !timeout.is_zero() {
-            std::thread::park_timeout(timeout);
-        }
-        Ok(0)
-    }
 }
 
 /// Takes over a connection that is not a peer's. Must not block.
@@ -81,6 +74,12 @@ impl Connections {
     pub(super) fn with_consensus(mut self, pulse: ConsensusPulse, thread: Waker) -> Self {
         self.consensus = Some((pulse, thread));
         self
+    }
+
+    /// For a thread that sleeps in a poll of its own: how long it may, if `timeout` is its own limit.
+    pub(super) fn longest_wait(&mut self, timeout: Duration) -> Duration {
+        let longest = self.net.longest_wait(Instant::now(), Some(timeout));
+        longest.unwrap_or(timeout)
     }
 
     /// Dials every node that is a member of an open group, or on its list. Its address is that of the group that was opened last.
@@ -214,24 +213,25 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
     }
 
     /// Waits for the sockets, and for everything that wakes this thread.
-    fn receive(&mut self, groups: &mut Groups<A>, timeout: Duration) -> Result<usize, Fault> {
+    fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
+        let waited = self.net.wait(Instant::now(), Some(timeout));
+        waited.map_err(|error| Fault::Network(error.into()))
+    }
+
+    fn receive(&mut self, groups: &mut Groups<A>) -> usize {
         let Self {
             net, multiplexer, ..
         } = self;
         // Of groups that were opened, and of refusals.
         let taken = multiplexer.deliver_events(groups);
-        let timeout = if taken > 0 { Duration::ZERO } else { timeout };
-        let received = net.poll(Instant::now(), Some(timeout), &mut |event| {
-            multiplexer.on(event, groups);
-        });
-        let received = received.map_err(|error| Fault::Network(error.into()))?;
+        let received = net.serve_ready(Instant::now(), &mut |event| multiplexer.on(event, groups));
         while let Some(foreign) = net.next_foreign() {
             let from = (foreign.peer, foreign.cluster, foreign.was_dialed);
             Multiplexer::foreign(from, &foreign.note, groups);
         }
         self.hand_over_clients();
         self.announce();
-        Ok(taken + received + self.multiplexer.deliver_events(groups))
+        taken + received + self.multiplexer.deliver_events(groups)
     }
 
     fn send(&mut self) {

@@ -1,30 +1,82 @@
-//! The driver: runs a node's stages on a thread of the embedder.
+//! The driver: runs the stages of a node, or of all groups of a host, on a thread of the embedder.
 
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::error::ShutdownError;
 use crate::flow::shared::Stop;
 use crate::runtime::agents::SharedAgent;
+use crate::runtime::driving::Driving;
 use crate::runtime::group::Handles;
 use crate::runtime::scheduler::Agent;
 use crate::runtime::worker::Worker;
 
-/// The name of the driving thread in `Ending`.
-const NAME: &str = "driver";
+/// The name of the driving thread among those that a shutdown waits for.
+pub(crate) const NAME: &str = "driver";
 
-/// Runs the stages of a node on a thread of the embedder; made by [`Node::start_driven`](crate::Node::start_driven).
+/// Runs the stages of a node, or of all groups of a host, on a thread of the embedder; made by
+/// [`Node::start_driven`](crate::Node::start_driven) or [`Host::start_driven`](crate::Host::start_driven).
 ///
-/// Call [`poll`](Driver::poll) in a loop, and [`wait`](Driver::wait) when it has nothing to do. Do not block on a
-/// [`Pending`](crate::Pending) on the same thread: no stage runs meanwhile, so the request ends at its time limit.
+/// A command that is proposed on this thread is appended, applied and answered on it too, so no other thread has to wake up. The
+/// price: heartbeats and votes wait while the thread does anything else, be it [`StateMachine::apply`](crate::StateMachine::apply)
+/// or your own code. Poll at least ten times per election timeout.
 ///
-/// A node that is asked to stop ([`Node::shutdown`](crate::Node::shutdown) from another thread, [`Driver::shutdown`] from this
-/// one) stops while it is polled: it takes no new requests, finishes those under way within `GroupConfig::proposal_timeout`,
-/// flushes, and answers the rest. So keep polling until [`is_running`](Driver::is_running) is false. Dropping the driver earlier
-/// finishes no request: everything written is flushed, and every request is answered.
+/// Call [`poll`](Driver::poll) in a loop, and [`wait`](Driver::wait) when you have nothing to do. A thread with an event loop of
+/// its own watches the driver's descriptor there, and calls [`prepare_sleep`](Driver::prepare_sleep) in place of `wait`. Do not block
+/// on a [`Pending`](crate::Pending) on the same thread: no stage runs meanwhile, so the request ends at its time limit.
+///
+/// ```
+/// # use std::time::Duration;
+/// # use ringraft::Node;
+/// fn lead(node: &Node, driver: &mut ringraft::Driver) {
+///     while node.leader().is_none() && driver.is_running() {
+///         driver.wait(Duration::from_millis(100));
+///         driver.poll();
+///     }
+/// }
+/// ```
+///
+/// A node that is asked to stop ([`Node::shutdown`](crate::Node::shutdown) or [`Host::shutdown`](crate::Host::shutdown) from another
+/// thread, [`Driver::shutdown`] from this one) stops while it is polled: it takes no new requests, finishes those under way within
+/// `GroupConfig::proposal_timeout`, flushes, and answers the rest. So keep polling until [`is_running`](Driver::is_running) is
+/// false. Dropping the driver earlier finishes no request: everything written is flushed, and every request is answered.
 pub struct Driver {
-    /// `None` once the node has ended.
+    /// `None` once it has ended.
     worker: Option<Worker<SharedAgent>>,
-    handles: Handles,
+    descriptor: OwnedFd,
+    driving: Arc<Driving>,
+    driven: Box<dyn Driven>,
+}
+
+/// The thread that a driver stands for.
+pub(crate) struct DrivenThread {
+    pub(super) worker: Worker<SharedAgent>,
+    /// That of the poll of the connections.
+    pub(super) descriptor: OwnedFd,
+    pub(super) driving: Arc<Driving>,
+}
+
+/// What a driver runs: a node or a host.
+pub(crate) trait Driven: Send {
+    /// Asks all groups to end once their requests are done, and the threads to end with the last one. Returns the groups.
+    fn drain(&self) -> Vec<Handles>;
+    /// The driver has dropped the stages and the connections.
+    fn driver_left(&self) {}
+    /// All groups have ended.
+    fn groups_ended(&self) {}
+}
+
+/// A node with a host of its own. It has ended only when its address is free too, so the driver counts as one of its threads.
+impl Driven for Handles {
+    fn drain(&self) -> Vec<Handles> {
+        self.shared.request_stop(Stop::Drain);
+        vec![self.clone()]
+    }
+
+    fn driver_left(&self) {
+        self.ending.leave(NAME, false);
+    }
 }
 
 impl std::fmt::Debug for Driver {
@@ -38,31 +90,44 @@ impl std::fmt::Debug for Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(worker: Worker<SharedAgent>, handles: Handles) -> Self {
-        // The node has ended when its address is free, too.
-        handles.ending.enter(NAME, false);
-        handles.ending.made_driver();
+    pub(crate) fn new(thread: DrivenThread, driven: impl Driven + 'static) -> Self {
         Self {
-            worker: Some(worker),
-            handles,
+            worker: Some(thread.worker),
+            descriptor: thread.descriptor,
+            driving: thread.driving,
+            driven: Box::new(driven),
         }
     }
 
-    /// Runs one turn of all stages, without sleeping. Returns whether anything was done; always false once the node has
-    /// stopped.
+    pub(super) fn of_node(thread: DrivenThread, handles: Handles) -> Self {
+        handles.ending.enter(NAME, false);
+        Self::new(thread, handles)
+    }
+
+    /// Runs the stages that have work, without sleeping. Returns whether anything was done; always false once the driver has
+    /// ended.
     pub fn poll(&mut self) -> bool {
         self.run(Worker::poll).is_some_and(|work| work > 0)
     }
 
-    /// Blocks until there is work for [`poll`](Driver::poll), for `limit` at most.
+    /// Blocks until there is work for [`poll`](Driver::poll), for `limit` at most. It stays awake as long as
+    /// [`HostConfig::idle`](crate::HostConfig::idle) says.
     pub fn wait(&mut self, limit: Duration) {
-        self.run(|worker| worker.sleep(limit));
+        self.run(|worker| worker.wait(limit));
     }
 
-    /// Runs a part of the loop. The node ends with its only group.
+    /// Prepares a sleep in your own event loop, and returns how long it may last: zero if [`poll`](Driver::poll) has work, and
+    /// [`Duration::MAX`] once the driver has ended. Any work that arrives earlier makes the [descriptor](Driver::as_fd) readable.
+    /// Call `poll` after the sleep.
+    pub fn prepare_sleep(&mut self) -> Duration {
+        self.run(Worker::prepare_sleep).unwrap_or(Duration::MAX)
+    }
+
+    /// Runs a part of the loop.
     fn run<T>(&mut self, run: impl FnOnce(&mut Worker<SharedAgent>) -> T) -> Option<T> {
         let worker = self.worker.as_mut()?;
-        self.handles.ending.drives();
+        self.driving.polls();
+        worker.end_sleep();
         let done = worker.guarded(run);
         if worker.has_ended() {
             self.leave();
@@ -70,40 +135,60 @@ impl Driver {
         done
     }
 
-    /// Whether the node is running.
+    /// Whether the node or the host is running. A host also runs without groups.
     pub fn is_running(&self) -> bool {
         self.worker.is_some()
     }
 
-    /// Shuts the node down gracefully, as [`Node::shutdown`](crate::Node::shutdown) does from other threads. Blocks: polls it
-    /// to its end, and then waits for the threads that write and send snapshots.
+    /// Shuts the node or the host down gracefully, as [`Node::shutdown`](crate::Node::shutdown) and
+    /// [`Host::shutdown`](crate::Host::shutdown) do from other threads. Blocks: polls it to its end, and then waits for the threads
+    /// that write and send snapshots.
     ///
     /// # Errors
-    /// As [`Node::shutdown`](crate::Node::shutdown). User code that blocks this thread is not subject to a limit.
+    /// As those. User code that blocks this thread is not subject to a limit.
     pub fn shutdown(mut self) -> Result<(), ShutdownError> {
         if !self.is_running() {
             return Ok(());
         }
-        self.handles.shared.request_stop(Stop::Drain);
+        let groups = self.driven.drain();
         while self.is_running() {
-            if !self.poll() {
-                self.wait(SharedAgent::LONGEST_SLEEP);
-            }
+            self.wait(SharedAgent::LONGEST_SLEEP);
+            self.poll();
         }
-        self.handles.ending.wait_for_end(Instant::now())
+        let begin = Instant::now();
+        let ended = groups.iter().map(|group| group.ending.wait_for_end(begin));
+        let errors: Vec<ShutdownError> = ended.filter_map(Result::err).collect();
+        if groups.iter().all(|group| group.ending.is_over()) {
+            self.driven.groups_ended();
+        }
+        errors.into_iter().next().map_or(Ok(()), Err)
     }
 
     fn leave(&mut self) {
         self.worker = None;
-        self.handles.ending.driver_left();
-        self.handles.ending.leave(NAME, false);
+        self.driving.end();
+        self.driven.driver_left();
+    }
+}
+
+/// The descriptor for your event loop. Watch it for reading, by level or by edge, and never read it. See
+/// [`prepare_sleep`](Driver::prepare_sleep).
+impl AsFd for Driver {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.descriptor.as_fd()
+    }
+}
+
+impl AsRawFd for Driver {
+    fn as_raw_fd(&self) -> RawFd {
+        self.descriptor.as_raw_fd()
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
         if let Some(worker) = &mut self.worker {
-            self.handles.shared.request_stop(Stop::Drain);
+            self.driven.drain();
             worker.guarded(Worker::end_all);
             self.leave();
         }

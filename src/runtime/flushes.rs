@@ -5,7 +5,7 @@ use std::time::Duration;
 use storage::Env;
 
 use crate::error::Fault;
-use crate::runtime::scheduler::{Agent, Common, Groups};
+use crate::runtime::scheduler::{Agent, Common};
 
 /// The longest sleep while a flush may be running: its end does not wake the thread.
 const FLUSH_POLL: Duration = Duration::from_micros(20);
@@ -22,7 +22,7 @@ impl<A: Agent> Common<A> for Flushes {
         self.0.submit();
     }
 
-    fn receive(&mut self, _: &mut Groups<A>, timeout: Duration) -> Result<usize, Fault> {
+    fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
         if !timeout.is_zero() {
             let is_flushing = self.0.is_flushing();
             std::thread::park_timeout(if is_flushing {
@@ -31,6 +31,6 @@ impl<A: Agent> Common<A> for Flushes {
                 timeout
             });
         }
-        Ok(0)
+        Ok(false)
     }
 }

@@ -31,13 +31,13 @@ impl Lifetime {
         }
     }
 
-    /// For a thread of a single group.
-    pub(super) fn of_one_group(host: Arc<Lifetime>) -> Self {
+    /// For a thread of a single group, which keeps the directory of its host locked.
+    pub(super) fn without_directory(host: Option<Arc<Lifetime>>) -> Self {
         Self {
             ends_when_empty: AtomicBool::new(false),
             fault: OnceLock::new(),
             directory: Mutex::new(None),
-            _host: Some(host),
+            _host: host,
         }
     }
 

@@ -72,20 +72,23 @@ pub(crate) trait Common<A>: Send + 'static {
     fn tick(&mut self, _groups: &mut Groups<A>, _now_us: u64) -> usize {
         0
     }
-    /// Passes to the groups what has arrived for them. Waits for it, and for wake-ups, for `timeout` at most.
-    fn receive(&mut self, groups: &mut Groups<A>, timeout: Duration) -> Result<usize, Fault>;
+    /// Waits for input and for wake-ups, for `timeout` at most. Returns whether [`Common::receive`] has something to do. It touches no
+    /// group, so the thread may be announced as asleep meanwhile.
+    fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
+        if !timeout.is_zero() {
+            std::thread::park_timeout(timeout);
+        }
+        Ok(false)
+    }
+    /// Passes to the groups what the last wait has found. Returns how much that is.
+    fn receive(&mut self, _groups: &mut Groups<A>) -> usize {
+        0
+    }
     /// Sends what the groups have queued in this turn.
     fn send(&mut self) {}
 }
 
-impl<A: Agent> Common<A> for () {
-    fn receive(&mut self, _: &mut Groups<A>, timeout: Duration) -> Result<usize, Fault> {
-        if !timeout.is_zero() {
-            std::thread::park_timeout(timeout);
-        }
-        Ok(0)
-    }
-}
+impl<A: Agent> Common<A> for () {}
 
 /// What a thread runs of one group, and what it needs to end it.
 pub(crate) struct Part<A> {
@@ -110,6 +113,8 @@ struct Entry<A> {
     work: usize,
     /// Its entry in `Groups::timers`; `u64::MAX` for none.
     timer_us: u64,
+    /// A later entry that it still has there, and may need again.
+    superseded_us: u64,
     /// When draining gives up; set when it begins.
     drain_until_us: Option<u64>,
 }
@@ -155,6 +160,7 @@ impl<A: Agent> Groups<A> {
             is_next: false,
             work: 0,
             timer_us: u64::MAX,
+            superseded_us: u64::MAX,
             drain_until_us: None,
         }));
         self.poll_next(number);
@@ -199,9 +205,13 @@ impl<A: Agent> Groups<A> {
             && due_us <= now_us
         {
             self.timers.pop();
-            if let Some(Some(entry)) = self.entries.get_mut(number)
-                && entry.timer_us == due_us
-            {
+            let Some(Some(entry)) = self.entries.get_mut(number) else {
+                continue;
+            };
+            if entry.superseded_us == due_us {
+                entry.superseded_us = u64::MAX;
+            }
+            if entry.timer_us == due_us {
                 entry.timer_us = u64::MAX;
                 // The deadline may have moved, as that of an election does with each heartbeat.
                 match entry.part.agent.deadline_us() {
@@ -216,9 +226,16 @@ impl<A: Agent> Groups<A> {
 
     fn set_timer(&mut self, number: usize, due_us: u64) {
         let entry = self.entries[number].as_mut().expect("it runs");
-        if due_us < entry.timer_us {
-            entry.timer_us = due_us;
+        if due_us >= entry.timer_us {
+            return;
+        }
+        // Short timers come and go many times before a long one is due. The heap does not grow by that.
+        if due_us != entry.superseded_us {
             self.timers.push(Reverse((due_us, number)));
+        }
+        let before = std::mem::replace(&mut entry.timer_us, due_us);
+        if before != u64::MAX {
+            entry.superseded_us = before;
         }
     }
 

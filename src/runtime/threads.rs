@@ -16,8 +16,9 @@ use crate::error::StartError;
 use crate::flow::apply::Apply;
 use crate::flow::network::body::Body;
 use crate::request::own_thread::HostNumber;
-use crate::runtime::agents::SharedAgent;
 use crate::runtime::connections::{Connections, ConsensusPulse, OnClient};
+use crate::runtime::driver::DrivenThread;
+use crate::runtime::driving::Driving;
 use crate::runtime::flushes::Flushes;
 use crate::runtime::inboxes::{Inboxes, OwnThread, Place, StageInboxes};
 use crate::runtime::layout::{Layout, cores};
@@ -61,6 +62,8 @@ pub(crate) struct HostThreads {
     env: Env,
     /// Connections that were rejected.
     rejected: Arc<AtomicU64>,
+    /// Set if the embedder polls the stages.
+    driving: Option<Arc<Driving>>,
 }
 
 /// What the threads of a host are made of.
@@ -90,11 +93,11 @@ impl HostThreads {
         Ok(Self::new(inboxes, starter, rejected))
     }
 
-    /// A host whose stages run in the returned worker, on a thread of the embedder.
+    /// A host whose stages run on a thread of the embedder.
     pub(super) fn start_driven(
         parts: HostParts,
         config: &HostConfig,
-    ) -> Result<(Self, Worker<SharedAgent>), StartError> {
+    ) -> Result<(Self, DrivenThread), StartError> {
         let HostParts {
             directory,
             env,
@@ -103,8 +106,10 @@ impl HostThreads {
         } = parts;
         let (mut starter, rejected) = (Starter::new(config, directory, env), net.rejected());
         let started = starter.start_driven(net, on_client);
-        let (inboxes, worker) = started.inspect_err(|_| starter.running.end())?;
-        Ok((Self::new(inboxes, starter, rejected), worker))
+        let (inboxes, thread) = started.inspect_err(|_| starter.running.end())?;
+        let mut host = Self::new(inboxes, starter, rejected);
+        host.driving = Some(thread.driving.clone());
+        Ok((host, thread))
     }
 
     fn new(inboxes: Inboxes, starter: Starter<'_>, rejected: Arc<AtomicU64>) -> Self {
@@ -122,7 +127,12 @@ impl HostThreads {
             clock,
             env,
             rejected,
+            driving: None,
         }
+    }
+
+    pub(crate) fn driving(&self) -> Option<&Arc<Driving>> {
+        self.driving.as_ref()
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
@@ -190,7 +200,7 @@ impl HostThreads {
 
     /// Starts a thread for the state machine of one group. It ends with the group.
     fn start_apply_thread(&self, config: &Config) -> Result<OwnThread<Apply>, StartError> {
-        let lifetime = Arc::new(Lifetime::of_one_group(self.lifetime.clone()));
+        let lifetime = Arc::new(Lifetime::without_directory(Some(self.lifetime.clone())));
         let backoff = Backoff::new(idle(&config.host));
         let (clock, sleeper) = (self.clock.clone(), Sleeper::parking());
         let (worker, inbox) = Worker::new((), sleeper, backoff, clock, lifetime.clone());
@@ -312,18 +322,28 @@ impl<'a> Starter<'a> {
         self.start_background(stages)
     }
 
-    /// Starts the threads that a host has even when the embedder drives its stages. Returns the worker to drive.
+    /// Starts the threads that a host has even when the embedder drives its stages.
     fn start_driven(
         &mut self,
         net: Net<Body>,
         on_client: Option<OnClient>,
-    ) -> Result<(Inboxes, Worker<SharedAgent>), StartError> {
+    ) -> Result<(Inboxes, DrivenThread), StartError> {
+        let descriptor = net.descriptor().map_err(|source| StartError::Io {
+            what: "making the descriptor of the driver".into(),
+            source,
+        })?;
         let sleeper = network_sleeper(&net);
         let connections =
             Connections::new(self.config.id.0, net, on_client, Some(self.env.clone()));
         let (worker, inbox) = self.worker(connections, sleeper, idle(self.config));
+        self.running.wakers.push(inbox.thread());
         let inboxes = self.start_background(StageInboxes::Shared(inbox))?;
-        Ok((inboxes, worker))
+        let thread = DrivenThread {
+            worker,
+            descriptor,
+            driving: Arc::new(Driving::new()),
+        };
+        Ok((inboxes, thread))
     }
 
     /// Each background stage has a thread of its own: worker and transfer wait for disks, and `limits` must wait for nothing. They

@@ -2,6 +2,8 @@
 //!
 //! It announces its sleep and checks for news once more before it sleeps (`ringbuf::Sleeper`). Groups arrive while it runs. It ends
 //! once its host is ending and no group is left on it.
+//!
+//! No group runs while the sleep is announced: its stages would wake their own thread, with a system call.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,6 +12,7 @@ use std::time::Duration;
 use ringbuf::{Backoff, IdleAction, ReadySet, Sleeper, Waker};
 
 use crate::error::Fault;
+use crate::runtime::connections::Connections;
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
 use crate::util::clock::Clock;
@@ -67,6 +70,10 @@ pub(crate) struct Worker<A: Agent> {
     lifetime: Arc<Lifetime>,
     /// Groups have arrived, or the host is ending.
     has_arrivals: bool,
+    /// The last turn has done something. Only a turn that does nothing shows that the thread may sleep.
+    is_busy: bool,
+    /// A wait has ended since the last poll, so the input that is ready is known.
+    has_waited: bool,
 }
 
 impl<A: Agent> Worker<A> {
@@ -94,6 +101,8 @@ impl<A: Agent> Worker<A> {
             clock,
             lifetime,
             has_arrivals: false,
+            is_busy: true,
+            has_waited: false,
         };
         (worker, inbox)
     }
@@ -101,11 +110,8 @@ impl<A: Agent> Worker<A> {
     pub(super) fn run(mut self) {
         self.guarded(|worker| {
             while !worker.has_ended() {
-                if worker.poll() > 0 {
-                    worker.backoff.reset();
-                } else if worker.backoff.idle() == IdleAction::Sleep {
-                    worker.sleep(A::LONGEST_SLEEP);
-                }
+                worker.wait(A::LONGEST_SLEEP);
+                worker.poll();
             }
         });
     }
@@ -144,8 +150,22 @@ impl<A: Agent> Worker<A> {
         self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One turn of all groups with work. Returns how much was done.
+    /// Takes the input that is ready, and gives the groups with work their turn. Returns how much was done.
     pub(super) fn poll(&mut self) -> usize {
+        if !self.has_waited {
+            self.wait_for_input(Duration::ZERO);
+        }
+        self.has_waited = false;
+        let work = self.turn();
+        // A second turn finishes what the first one has caused. It rarely misses input, so it does not ask the system for any.
+        self.is_busy = work > 0 && self.turn() > 0;
+        if work > 0 {
+            self.backoff.reset();
+        }
+        work
+    }
+
+    fn turn(&mut self) -> usize {
         self.common.reap();
         self.take_marks();
         if std::mem::take(&mut self.has_arrivals) {
@@ -153,7 +173,8 @@ impl<A: Agent> Worker<A> {
         }
         let now_us = self.clock.now_us();
         self.groups.poll_due(now_us);
-        let received = self.receive(Duration::ZERO) + self.common.tick(&mut self.groups, now_us);
+        let received = self.common.receive(&mut self.groups);
+        let received = received + self.common.tick(&mut self.groups, now_us);
         let unmark = |number| self.ready.unmark(number);
         let work = self.groups.turn(&mut self.common, now_us, unmark);
         if work > 0 {
@@ -201,37 +222,47 @@ impl<A: Agent> Worker<A> {
         }
     }
 
-    fn receive(&mut self, timeout: Duration) -> usize {
-        match self.common.receive(&mut self.groups, timeout) {
-            Ok(received) => received,
-            Err(fault) => {
-                self.fail(&fault);
-                0
+    /// Returns whether there is input.
+    fn wait_for_input(&mut self, timeout: Duration) -> bool {
+        self.has_waited = true;
+        self.common.wait(timeout).unwrap_or_else(|fault| {
+            self.fail(&fault);
+            true
+        })
+    }
+
+    /// How long nothing is to be done unless input or a wake-up arrives.
+    fn idle_time(&self) -> Duration {
+        if self.is_busy || self.groups.has_next() || self.has_arrivals || !self.ready.is_empty() {
+            return Duration::ZERO;
+        }
+        let due_us = self.groups.deadline_us().min(self.common.deadline_us());
+        Duration::from_micros(due_us.saturating_sub(self.clock.now_us()))
+    }
+
+    /// Waits until there is work, for `longest` at most: first awake, as long as the idle strategy says, and then asleep.
+    pub(super) fn wait(&mut self, longest: Duration) {
+        let begin_us = self.clock.now_us();
+        let mut timeout = self.idle_time().min(longest);
+        while !timeout.is_zero() {
+            if self.backoff.idle() == IdleAction::Sleep {
+                return self.sleep(timeout);
             }
+            self.common.reap();
+            if self.wait_for_input(Duration::ZERO) {
+                return;
+            }
+            let waited = Duration::from_micros(self.clock.now_us() - begin_us);
+            timeout = self.idle_time().min(longest.saturating_sub(waited));
         }
     }
 
-    /// Sleeps until there is work, for `longest` at most.
-    pub(super) fn sleep(&mut self, longest: Duration) {
-        if self.groups.has_next() || self.has_arrivals {
-            return;
+    fn sleep(&mut self, timeout: Duration) {
+        self.sleeper.announce();
+        if self.ready.is_empty() {
+            self.wait_for_input(timeout);
         }
-        let now_us = self.clock.now_us();
-        let due_us = self.groups.deadline_us().min(self.common.deadline_us());
-        let until_due = Duration::from_micros(due_us.saturating_sub(now_us));
-        let timeout = until_due.min(longest);
-        if timeout.is_zero() {
-            return;
-        }
-        let (common, groups, ready) = (&mut self.common, &mut self.groups, &self.ready);
-        let mut slept = Ok(0);
-        self.sleeper.sleep(
-            || !ready.is_empty(),
-            || slept = common.receive(groups, timeout),
-        );
-        if let Err(fault) = slept {
-            self.fail(&fault);
-        }
+        self.sleeper.withdraw();
     }
 
     /// Ends all groups in order, without waiting for their requests.
@@ -244,11 +275,103 @@ impl<A: Agent> Worker<A> {
     }
 }
 
+/// For an embedder that sleeps in a poll of its own, which has the descriptor of the connections.
+impl<A: Agent<Common = Connections>> Worker<A> {
+    /// Announces the sleep, and returns how long it may last.
+    pub(super) fn prepare_sleep(&mut self) -> Duration {
+        self.has_waited = false;
+        self.sleeper.announce();
+        let timeout = self.idle_time().min(A::LONGEST_SLEEP);
+        self.common.longest_wait(timeout)
+    }
+
+    pub(super) fn end_sleep(&mut self) {
+        self.sleeper.withdraw();
+    }
+}
+
 impl<A: Agent> Drop for Worker<A> {
     /// After a panic, groups may still be on their way.
     fn drop(&mut self) {
         let arriving = self.arriving().take();
         let parts = arriving.into_iter().flatten();
         parts.for_each(|(_, part)| part.refuse());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Input arrives in each wait. Passing it on wakes the thread's own stages, as a ring does.
+    #[derive(Default)]
+    struct Input {
+        thread: Option<Waker>,
+        waits: usize,
+        has_input: bool,
+    }
+
+    impl Common<NoGroup> for Input {
+        fn wait(&mut self, _: Duration) -> Result<bool, Fault> {
+            (self.waits, self.has_input) = (self.waits + 1, true);
+            Ok(true)
+        }
+
+        fn receive(&mut self, _: &mut Groups<NoGroup>) -> usize {
+            let has_input = std::mem::take(&mut self.has_input);
+            self.thread
+                .iter()
+                .filter(|_| has_input)
+                .for_each(Waker::wake);
+            has_input.into()
+        }
+    }
+
+    enum NoGroup {}
+
+    impl Agent for NoGroup {
+        type Common = Input;
+
+        fn turn(&mut self, _: &mut Input, _: u64) -> Result<usize, Fault> {
+            match *self {}
+        }
+        fn has_work(&mut self) -> bool {
+            match *self {}
+        }
+        fn deadline_us(&self) -> u64 {
+            match *self {}
+        }
+        fn drained(&mut self) -> bool {
+            match *self {}
+        }
+        fn close(&mut self) {}
+        fn stage(&self) -> &'static str {
+            match *self {}
+        }
+    }
+
+    #[test]
+    fn input_costs_one_wait_and_no_wake_up_of_the_own_thread() {
+        let backoff = Backoff::new(ringbuf::Idle::Park {
+            grace: Duration::ZERO,
+        });
+        let (sleeper, lifetime) = (
+            Sleeper::new(|| ()),
+            Arc::new(Lifetime::without_directory(None)),
+        );
+        let (mut worker, inbox) = Worker::<NoGroup>::new(
+            Input::default(),
+            sleeper,
+            backoff,
+            Clock::system(),
+            lifetime,
+        );
+        worker.common.thread = Some(inbox.waker(1));
+        for _ in 0..10 {
+            worker.wait(Duration::from_secs(1));
+            assert_eq!(worker.poll(), 1);
+        }
+        assert_eq!(worker.common.waits, 10);
+        assert_eq!(inbox.thread().notifications(), 0);
     }
 }

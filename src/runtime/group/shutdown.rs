@@ -4,13 +4,12 @@
 //! answers every request that is left; then the thread leaves the list, which wakes those that wait for the end. No request waits
 //! for the background threads (limits, background, transfer). `lifetime.rs` has the end of the threads themselves.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::error::ShutdownError;
 use crate::flow::shared::Shared;
-use crate::request::own_thread;
+use crate::runtime::driving::Driving;
 use crate::util::clock::{deadline, time_left};
 
 /// The longest single wait on the condition variable; a later deadline is checked again after it.
@@ -23,9 +22,8 @@ pub(crate) struct Ending {
     limit: Duration,
     running: Mutex<Running>,
     changed: Condvar,
-    /// The thread that last drove a node without threads, or made its driver; 0 for a node with threads, or once the driver is gone.
-    driver: AtomicUsize,
-    is_driven: AtomicBool,
+    /// Set if the embedder polls the group.
+    driving: OnceLock<Arc<Driving>>,
 }
 
 #[derive(Debug, Default)]
@@ -44,8 +42,7 @@ impl Ending {
             limit: ShutdownError::limit(drain_limit),
             running: Mutex::default(),
             changed: Condvar::new(),
-            driver: AtomicUsize::new(0),
-            is_driven: AtomicBool::new(false),
+            driving: OnceLock::new(),
         }
     }
 
@@ -121,31 +118,17 @@ impl Ending {
 
     /// Whether this thread belongs to the node and so cannot wait for its end.
     pub(crate) fn is_own_thread(&self) -> bool {
-        self.shared.table.is_own_thread() || self.is_driver()
+        let is_driver = self.driving.get().is_some_and(|it| it.is_this_thread());
+        is_driver || self.shared.table.is_own_thread()
     }
 
-    /// This thread made a driver. It counts as the driving thread until another one drives the node.
-    pub(crate) fn made_driver(&self) {
-        self.driver.store(own_thread::thread(), Ordering::Relaxed);
-    }
-
-    /// This thread drives the node.
-    pub(crate) fn drives(&self) {
-        self.driver.store(own_thread::thread(), Ordering::Relaxed);
-        self.is_driven.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn driver_left(&self) {
-        self.driver.store(0, Ordering::Relaxed);
-    }
-
-    /// Whether this thread drives the node: it would wait for itself.
-    fn is_driver(&self) -> bool {
-        self.may_be_driver() && self.is_driven.load(Ordering::Relaxed)
+    /// The embedder polls the group.
+    pub(crate) fn set_driving(&self, driving: &Arc<Driving>) {
+        self.driving.get_or_init(|| driving.clone());
     }
 
     /// Whether this thread drives the node, or made a driver that was never polled.
     pub(crate) fn may_be_driver(&self) -> bool {
-        self.driver.load(Ordering::Relaxed) == own_thread::thread()
+        self.driving.get().is_some_and(|it| it.may_be_this_thread())
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn machine() -> Machine {
     }
 }
 
-fn host_config(member: &Member, path: PathBuf) -> HostConfig {
+pub(super) fn host_config(member: &Member, path: PathBuf) -> HostConfig {
     let mut config = HostConfig::new(member.id, path, &member.addr);
     config.cluster = "tests".into();
     config

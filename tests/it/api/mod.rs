@@ -6,6 +6,7 @@ mod backup;
 mod blocking;
 mod counts;
 mod digests;
+mod driven;
 mod election;
 mod entry_sizes;
 mod events;

@@ -1,0 +1,66 @@
+//! Which thread of the embedder polls a driven host. That thread cannot wait for the end of the host or of one of its groups.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::request::own_thread;
+
+#[derive(Debug)]
+pub(crate) struct Driving {
+    /// The thread that last polled the driver, or has made it; 0 once the driver has ended.
+    thread: AtomicUsize,
+    was_polled: AtomicBool,
+    has_ended: Mutex<bool>,
+    ended: Condvar,
+}
+
+impl Driving {
+    /// This thread makes a driver. It counts as the driving thread until another one polls.
+    pub(super) fn new() -> Self {
+        Self {
+            thread: AtomicUsize::new(own_thread::thread()),
+            was_polled: AtomicBool::new(false),
+            has_ended: Mutex::new(false),
+            ended: Condvar::new(),
+        }
+    }
+
+    /// This thread polls the driver.
+    pub(super) fn polls(&self) {
+        self.thread.store(own_thread::thread(), Ordering::Relaxed);
+        self.was_polled.store(true, Ordering::Relaxed);
+    }
+
+    /// The driver has dropped the stages and the connections.
+    pub(super) fn end(&self) {
+        self.thread.store(0, Ordering::Relaxed);
+        *self
+            .has_ended
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = true;
+        self.ended.notify_all();
+    }
+
+    /// Returns whether the driver has ended within `limit`.
+    pub(crate) fn wait_for_end(&self, limit: Duration) -> bool {
+        let has_ended = self
+            .has_ended
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let waited = self
+            .ended
+            .wait_timeout_while(has_ended, limit, |has_ended| !*has_ended);
+        *waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// Whether this thread polls the driver: it would wait for itself.
+    pub(crate) fn is_this_thread(&self) -> bool {
+        self.may_be_this_thread() && self.was_polled.load(Ordering::Relaxed)
+    }
+
+    /// Whether this thread polls the driver, or has made a driver that was never polled.
+    pub(crate) fn may_be_this_thread(&self) -> bool {
+        self.thread.load(Ordering::Relaxed) == own_thread::thread()
+    }
+}

@@ -1,0 +1,187 @@
+//! Hosts whose stages run on a thread of the embedder, in the embedder's own event loop.
+
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use ringraft::{Driver, Host, Member, Node, NodeId, ShutdownError};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tempfile::TempDir;
+
+use super::hosts::{group_config, host_config, machine};
+use super::{DEADLINE, number, three_members};
+
+/// Whether the descriptor of one of the drivers becomes readable in time.
+fn is_readable(drivers: &[Driver], limit: Duration) -> bool {
+    let watched = drivers.iter().map(|it| PollFd::new(it, PollFlags::IN));
+    let limit = Timespec::try_from(limit).expect("a short time");
+    match poll(&mut watched.collect::<Vec<_>>(), Some(&limit)) {
+        Err(rustix::io::Errno::INTR) => true,
+        count => count.expect("the poll works") > 0,
+    }
+}
+
+/// An event loop for several drivers, which sleeps as long as they allow.
+fn drive_until<T>(drivers: &mut [Driver], mut outcome: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        for driver in drivers.iter_mut() {
+            driver.poll();
+        }
+        if let Some(outcome) = outcome() {
+            return outcome;
+        }
+        assert!(Instant::now() < deadline, "it does not happen");
+        let sleeps = drivers.iter_mut().map(Driver::prepare_sleep);
+        let limit = sleeps.fold(DEADLINE, Duration::min);
+        is_readable(drivers, limit);
+    }
+}
+
+/// Returns the number of commands so far.
+fn commit(drivers: &mut [Driver], node: &Node) -> u64 {
+    loop {
+        drive_until(drivers, || node.leader());
+        let mut pending = Some(node.propose(b"x").expect("there is room"));
+        let outcome = drive_until(drivers, || {
+            let outcome = pending.take()?.wait_timeout(Duration::ZERO);
+            outcome.map_err(|again| pending = Some(again)).ok()
+        });
+        match outcome {
+            Ok(reply) => return number(&reply),
+            Err(error) => assert!(error.definitely_not_applied(), "{error}"),
+        }
+    }
+}
+
+struct Alone {
+    host: Host,
+    member: Member,
+    dir: TempDir,
+}
+
+impl Alone {
+    fn start() -> (Self, Driver) {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (mut listeners, members) = three_members();
+        let config = host_config(&members[0], dir.path().into());
+        let (host, driver) = Host::start_driven_on(listeners.remove(0), config).expect("it starts");
+        let member = members[0].clone();
+        (Self { host, member, dir }, driver)
+    }
+
+    fn open(&self, id: u32) -> Node {
+        let mut config = group_config(id, std::slice::from_ref(&self.member));
+        // No timer ends a sleep for which a wake-up is missing.
+        config.election_timeout = Duration::from_secs(600);
+        config.proposal_timeout = Duration::from_secs(2400);
+        self.host.open(config, machine()).expect("the group opens")
+    }
+
+    fn assert_free(&self) {
+        let listener = TcpListener::bind(&self.member.addr).expect("the address is free");
+        let config = host_config(&self.member, self.dir.path().into());
+        let again = Host::start_on(listener, config).expect("the directory is free");
+        again.shutdown().expect("it ends");
+    }
+}
+
+#[test]
+fn one_event_loop_drives_the_groups_of_three_hosts() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (listeners, members) = three_members();
+    let started = members.iter().zip(listeners).map(|(member, listener)| {
+        let config = host_config(member, dir.path().join(member.id.to_string()));
+        Host::start_driven_on(listener, config).expect("it starts")
+    });
+    let (hosts, mut drivers): (Vec<Host>, Vec<Driver>) = started.unzip();
+    let open = |host: &Host, id| host.open(group_config(id, &members), machine());
+    let open_all = |id| {
+        hosts
+            .iter()
+            .map(|host| open(host, id).expect("it opens"))
+            .collect()
+    };
+    let groups: Vec<Vec<Node>> = (0..2).map(open_all).collect();
+    for group in &groups {
+        let counts: Vec<u64> = group.iter().map(|it| commit(&mut drivers, it)).collect();
+        assert_eq!(counts, [1, 2, 3]);
+    }
+    // One group closes, and the other goes on.
+    for node in &groups[0] {
+        assert!(matches!(node.shutdown(), Err(ShutdownError::WouldDeadlock)));
+    }
+    assert_eq!(commit(&mut drivers, &groups[1][0]), 4);
+    assert!(drivers.iter().all(Driver::is_running));
+}
+
+#[test]
+fn a_request_of_another_thread_makes_the_descriptor_readable() {
+    let (alone, driver) = Alone::start();
+    let (node, mut drivers) = (alone.open(0), [driver]);
+    assert_eq!(commit(&mut drivers, &node), 1);
+    while drivers[0].prepare_sleep().is_zero() || is_readable(&drivers, Duration::ZERO) {
+        drivers[0].poll();
+    }
+    let propose = || node.propose(b"x").expect("there is room");
+    let pending = std::thread::scope(|scope| scope.spawn(propose).join().expect("no panic"));
+    assert!(is_readable(&drivers, Duration::ZERO));
+    assert_eq!(drivers[0].prepare_sleep(), Duration::ZERO);
+    let [driver] = drivers;
+    driver.shutdown().expect("it ends in order");
+    assert_eq!(number(&pending.wait().expect("a shutdown finishes it")), 2);
+    alone.assert_free();
+}
+
+#[test]
+fn another_thread_shuts_a_driven_host_down() {
+    for groups in [0, 2] {
+        let (alone, mut driver) = Alone::start();
+        let nodes: Vec<Node> = (0..groups).map(|id| alone.open(id)).collect();
+        let polling = std::thread::spawn(move || {
+            while driver.is_running() {
+                driver.wait(Duration::MAX);
+                driver.poll();
+            }
+            assert_eq!(driver.prepare_sleep(), Duration::MAX);
+        });
+        for node in &nodes {
+            assert_eq!(node.wait_for_leader(DEADLINE).expect("a leader"), NodeId(1));
+        }
+        alone.host.shutdown().expect("it ends in order");
+        alone.assert_free();
+        polling.join().expect("no panic");
+    }
+}
+
+#[test]
+fn the_driving_thread_only_requests_a_shutdown() {
+    let (alone, mut driver) = Alone::start();
+    driver.poll();
+    assert!(matches!(
+        alone.host.shutdown(),
+        Err(ShutdownError::WouldDeadlock)
+    ));
+    while driver.is_running() {
+        driver.wait(DEADLINE);
+        driver.poll();
+    }
+    alone.host.shutdown().expect("it has ended");
+    alone.assert_free();
+}
+
+#[test]
+fn dropping_the_driver_answers_every_request_and_ends_the_host() {
+    let (alone, driver) = Alone::start();
+    let node = alone.open(0);
+    let pending = node.propose(b"x").expect("there is room");
+    drop(driver);
+    assert!(pending.wait().is_err());
+    let config = group_config(1, std::slice::from_ref(&alone.member));
+    let refused = alone
+        .host
+        .open(config, machine())
+        .expect_err("it has ended");
+    assert!(refused.to_string().contains("shut down"), "{refused}");
+    alone.host.shutdown().expect("it has ended");
+    alone.assert_free();
+}
