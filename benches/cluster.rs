@@ -1,46 +1,114 @@
 //! Three durable nodes in this process over loopback: the cost of a command, by payload and number
-//! in flight.
+//! in flight, by threads, by the call that proposes, and in many groups.
 //!
 //! Each sample keeps `inflight` commands of `payload` bytes in flight on the leader, with flushes.
 //! `docs/performance.md` lists the conditions of the published results. Set `BENCH_DATA` to put
 //! the data directories on another disk.
 
+#[allow(dead_code)] // `load` uses the rest.
 mod three_nodes;
 
-use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use std::time::Instant;
+
+use criterion::{Bencher, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use tempfile::TempDir;
 use three_nodes::{Cluster, Load, Shape};
 
-fn commit(c: &mut Criterion) {
-    let dir = match std::env::var_os("BENCH_DATA") {
-        Some(parent) => tempfile::tempdir_in(parent),
-        None => tempfile::tempdir(),
-    }
-    .expect("a temporary directory");
-    let cluster = Cluster::start(dir.path(), &Shape::default());
-    let leader = cluster.leader().clone();
-    let mut group = c.benchmark_group("cluster_3_durable");
-    group.sample_size(10);
-    for payload in [16, 256, 4096] {
-        for inflight in [1, 64, 1024] {
-            let mut load = Load::new(&leader, payload, inflight);
-            group.throughput(Throughput::Elements(1));
-            group.bench_function(BenchmarkId::new(format!("{payload}B"), inflight), |b| {
-                b.iter_custom(|iterations| {
-                    let start = std::time::Instant::now();
-                    let goal = load.done + iterations;
-                    while load.done < goal {
-                        load.poll();
-                    }
-                    start.elapsed()
-                });
-            });
-            load.finish();
-        }
-    }
-    group.finish();
-    drop(leader);
-    cluster.shutdown();
+/// A cluster under load. It starts when its benchmark runs, so one that is filtered out costs nothing.
+struct Running {
+    load: Load,
+    cluster: Cluster,
+    _dir: TempDir,
 }
 
-criterion_group!(benches, commit);
+impl Running {
+    fn start(shape: &Shape, payload: usize, inflight: usize) -> Self {
+        let dir = match std::env::var_os("BENCH_DATA") {
+            Some(parent) => tempfile::tempdir_in(parent),
+            None => tempfile::tempdir(),
+        };
+        let dir = dir.expect("a temporary directory");
+        let mut cluster = Cluster::start(dir.path(), shape);
+        let load = cluster.load(payload, inflight);
+        Self {
+            load,
+            cluster,
+            _dir: dir,
+        }
+    }
+
+    /// One iteration is one commit.
+    fn measure(&mut self, bencher: &mut Bencher<'_>) {
+        bencher.iter_custom(|iterations| {
+            let (start, before) = (Instant::now(), self.load.done);
+            while self.load.done < before + iterations {
+                self.load.poll();
+            }
+            // Replies come in batches, so there may be more than were asked for.
+            let share = iterations as f64 / (self.load.done - before) as f64;
+            start.elapsed().mul_f64(share)
+        });
+    }
+
+    fn end(mut self) {
+        self.load.finish();
+        drop(self.load);
+        self.cluster.shutdown();
+    }
+}
+
+fn bench(c: &mut Criterion, group: &str, id: BenchmarkId, start: impl Fn() -> Running) {
+    let mut group = c.benchmark_group(group);
+    group.sample_size(10).throughput(Throughput::Elements(1));
+    let mut running = None;
+    group.bench_function(id, |b| running.get_or_insert_with(&start).measure(b));
+    if let Some(running) = running {
+        running.end();
+    }
+    group.finish();
+}
+
+fn commit(c: &mut Criterion) {
+    for payload in [16, 256, 4096] {
+        for inflight in [1, 64, 1024] {
+            let id = BenchmarkId::new(format!("{payload}B"), inflight);
+            let start = || Running::start(&Shape::default(), payload, inflight);
+            bench(c, "cluster_3_durable", id, start);
+        }
+    }
+}
+
+fn one_in_flight(c: &mut Criterion) {
+    for (name, driven) in [("threads", false), ("driven", true)] {
+        let shape = Shape {
+            driven,
+            ..Shape::default()
+        };
+        let id = BenchmarkId::from_parameter(name);
+        bench(c, "one_in_flight", id, || Running::start(&shape, 16, 1));
+    }
+}
+
+fn batches(c: &mut Criterion) {
+    const IN_FLIGHT: usize = 16_384;
+    for (name, single_calls) in [("propose_many_to", false), ("propose_to", true)] {
+        bench(c, "batches", BenchmarkId::new(name, IN_FLIGHT), || {
+            let mut running = Running::start(&Shape::default(), 16, IN_FLIGHT);
+            running.load.single_calls = single_calls;
+            running
+        });
+    }
+}
+
+fn many_groups(c: &mut Criterion) {
+    let shape = Shape {
+        groups: 64,
+        max_pending: 256,
+        ..Shape::default()
+    };
+    let id = BenchmarkId::from_parameter("64x64");
+    bench(c, "many_groups", id, || Running::start(&shape, 16, 64 * 64));
+}
+
+criterion_group!(benches, commit, one_in_flight, batches, many_groups);
 criterion_main!(benches);

@@ -5,8 +5,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::{Parser, ValueEnum};
-use ringraft::{Flush, IdleStrategy, Threads};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, ValueEnum};
+use ringraft::{Flush, IdleStrategy, Status, Threads};
 
 #[path = "../benches/three_nodes/floor.rs"]
 mod floor;
@@ -24,9 +25,23 @@ struct Args {
     /// Size of a command in bytes.
     #[arg(long, default_value_t = 16)]
     payload: usize,
-    /// Commands in flight. 0 measures an idle cluster.
+    /// Commands in flight, in all groups together. 0 measures an idle cluster.
     #[arg(long, default_value_t = 1024)]
     inflight: usize,
+    /// Send this many commands per second, and measure each from its planned start. --inflight is
+    /// then the most in flight; further commands are sent late.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    rate: Option<u64>,
+    /// Number of groups. Several have the limits of `GroupConfig::one_of_many`.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024),
+        conflicts_with_all = ["follower", "sessions", "snapshot_every_bytes"])]
+    groups: u32,
+    /// One thread for each node polls its `Driver`, and the leader's also runs the load.
+    #[arg(long, conflicts_with_all = ["threads", "follower", "sessions"])]
+    driven: bool,
+    /// Propose each command with a call of its own, and not many with `propose_many_to`.
+    #[arg(long)]
+    single_calls: bool,
     /// Length of the measurement in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
@@ -48,7 +63,7 @@ struct Args {
     #[arg(long, value_enum, default_value_t = FlushArg::Auto)]
     flush: FlushArg,
     /// Maximum pending requests of a node, for which it allocates memory at its start. Default:
-    /// 16384, or more if more are to be in flight.
+    /// 16384 (256 for each of several groups), or more if more are to be in flight.
     #[arg(long)]
     max_pending: Option<usize>,
     /// Grace period of an idle thread before it sleeps, in microseconds.
@@ -85,8 +100,12 @@ enum FlushArg {
 
 impl Args {
     fn shape(&self) -> Shape {
+        let least_pending = if self.groups == 1 { 16 << 10 } else { 256 };
+        let inflight = self.inflight / self.groups as usize;
         Shape {
             nodes: self.nodes,
+            groups: self.groups,
+            driven: self.driven,
             threads: match self.threads {
                 ThreadsArg::Auto => Threads::Auto,
                 ThreadsArg::SeparateApply => Threads::SeparateApply,
@@ -104,16 +123,39 @@ impl Args {
             },
             max_pending: self
                 .max_pending
-                .unwrap_or_else(|| self.inflight.next_power_of_two().max(16 << 10)),
+                .unwrap_or_else(|| inflight.next_power_of_two().max(least_pending)),
             snapshot_every_bytes: self.snapshot_every_bytes,
             sessions: self.sessions,
             ..Shape::default()
         }
     }
+
+    fn load(&self, cluster: &mut Cluster) -> Load {
+        let leader = cluster.leader().clone();
+        let mut nodes = cluster.nodes.iter();
+        let follower = nodes.find(|node| self.follower && node.status().id != leader.status().id);
+        let mut load = match (self.sessions, follower) {
+            (true, _) => Load::in_session(follower.unwrap_or(&leader), self.payload, self.inflight),
+            (false, Some(follower)) => Load::new(follower, self.payload, self.inflight),
+            (false, None) => cluster.load(self.payload, self.inflight),
+        };
+        load.single_calls = self.single_calls;
+        if let Some(rate) = self.rate {
+            load.set_rate(rate);
+        }
+        load
+    }
 }
 
 fn main() {
     let args = Args::parse();
+    let is_idle = args.inflight == 0;
+    if args.inflight % args.groups as usize != 0 || is_idle && args.rate.is_some() {
+        let problem = "--inflight must be a multiple of --groups, and above 0 with --rate";
+        Args::command()
+            .error(ErrorKind::ValueValidation, problem)
+            .exit();
+    }
     let dir = match &args.data {
         Some(parent) => tempfile::tempdir_in(parent),
         None => tempfile::tempdir(),
@@ -124,52 +166,52 @@ fn main() {
         storage::flush_floor(dir.path(), 500).expect("the disk's own flush can be measured");
     let floor_of_all = floor::of_concurrent_flushes(dir.path(), args.nodes)
         .expect("the disk's own flush can be measured");
-    let cluster = Cluster::start(dir.path(), &shape);
-    let leader = cluster.leader().clone();
-    let follower = cluster
-        .nodes
-        .iter()
-        .find(|node| node.status().id != leader.status().id)
-        .filter(|_| args.follower);
-    let on = follower.unwrap_or(&leader);
-    let mut load = if args.sessions {
-        Load::in_session(on, args.payload, args.inflight)
-    } else {
-        Load::new(on, args.payload, args.inflight)
-    };
-
+    let mut cluster = Cluster::start(dir.path(), &shape);
+    let mut load = args.load(&mut cluster);
     let run = |load: &mut Load, time: Duration| {
         let end = Instant::now() + time;
         while Instant::now() < end {
-            match args.inflight {
-                0 => std::thread::sleep(end.saturating_duration_since(Instant::now())),
-                _ => load.poll(),
+            match is_idle && !args.driven {
+                true => std::thread::sleep(end.saturating_duration_since(Instant::now())),
+                false => load.poll(),
             }
         }
     };
     run(&mut load, Duration::from_secs(args.warm_up));
+    if let Some(rate) = args.rate {
+        load.set_rate(rate); // The measurement inherits no overdue commands.
+    }
     load.latency.reset();
-    let (before, done, cpu, rss) = (leader.status(), load.done, cpu_seconds(), resident_mib());
-    let start = Instant::now();
+    let (before, done, failed) = (load.status(), load.done, load.failed);
+    let (cpu, rss, start) = (cpu_seconds(), resident_mib(), Instant::now());
     run(&mut load, Duration::from_secs(args.seconds));
-    let seconds = start.elapsed().as_secs_f64();
-    let (after, done, cpu_s, rss_end) = (
-        leader.status(),
-        load.done - done,
-        cpu_seconds() - cpu,
-        resident_mib(),
-    );
+    let (seconds, unsent) = (start.elapsed().as_secs_f64(), load.unsent());
+    let (cpu_s, rss_end) = (cpu_seconds() - cpu, resident_mib());
+    let (all_after, done) = (load.status(), load.done - done);
     load.finish();
-    let applied = leader.status().applied;
+    let applied: u64 = load.status().iter().map(|it| it.applied).sum();
+    let (failed, latency) = (load.failed - failed, load.latency.clone());
+    drop(load);
     cluster.shutdown();
 
-    let flushes = (after.flush_times.count() - before.flush_times.count()) as f64;
-    let us = |quantile| load.latency.value_at_quantile(quantile) as f64 / 1e3;
+    let growth = |of: fn(&Status) -> u64| {
+        let sum = |all: &[Status]| all.iter().map(of).sum::<u64>();
+        sum(&all_after) - sum(&before)
+    };
+    let (after, flushes) = (&all_after[0], growth(|it| it.flush_times.count()) as f64);
+    let us = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
     let mut report = serde_json::json!({
         "nodes": args.nodes,
         "payload": args.payload,
         "inflight": args.inflight,
+        "rate": args.rate,
+        "groups": args.groups,
+        "driven": args.driven,
+        "single_calls": args.single_calls || args.sessions,
         "sessions": args.sessions,
+        "failed": failed,
+        "unsent": unsent,
+        "leader_changes": growth(|it| it.term),
         "seconds": round(seconds),
         "flush_backend": after.flush_backend,
         "ops_per_s": round(done as f64 / seconds),
@@ -177,7 +219,7 @@ fn main() {
         "p99_us": round(us(0.99)),
         "p999_us": round(us(0.999)),
         "flushes_per_s": round(flushes / seconds),
-        "entries_per_flush": round((after.flush_sizes.sum - before.flush_sizes.sum) as f64 / flushes.max(1.0)),
+        "entries_per_flush": round(growth(|it| it.flush_sizes.sum) as f64 / flushes.max(1.0)),
         "cpu_s_per_1k_ops": if done == 0 { None } else { Some((cpu_s / (done as f64 / 1e3) * 1e5).round() / 1e5) },
         "cpu_cores": round(cpu_s / seconds),
         "flush_floor_us": round(floor.as_nanos() as f64 / 1e3),

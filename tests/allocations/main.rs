@@ -1,6 +1,7 @@
 //! Counts allocations over all threads of a three-node cluster: after startup an entry causes none, and buffers that
 //! grew for long commands shrink again. Also counts the memory and the threads of many groups.
 
+#[allow(dead_code)] // The benchmarks use the rest.
 #[path = "../../benches/three_nodes/mod.rs"]
 mod three_nodes;
 
@@ -86,7 +87,6 @@ fn allocations(
     } else {
         Load::new(node, payload, requests_of(payload))
     };
-    load.may_fail = true;
     let deadline = Instant::now() + Duration::from_secs(300);
     let mut counts = Vec::with_capacity(ROUNDS);
     while counts.len() < ROUNDS && counts.last() != Some(&0) {
