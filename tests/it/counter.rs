@@ -206,7 +206,7 @@ fn servers_with_different_threads_and_flush_backends_form_a_cluster() {
     let mut cluster = Cluster::prepare(3);
     cluster.set_args(1, &["--threads", "per-stage"]);
     cluster.set_args(2, &["--threads", "shared", "--flush", "thread"]);
-    cluster.set_args(3, &["--threads", "auto"]);
+    cluster.set_args(3, &["--threads", "driven"]);
     for id in cluster.ids() {
         cluster.start_node(id);
     }

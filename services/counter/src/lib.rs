@@ -12,6 +12,7 @@ mod client;
 mod commands;
 mod connection;
 mod demo;
+mod gathered;
 mod guard;
 mod info;
 mod join;
@@ -52,11 +53,11 @@ use common::pod::{Pod, PodOptions};
 use common::process;
 use common::secrets::Secrets;
 use common::start::{open_endpoint, wait_for_names};
-use ringraft::session::{SessionLimits, SessionMetrics, Sessions};
-use ringraft::{Config, Flush, Lease, Member, Node, NodeId, StartError, StartOptions, Threads};
+use ringraft::session::{SessionLimits, Sessions};
+use ringraft::{Config, Flush, Lease, Member, NodeId, StartError, StartOptions, Threads};
 use tracing::Level;
 
-use crate::server::Server;
+use crate::server::{Server, Started};
 
 #[derive(Parser)]
 #[command(about = "Replicated 64-bit counters for any Redis client", version)]
@@ -239,7 +240,7 @@ impl ServeArgs {
         config.host.threads = match self.threads {
             ThreadsArg::Auto => Threads::Auto,
             ThreadsArg::SeparateApply => Threads::SeparateApply,
-            ThreadsArg::Shared => Threads::Shared,
+            ThreadsArg::Shared | ThreadsArg::Driven => Threads::Shared,
             ThreadsArg::PerStage => Threads::PerStage { cores: Vec::new() },
         };
         config.host.flush = match (self.no_sync, self.flush) {
@@ -273,10 +274,26 @@ fn parse_time(text: &str) -> Result<Duration, humantime::DurationError> {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum ThreadsArg {
+    /// `driven` on fewer than 8 cores, otherwise `per-stage`.
     Auto,
+    /// The thread that serves the clients also runs all stages.
+    Driven,
+    /// One thread for consensus, log and network, and one for the state machine.
     SeparateApply,
+    /// One thread for all stages.
     Shared,
+    /// A thread for each stage.
     PerStage,
+}
+
+impl ThreadsArg {
+    fn is_driven(self) -> bool {
+        match self {
+            Self::Auto => std::thread::available_parallelism().map_or(1, usize::from) < 8,
+            Self::Driven => true,
+            Self::SeparateApply | Self::Shared | Self::PerStage => false,
+        }
+    }
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -397,9 +414,10 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         max_entry_bytes: config.group.max_entry_bytes,
     };
     let guard = config.host.guard.clone();
-    let Some((node, sessions)) = start(config, args, &stop, log)? else {
+    let Some(started) = start(config, args, &stop, log)? else {
         return Ok(());
     };
+    let node = started.node.clone();
     if let Some(endpoint) = &metrics {
         Monitor::new(&node, &args.data, &guard, access.tls()).report(endpoint);
     }
@@ -409,16 +427,9 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     };
     // Most elections complete within two or three election timeouts.
     let retry_timeout = args.election_timeout * 5;
-    let (mut server, mut event_loop) = Server::bind(
-        node.clone(),
-        sessions,
-        client_addr,
-        retry_timeout,
-        limits,
-        access,
-        guard,
-    )
-    .map_err(|error| format!("listening for clients on {client_addr}: {error}"))?;
+    let (mut server, mut event_loop) =
+        Server::bind(started, client_addr, retry_timeout, limits, access, guard)
+            .map_err(|error| format!("listening for clients on {client_addr}: {error}"))?;
     tracing::info!(node = args.id, "clients accepted on {client_addr}");
     if let (Some(contact), []) = (args.join.first(), &node.members().list[..]) {
         let (id, raft) = (args.id, &own.raft);
@@ -433,8 +444,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         .spawn(move || administration::register(&registered, &addr))?;
     process::notify_ready();
     let end = event_loop.run(&mut server, &stop)?;
-    let left = node.shutdown();
-    server.finish();
+    let left = server.finish();
     match end {
         Exit::Requested => {
             tracing::info!(node = args.id, "node shut down");
@@ -451,7 +461,7 @@ fn start(
     args: &ServeArgs,
     stop: &AtomicBool,
     log: &Log,
-) -> Result<Option<(Node, SessionMetrics)>, StartError> {
+) -> Result<Option<Started>, StartError> {
     let start = |config| {
         let machine = Sessions::new(machine::Counters::default(), SessionLimits::default());
         let sessions = machine.metrics();
@@ -459,7 +469,17 @@ fn start(
             Some(pod) => pod.start_options(),
             None => StartOptions::new().follow_list(args.follow_list),
         };
-        Ok((options.start(config, machine)?, sessions))
+        let (node, driver) = if args.threads.is_driven() {
+            let (node, driver) = options.start_driven(config, machine)?;
+            (node, Some(driver))
+        } else {
+            (options.start(config, machine)?, None)
+        };
+        Ok(Started {
+            node,
+            driver,
+            sessions,
+        })
     };
     match start(config.clone()) {
         Err(StartError::Config {

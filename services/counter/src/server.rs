@@ -3,16 +3,20 @@
 //! A turn drains the node's completion queue, submits the parsed requests to the node, and writes once to each
 //! connection that has replies. While the node is busy or has no leader, requests wait in their connection, which is
 //! not read further, so TCP slows the client down.
+//!
+//! If the node is driven, this thread also runs its stages: at the beginning of each turn, and in between if a turn is long.
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use common::clients;
 use common::event_loop::{EventLoop, Listener, Service, Slots, Socket, Turn};
 use ringraft::session::SessionMetrics;
 use ringraft::{
-    CompletionQueue, Consistency, Guard, Index, Node, ProposeError, ReadError, RequestError, Watch,
+    CompletionQueue, Consistency, Driver, Guard, Index, Node, ProposeError, ReadError,
+    RequestError, ShutdownError, Watch,
 };
 
 use crate::access::Access;
@@ -20,6 +24,7 @@ use crate::administration::Administration;
 use crate::client::Context;
 use crate::commands::{Action, dispatch, write_reply};
 use crate::connection::{Connection, NUMBER_BITS};
+use crate::gathered::Gathered;
 use crate::limits::{ClientStats, Limits, MAX_CLIENTS};
 use crate::local::not_member;
 use crate::members;
@@ -36,9 +41,22 @@ const _: () = assert!(MAX_CLIENTS <= 1 << SLOT_BITS);
 const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
 /// Commands of one client that this thread answers by itself, such as `INFO`, before the other clients have their turn.
 const LOCAL_REPLIES_PER_TURN: u32 = 32;
+/// In a long turn, a driven node is polled this often, so that its heartbeats leave in time.
+const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A node that has started.
+pub struct Started {
+    pub node: Node,
+    /// Set if the node has no threads of its own.
+    pub driver: Option<Driver>,
+    pub sessions: SessionMetrics,
+}
 
 pub struct Server {
     node: Node,
+    /// The driver, and when it was last polled.
+    driver: Option<(Driver, Instant)>,
+    gathered: Gathered,
     watch: Watch,
     sessions: SessionMetrics,
     saves: Saves,
@@ -69,11 +87,16 @@ impl Service for Server {
     }
 
     fn deliver(&mut self) -> usize {
+        self.poll_driver();
         self.drain_completions() + self.drain_replies()
     }
 
-    fn sleep(&mut self, sleep: impl FnOnce()) {
-        self.completions.sleep(sleep);
+    fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration)) {
+        let timeout = match &mut self.driver {
+            Some((driver, _)) => timeout.min(driver.prepare_sleep()),
+            None => timeout,
+        };
+        self.completions.sleep(|| sleep(timeout));
     }
 
     fn has_room_for(&self, _: SocketAddr) -> bool {
@@ -136,6 +159,15 @@ impl Service for Server {
     /// After each connection, not once per turn: each may buffer as much as its socket holds.
     fn served(&mut self) {
         while self.stats.buffer_bytes > self.limits.client_memory && self.evict_largest() {}
+        let driver = self.driver.as_ref();
+        if self.gathered.is_full() || driver.is_some_and(|it| it.1.elapsed() >= DRIVER_INTERVAL) {
+            self.propose_gathered();
+            self.poll_driver();
+        }
+    }
+
+    fn end_turn(&mut self) {
+        self.propose_gathered();
     }
 
     fn check(&mut self) -> Result<(), String> {
@@ -147,17 +179,24 @@ impl Service for Server {
 impl Server {
     /// Listens on `addr`. Returns the server and the loop that runs it.
     pub fn bind(
-        node: Node,
-        sessions: SessionMetrics,
+        started: Started,
         addr: SocketAddr,
         retry_timeout: Duration,
         limits: Limits,
         access: Access,
         guard: Guard,
     ) -> io::Result<(Self, EventLoop)> {
+        let Started {
+            node,
+            driver,
+            sessions,
+        } = started;
         let listener = Listener::bind(addr, access.tls().cloned())?;
         let port = listener.addr().port();
         let event_loop = EventLoop::new(vec![listener])?;
+        if let Some(driver) = &driver {
+            event_loop.watch(driver.as_fd())?;
+        }
         let waker = event_loop.waker();
         let administration = Administration::new(node.clone(), guard, waker.clone());
         let completions = node
@@ -166,6 +205,8 @@ impl Server {
         let server = Self {
             watch: node.watch(),
             node,
+            driver: driver.map(|driver| (driver, Instant::now())),
+            gathered: Gathered::default(),
             sessions,
             saves: Saves::default(),
             administration,
@@ -184,12 +225,29 @@ impl Server {
         Ok((server, event_loop))
     }
 
-    /// Delivers the replies that the node gave while it shut down. Does not wait for slow clients.
-    pub fn finish(mut self) {
+    /// Shuts the node down, and delivers the replies that it gives meanwhile. Does not wait for slow clients.
+    pub fn finish(mut self) -> Result<(), ShutdownError> {
+        let driven = self.driver.take().map_or(Ok(()), |it| it.0.shutdown());
+        let left = driven.and_then(|()| self.node.shutdown());
         while self.deliver() > 0 {}
         for connection in self.slots.connections_mut() {
             let _ = connection.write(); // An error or a full socket: the client loses its replies.
         }
+        left
+    }
+
+    fn poll_driver(&mut self) {
+        if let Some((driver, polled)) = &mut self.driver {
+            driver.poll();
+            *polled = Instant::now();
+        }
+    }
+
+    fn propose_gathered(&mut self) {
+        let (slots, queue) = (&mut self.slots, self.completions.id());
+        self.gathered.propose(&self.node, queue, |tag, error| {
+            answer(slots, tag, Err(error.into()), &[]);
+        });
     }
 
     /// Delivers the replies to `RAFT` commands.
@@ -213,28 +271,7 @@ impl Server {
             completions, slots, ..
         } = self;
         completions.drain(8192, |completion| {
-            let (outcome, reply) = (completion.result, completion.reply);
-            let (index, _, number) = untag(completion.tag);
-            let Some(connection) = connection_of(slots, completion.tag) else {
-                return;
-            };
-            let resp3 = connection.client.resp3;
-            match outcome {
-                // A leader at its limit of uncommitted entries answers `Busy` to the commands of other nodes.
-                Err(
-                    error @ (RequestError::Propose(
-                        ProposeError::NotLeader { .. } | ProposeError::Dropped | ProposeError::Busy,
-                    )
-                    | RequestError::Read(
-                        ReadError::NotLeader { .. } | ReadError::Unconfirmed | ReadError::Busy,
-                    )),
-                ) => connection.refuse(number, error),
-                _ if connection.update_watches(number, outcome.is_ok().then_some(reply)) => {
-                    connection.complete(number, |out| Writer { out, resp3 }.simple("OK"));
-                }
-                _ => connection.complete(number, |out| write_outcome(outcome, reply, out, resp3)),
-            }
-            slots.mark_ready(index);
+            answer(slots, completion.tag, completion.result, completion.reply);
         })
     }
 
@@ -412,7 +449,7 @@ impl Server {
         }
     }
 
-    /// Submits a request to the node. Returns false if it has to wait.
+    /// Submits a read to the node, or gathers a write for it. Returns false if it has to wait.
     fn submit(
         &mut self,
         connection: &mut Connection,
@@ -421,8 +458,18 @@ impl Server {
         is_watch: bool,
     ) -> bool {
         let consistency = is_read.then_some(connection.client.reads);
-        let submitted =
-            self.propose_or_read(index, connection.next_number(), consistency, &self.encoded);
+        let tag = tag(
+            index,
+            self.slots.generation(index),
+            connection.next_number(),
+        );
+        let submitted = self.check_leader(consistency).and_then(|()| match is_read {
+            true => self.propose_or_read(tag, consistency, &self.encoded),
+            false => {
+                self.gathered.push(tag, &self.encoded);
+                Ok(())
+            }
+        });
         match submitted {
             Ok(()) => {
                 self.busy_since = None;
@@ -467,10 +514,9 @@ impl Server {
             let Some((consistency, command)) = connection.refused_command(number) else {
                 continue;
             };
-            if self
-                .propose_or_read(index, number, consistency, command)
-                .is_err()
-            {
+            let tag = tag(index, self.slots.generation(index), number);
+            let submit = |()| self.propose_or_read(tag, consistency, command);
+            if self.check_leader(consistency).and_then(submit).is_err() {
                 self.slots.retry_later(index);
                 return;
             }
@@ -478,13 +524,8 @@ impl Server {
         }
     }
 
-    fn propose_or_read(
-        &self,
-        index: usize,
-        number: u32,
-        consistency: Option<Consistency>,
-        command: &[u8],
-    ) -> Result<(), RequestError> {
+    /// Refuses a request that needs a leader while there is none. `consistency`: that of a read.
+    fn check_leader(&self, consistency: Option<Consistency>) -> Result<(), RequestError> {
         let needs_leader = !matches!(
             consistency,
             Some(Consistency::Stale | Consistency::BoundedStaleness { .. })
@@ -495,16 +536,52 @@ impl Server {
                 None => ProposeError::NotLeader { leader: None }.into(),
             });
         }
-        let (id, tag) = (
-            self.completions.id(),
-            tag(index, self.slots.generation(index), number),
-        );
+        Ok(())
+    }
+
+    fn propose_or_read(
+        &self,
+        tag: u64,
+        consistency: Option<Consistency>,
+        command: &[u8],
+    ) -> Result<(), RequestError> {
+        let id = self.completions.id();
         match consistency {
             Some(consistency) => self.node.read_to(id, tag, command, consistency)?,
             None => self.node.propose_to(id, tag, command)?,
         }
         Ok(())
     }
+}
+
+/// Passes the outcome of a request to its connection.
+fn answer(
+    slots: &mut Slots<Connection>,
+    tag: u64,
+    outcome: Result<Index, RequestError>,
+    reply: &[u8],
+) {
+    let (index, _, number) = untag(tag);
+    let Some(connection) = connection_of(slots, tag) else {
+        return;
+    };
+    let resp3 = connection.client.resp3;
+    match outcome {
+        // A leader at its limit of uncommitted entries answers `Busy` to the commands of other nodes.
+        Err(
+            error @ (RequestError::Propose(
+                ProposeError::NotLeader { .. } | ProposeError::Dropped | ProposeError::Busy,
+            )
+            | RequestError::Read(
+                ReadError::NotLeader { .. } | ReadError::Unconfirmed | ReadError::Busy,
+            )),
+        ) => connection.refuse(number, error),
+        _ if connection.update_watches(number, outcome.is_ok().then_some(reply)) => {
+            connection.complete(number, |out| Writer { out, resp3 }.simple("OK"));
+        }
+        _ => connection.complete(number, |out| write_outcome(outcome, reply, out, resp3)),
+    }
+    slots.mark_ready(index);
 }
 
 /// The connection whose request has this tag; `None` if the client has disconnected.

@@ -6,6 +6,7 @@
 //! 2. The loop polls the sockets. It sleeps there only if it has been idle for a moment.
 //! 3. It accepts new clients.
 //! 4. The service reads, submits and writes once for each connection that is ready, or whose retry is due.
+//! 5. It submits what it has gathered.
 //!
 //! Events are edge-triggered. [`Socket`] and [`Listener`] remember them until a call to the system has used them up.
 
@@ -17,11 +18,14 @@ mod socket;
 mod tests;
 
 use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use mio::{Events, Poll, Token};
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token};
+use ringbuf::{Backoff, Idle, IdleAction};
 
 pub use self::listener::Listener;
 use self::listener::{Acceptor, FIRST_LISTENER};
@@ -31,8 +35,6 @@ pub use self::socket::Socket;
 use crate::clients;
 
 const WAKER: Token = Token(usize::MAX);
-/// After work, the loop keeps polling for this long before it sleeps: waking a sleeping core takes tens of microseconds.
-const SPIN_TIME: Duration = Duration::from_micros(50);
 /// Interval between retries of requests that the node refused.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// Bytes read from a client at once.
@@ -96,15 +98,25 @@ impl EventLoop {
         self.waker.clone()
     }
 
+    /// Makes the loop begin a turn whenever this descriptor becomes readable.
+    ///
+    /// # Errors
+    /// The system refuses to watch it.
+    pub fn watch(&self, descriptor: BorrowedFd<'_>) -> io::Result<()> {
+        let mut source = SourceFd(&descriptor.as_raw_fd());
+        (self.poll.registry()).register(&mut source, WAKER, Interest::READABLE)
+    }
+
     /// Serves clients until `stop` is set or the node fails.
     ///
     /// # Errors
     /// The poll has failed.
     pub fn run<S: Service>(&mut self, service: &mut S, stop: &AtomicBool) -> io::Result<Exit> {
-        let [mut last_work, mut last_retry, mut last_check] = [Instant::now(); 3];
+        let [mut last_retry, mut last_check] = [Instant::now(); 2];
+        let (mut backoff, mut stays_awake) = (Backoff::new(Idle::default()), false);
         loop {
             let delivered = service.deliver();
-            self.poll(service, delivered > 0 || last_work.elapsed() < SPIN_TIME)?;
+            self.poll(service, delivered > 0 || stays_awake)?;
             let now = Instant::now();
             self.turn.now = now;
             let slots = service.slots();
@@ -120,10 +132,12 @@ impl EventLoop {
             work += self.handle_events(slots);
             work += (self.acceptor).accept(service, self.poll.registry(), &mut self.turn.buffer);
             self.serve_ready(service);
+            service.end_turn();
             if service.expects_work(work > 0) || delivered > 0 {
-                last_work = Instant::now();
-            } else if work == 0 {
-                std::thread::yield_now();
+                backoff.reset();
+                stays_awake = true;
+            } else {
+                stays_awake = work == 0 && backoff.idle() == IdleAction::PollAgain;
             }
             if now - last_check >= S::CHECK_INTERVAL {
                 last_check = now;
@@ -138,18 +152,20 @@ impl EventLoop {
         }
     }
 
-    fn poll<S: Service>(&mut self, service: &mut S, is_spinning: bool) -> io::Result<()> {
+    fn poll<S: Service>(&mut self, service: &mut S, stays_awake: bool) -> io::Result<()> {
         let slots = service.slots();
         let mut polled = Ok(());
         self.events.clear();
-        if is_spinning || slots.ready_count() > 0 || self.acceptor.has_work(slots.len()) {
+        if stays_awake || slots.ready_count() > 0 || self.acceptor.has_work(slots.len()) {
             polled = self.poll.poll(&mut self.events, Some(Duration::ZERO));
         } else {
             let timeout = match slots.has_retries() {
                 true => RETRY_INTERVAL,
                 false => S::CHECK_INTERVAL,
             };
-            service.sleep(|| polled = self.poll.poll(&mut self.events, Some(timeout)));
+            service.sleep(timeout, |timeout| {
+                polled = self.poll.poll(&mut self.events, Some(timeout));
+            });
         }
         match polled {
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),

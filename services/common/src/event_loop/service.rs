@@ -24,8 +24,9 @@ pub trait Service {
     /// Passes the node's answers to their connections and [marks those](Slots::mark_ready). Returns the number of answers.
     fn deliver(&mut self) -> usize;
 
-    /// Calls `sleep` unless an answer is available. An answer that arrives later has to call the [`Waker`](super::Waker).
-    fn sleep(&mut self, sleep: impl FnOnce());
+    /// Calls `sleep` with `timeout` or a shorter time, unless an answer is available. An answer that arrives later has to call the
+    /// [`Waker`](super::Waker).
+    fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration));
 
     /// Whether the limits allow a further client from this address.
     fn has_room_for(&self, peer: SocketAddr) -> bool;
@@ -53,7 +54,10 @@ pub trait Service {
     /// Runs after each [`serve`](Self::serve), when all connections are in their slots.
     fn served(&mut self) {}
 
-    /// Whether the turn that ends makes further work likely, so that the loop spins for it.
+    /// Runs after the last [`served`](Self::served) of a turn.
+    fn end_turn(&mut self) {}
+
+    /// Whether the turn that ends makes further work likely, so that the loop stays awake for it.
     fn expects_work(&mut self, has_worked: bool) -> bool {
         has_worked
     }

@@ -65,13 +65,13 @@ impl<const CHECK_MS: u64> Service for Echo<CHECK_MS> {
         self.answers.try_iter().map(deliver).count()
     }
 
-    fn sleep(&mut self, sleep: impl FnOnce()) {
+    fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration)) {
         self.shared.sleeps.fetch_add(1, SeqCst);
         if self.shared.is_held.load(SeqCst) {
             self.shared.is_waiting.store(true, SeqCst);
             until(|| !self.shared.is_held.load(SeqCst));
         }
-        sleep();
+        sleep(timeout);
     }
 
     fn has_room_for(&self, _: SocketAddr) -> bool {

@@ -176,8 +176,8 @@ impl Service for Server {
         count
     }
 
-    fn sleep(&mut self, sleep: impl FnOnce()) {
-        self.completions.sleep(sleep);
+    fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration)) {
+        self.completions.sleep(|| sleep(timeout));
     }
 
     fn has_room_for(&self, peer: SocketAddr) -> bool {
