@@ -1,15 +1,20 @@
 """All systems that are measured, in the order of the table."""
 
-from harness.peers import parts, redis, replicated, ringraft
+from harness.peers import aeron, parts, redis, replicated, ringraft
 
+AERON = aeron.Aeron()
 PEERS = [
     ringraft.Cluster(),
+    ringraft.Cluster(older=True),
+    AERON,
     replicated.OpenRaft(),
     replicated.JRaft(),
     replicated.Etcd(),
     replicated.Dragonboat(),
+    replicated.Hashicorp(),
     replicated.ZooKeeper(),
     ringraft.CounterServer(),
+    ringraft.CounterServer(older=True),
     redis.Redis(),
     ringraft.Ring(),
     *parts.RUST_RINGS,

@@ -6,6 +6,21 @@ A ratio compares medians of the same run. Over 1, ringraft does better than the 
 import statistics
 
 FIGURES = ["ops_per_s", "p50_us", "p99_us", "p999_us", "cpu_s_per_1k_ops"]
+# The share of the offered rate that counts as holding it. The rest allows for the wait for the last answers.
+HELD_SHARE = 0.98
+
+
+def holds(rate, figures):
+    """Whether a system kept up with the offered rate in a round, and answered every operation."""
+    return figures["ops_per_s"] >= HELD_SHARE * rate and not figures.get("failed") and not figures.get("unsent")
+
+
+def brief(case, figures):
+    """The main figures of one measurement, for a line of progress."""
+    text = f"{figures['ops_per_s']:,.0f} {case.unit}"
+    if "p50_us" in figures and "p99_us" in figures:
+        text += f", {figures['p50_us']:,.0f} / {figures['p99_us']:,.0f} µs"
+    return text + (", NOT HELD" if case.rate and not holds(case.rate, figures) else "")
 
 
 def summary(rounds):
@@ -23,7 +38,7 @@ def rows(cases, peers, measured):
     found = []
     for case in cases:
         taking_part = [peer for peer in peers if measured.get((case.key, peer.name))]
-        ours = next((summary(measured[case.key, peer.name]) for peer in taking_part if peer.ours), None)
+        ours = None
         for peer in taking_part:
             rounds = measured[case.key, peer.name]
             row = {
@@ -35,17 +50,26 @@ def rows(cases, peers, measured):
                 "payload": case.payload,
                 "in_flight": case.inflight,
                 "batch": case.batch,
-                "conditions": conditions(peer, rounds),
+                "groups": case.groups,
+                "rate": case.rate,
+                "conditions": conditions(case, peer, rounds),
+                "setting": rounds[-1].get("setting"),
                 "rounds": len(rounds),
                 **summary(rounds),
             }
-            if ours and not peer.ours:
+            if case.rate:
+                row["rounds_held"] = sum(holds(case.rate, each) for each in rounds)
+                row["held"] = 2 * row["rounds_held"] > len(rounds)
+            # Ours comes first in the catalog. The latencies of an overloaded system only measure the length of the run.
+            if peer.ours:
+                ours = row
+            elif ours and ours.get("held", True) and row.get("held", True):
                 row["ratios"] = ratios(ours, row)
             found.append(row)
     return found
 
 
-def conditions(peer, rounds):
+def conditions(case, peer, rounds):
     """The conditions of the peer's figures, completed with the facts that its driver reported."""
     facts = {name: value for name, value in rounds[-1].items() if isinstance(value, str)}
     failed = sum(each.get("failed", 0) for each in rounds)
@@ -53,7 +77,15 @@ def conditions(peer, rounds):
     if failed:
         # Failures count neither in the rate nor in the latencies. Unreported, they would make a peer look too fast.
         reason = next((each["failure"] for each in rounds if each.get("failure")), "reason not reported")
-        text += f"; {failed:,} operations FAILED and were retried: {reason}"
+        text += f"; {failed:,} operations FAILED{'' if case.rate else ' and were retried'}: {reason}"
+    if unsent := sum(each.get("unsent", 0) for each in rounds):
+        text += f"; {unsent:,} operations were NEVER SENT"
+    if changes := sum(each.get("leader_changes", 0) for each in rounds):
+        text += f"; {changes:,} changes of leader"
+    if compile_ms := [each["compile_ms"] for each in rounds if "compile_ms" in each]:
+        text += f"; its compilers ran for {statistics.median(compile_ms):,.0f} ms of a round"
+    if errors := [each for each in rounds if each.get("errors")]:
+        text += f"; it logged {sum(each['errors'] for each in errors):,} errors or warnings: {errors[-1]['error']}"
     return text
 
 
@@ -91,13 +123,21 @@ def table(found):
         cells = [
             row["peer"],
             _spread(row["ops_per_s"]),
-            " / ".join(_time(row.get(figure)) for figure in ("p50_us", "p99_us", "p999_us")),
+            _latencies(row),
             _plain(row.get("cpu_s_per_1k_ops")),
             *(_ratio(times.get(name), row["ours"]) for name in ("per_second", "per_cpu_second", "p50")),
             row["conditions"],
         ]
         lines.append("| " + " | ".join(cells) + " |")
     return "\n".join(lines).strip()
+
+
+def _latencies(row):
+    text = " / ".join(_time(row.get(figure)) for figure in ("p50_us", "p99_us", "p999_us"))
+    if not row["rate"] or row["rounds_held"] == row["rounds"]:
+        return text
+    missed = f"rate NOT HELD in {row['rounds'] - row['rounds_held']} of {row['rounds']} rounds"
+    return f"{text} ({missed})" if row["held"] else missed
 
 
 def _count(value):

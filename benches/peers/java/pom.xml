@@ -8,6 +8,7 @@
   <!-- One module per peer, because their libraries need different versions of the same dependencies. -->
   <modules>
     <module>load</module>
+    <module>aeron</module>
     <module>jraft</module>
     <module>zookeeper</module>
     <module>disruptor</module>

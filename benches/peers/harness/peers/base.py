@@ -1,7 +1,8 @@
 """The interface of a peer, and the cases in which peers are compared."""
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from typing import Optional
 
 from harness import tools
 from harness.processes import Failed, tail
@@ -19,9 +20,21 @@ class Case:
     inflight: int = 1
     # Operations that a client sends at once, or entries per batch.
     batch: int = 1
+    # Operations per second of an open loop, in which `inflight` is a limit. 0 is a closed loop.
+    rate: int = 0
+    # Raft groups, over which the operations in flight are spread.
+    groups: int = 1
+    # A flag of ringraft's `load`, without its dashes. Other systems run the plain case.
+    variant: str = ""
+    # Seconds before the measured window. It is set for each peer.
+    warm_up: float = field(default=0, compare=False)
+
+    def plain(self):
+        """The case without its variant."""
+        return replicated(self.payload, self.inflight) if self.variant else self
 
 
-def _replicated(payload, inflight):
+def replicated(payload, inflight):
     size = f"{payload} B" if payload < 1024 else f"{payload >> 10} KiB"
     return Case(
         f"replicated-{payload}-{inflight}",
@@ -29,6 +42,16 @@ def _replicated(payload, inflight):
         payload=payload,
         inflight=inflight,
     )
+
+
+def _variant(inflight, variant, title):
+    plain = replicated(16, inflight)
+    return replace(plain, key=f"{plain.key}-{variant}", title=f"{plain.title}, ringraft {title}", variant=variant)
+
+
+def at_rate(rate):
+    """The case with an open loop at this rate."""
+    return Case(f"rate-{rate}", f"Replicated, three nodes: 16 B, {rate:,} offered per second", inflight=16384, rate=rate)
 
 
 def _server(inflight, batch):
@@ -41,7 +64,16 @@ def _server(inflight, batch):
     )
 
 
-REPLICATED = [_replicated(*shape) for shape in [(16, 1), (16, 64), (16, 1024), (16, 4096), (4096, 64)]]
+REPLICATED = [
+    replicated(16, 1),
+    _variant(1, "driven", "without hand-overs"),
+    *(replicated(16, inflight) for inflight in (64, 1024, 4096, 16384)),
+    _variant(16384, "single-calls", "with one call per command"),
+    replicated(4096, 64),
+    at_rate(100_000),
+    at_rate(600_000),
+]
+GROUPS = [Case("groups-64-64", "64 groups on three hosts: 16 B, 64 in flight in each", inflight=64 * 64, groups=64)]
 SERVER = [_server(*shape) for shape in [(1, 1), (64, 1), (64, 16), (5000, 1)]]
 RINGS = [
     Case(f"ring-{burst}", f"Ring of 1024 slots of 8 B, one writer, one reader, both spin: bursts of {burst}", "slots/s", 8, batch=burst)
@@ -51,7 +83,7 @@ LOGS = [
     Case(f"log-{batch}", f"Log, one thread, each batch durable: {batch} entries of 16 B", "entries/s", 16, batch=batch)
     for batch in (1, 64)
 ]
-CASES = REPLICATED + SERVER + RINGS + LOGS
+CASES = REPLICATED + GROUPS + SERVER + RINGS + LOGS
 
 
 class Peer:
@@ -65,6 +97,12 @@ class Peer:
     # The conditions shown beside its figures. Its driver provides `{version}`.
     conditions = ""
     ours = False
+    # Seconds of load before the measured window, or None if `--warm-up` does not apply to it.
+    warm_up: Optional[int] = None
+
+    def supports(self, case):
+        """Whether it takes part in a case. A peer with an open loop takes any rate."""
+        return any(each.rate for each in self.cases) if case.rate else case in self.cases
 
     def tool_missing(self):
         """Returns why it cannot run on this machine and how to install it, or None if its tools are installed."""
@@ -76,6 +114,13 @@ class Peer:
 
     def install(self):
         """Downloads and builds its driver. Raises `NotBuilt` if that fails."""
+
+    def tune(self, cases, data, say):
+        """Chooses its settings for the cases, with trials below `data`. Returns lines for the report."""
+        return []
+
+    def close(self):
+        """Stops the processes that it keeps between measurements."""
 
     def measure(self, case, seconds, processes):
         """Runs one case in `processes.directory` and returns the figures."""
@@ -128,7 +173,7 @@ class JavaPeer(Peer):
 
     def tool_missing(self):
         absent = tools.missing("java", "mvn")
-        return f"no {absent}: install a JDK (11 or newer) and Maven" if absent else None
+        return f"no {absent}: install a JDK (17 or newer) and Maven" if absent else None
 
     def is_built(self):
         return tools.is_built("java", self.module)
@@ -143,7 +188,12 @@ class JavaPeer(Peer):
 
 def shape(case, seconds):
     """The options that every driver of a replicated system accepts."""
-    return ["--inflight", case.inflight, "--payload", case.payload, "--seconds", seconds]
+    options = ["--inflight", case.inflight, "--payload", case.payload, "--seconds", seconds]
+    if case.rate:
+        options += ["--rate", case.rate]
+    if case.groups > 1:
+        options += ["--groups", case.groups]
+    return options
 
 
 def last_json(text):

@@ -10,6 +10,12 @@ from harness.processes import ask, free_ports
 SPARE_SECONDS = 90
 
 
+def _drive(argv, case, seconds, processes):
+    """Runs a driver with the load of a case, and returns its report."""
+    argv = [*argv, *base.shape(case, seconds), "--warm", case.warm_up]
+    return base.last_json(processes.run(argv, case.warm_up + seconds + SPARE_SECONDS))
+
+
 class OpenRaft(base.RustPeer):
     """openraft with a log in memory and function calls for a network, as in its own benchmark."""
 
@@ -18,10 +24,11 @@ class OpenRaft(base.RustPeer):
     package = "openraft-driver"
     cases = base.REPLICATED
     conditions = "{version}; NOT durable, NO network: memory store, function calls; one process; one task per write in flight"
+    warm_up = 1
 
     def measure(self, case, seconds, processes):
-        argv = [tools.rust_driver("openraft-driver"), *base.shape(case, seconds)]
-        return base.last_json(processes.run(argv, seconds + SPARE_SECONDS))
+        argv = [tools.rust_driver("openraft-driver")]
+        return _drive(argv, case, seconds, processes)
 
 
 class JRaft(base.JavaPeer):
@@ -31,11 +38,12 @@ class JRaft(base.JavaPeer):
     name = "SOFAJRaft"
     module = "jraft"
     cases = base.REPLICATED
-    conditions = "{version}; three nodes and the load in one JVM, loopback; default options: RocksDB log, sync on; 20 s warm-up"
+    conditions = "{version}; three nodes and the load in one JVM, loopback; default options: RocksDB log, sync on; {warm_up} s warm-up"
+    warm_up = 20
 
     def measure(self, case, seconds, processes):
-        argv = self.java("JRaft", "--data", processes.directory, *base.shape(case, seconds))
-        return base.last_json(processes.run(argv, seconds + SPARE_SECONDS))
+        argv = self.java("JRaft", "--data", processes.directory)
+        return _drive(argv, case, seconds, processes)
 
 
 class Etcd(base.GoPeer):
@@ -45,7 +53,8 @@ class Etcd(base.GoPeer):
     name = "etcd"
     program = "etcd"
     cases = base.REPLICATED
-    conditions = "{version}; three processes and a client, loopback; put on the leader; default options: fsync on; 2 s warm-up"
+    conditions = "{version}; three processes and a client, loopback; put on the leader; default options: fsync on; {warm_up} s warm-up"
+    warm_up = 2
 
     def tool_missing(self):
         if tools.missing("etcd"):
@@ -72,7 +81,7 @@ class Etcd(base.GoPeer):
             processes.start(f"etcd-{i}", ["etcd", *(f"--{name}={value}" for name, value in options.items())])
         endpoints = ",".join(client.removeprefix("http://") for client in clients)
         argv = [tools.go_driver("etcd"), "--endpoints", endpoints, "--cpu-of", processes.pids()]
-        report = base.last_json(processes.run([*argv, *base.shape(case, seconds)], seconds + SPARE_SECONDS))
+        report = _drive(argv, case, seconds, processes)
         processes.check()
         return report
 
@@ -83,12 +92,28 @@ class Dragonboat(base.GoPeer):
     key = "dragonboat"
     name = "dragonboat"
     program = "dragonboat"
-    cases = base.REPLICATED
-    conditions = "{version}; three NodeHosts and the load in one process, loopback; default options: pebble log, sync on; 2 s warm-up"
+    cases = base.REPLICATED + base.GROUPS
+    conditions = "{version}; three NodeHosts and the load in one process, loopback; default options: pebble log, sync on; {warm_up} s warm-up"
+    warm_up = 2
 
     def measure(self, case, seconds, processes):
-        argv = [tools.go_driver("dragonboat"), "--data", processes.directory, *base.shape(case, seconds)]
-        return base.last_json(processes.run(argv, seconds + SPARE_SECONDS))
+        argv = [tools.go_driver("dragonboat"), "--data", processes.directory]
+        return _drive(argv, case, seconds, processes)
+
+
+class Hashicorp(base.GoPeer):
+    """hashicorp/raft with raft-wal: three nodes in one process."""
+
+    key = "hashicorp"
+    name = "hashicorp/raft"
+    program = "hashicorp"
+    cases = base.REPLICATED
+    conditions = "{version}; three nodes and the load in one process, loopback; sync on; batches of up to 1,024, a log cache; {warm_up} s warm-up"
+    warm_up = 2
+
+    def measure(self, case, seconds, processes):
+        argv = [tools.go_driver("hashicorp"), "--data", processes.directory]
+        return _drive(argv, case, seconds, processes)
 
 
 class ZooKeeper(base.JavaPeer):
@@ -98,7 +123,8 @@ class ZooKeeper(base.JavaPeer):
     name = "ZooKeeper"
     module = "zookeeper"
     cases = base.REPLICATED
-    conditions = "{version}; three JVMs and a client, loopback; setData on the leader, a session for 64 in flight, at most 16; default options: forceSync on; 20 s warm-up"
+    conditions = "{version}; three JVMs and a client, loopback; setData on the leader, a session for 64 in flight, at most 16; default options: forceSync on; {warm_up} s warm-up"
+    warm_up = 20
 
     def measure(self, case, seconds, processes):
         clients = free_ports(9)
@@ -133,7 +159,7 @@ class ZooKeeper(base.JavaPeer):
 
         port = processes.wait_for("leader", leader, 60)
         argv = self.java("ZooKeeperLoad", "--server", f"127.0.0.1:{port}", "--cpu-of", processes.pids())
-        report = base.last_json(processes.run([*argv, *base.shape(case, seconds)], seconds + SPARE_SECONDS))
+        report = _drive(argv, case, seconds, processes)
         report["version"] = report["version"].split("-")[0]
         processes.check()
         return report

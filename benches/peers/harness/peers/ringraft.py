@@ -1,5 +1,10 @@
 """This project: its cluster in one process, its server for Redis clients, its ring, its log."""
 
+import functools
+import os
+import re
+import subprocess
+
 from harness import tools
 from harness.peers import base
 from harness.peers.redis import benchmark
@@ -9,37 +14,73 @@ from harness.processes import ask, free_ports
 SPARE_SECONDS = 60
 
 
-class Cluster(base.Peer):
-    """Three durable nodes and the load in one process."""
+class Example(base.Peer):
+    """An example program of this tree, or of an older build, which is compared like another system."""
 
     key = "ringraft"
-    name = "ringraft"
-    cases = base.REPLICATED
-    conditions = "three nodes and the load in one process, flush on ({flush_backend}), default options, 20 s warm-up"
+    example = ""
     ours = True
+    # The directory of a prebuilt program, or None for the one that Cargo builds.
+    binaries = None
+
+    def __init__(self, older=False):
+        if older:
+            self.key, self.name, self.ours = "older", f"{self.name}, older build", False
+
+    @property
+    def path(self):
+        """The path of the program."""
+        return os.path.join(self.binaries, self.example) if self.binaries else tools.own_example(self.example)
 
     def tool_missing(self):
+        if self.binaries:
+            return None if os.access(self.path, os.X_OK) else f"no program {self.path}"
         return "no cargo: install Rust" if tools.missing("cargo") else None
 
+
+class Cluster(Example):
+    """Three durable nodes and the load in one process."""
+
+    name = "ringraft"
+    example = "load"
+    cases = base.REPLICATED + base.GROUPS
+    conditions = "three nodes and the load in one process, flush on ({flush_backend}), {options}, {warm_up} s warm-up"
+    # The warm-up covers the second snapshot, after which the log reuses its segments.
+    warm_up = 20
+
+    def supports(self, case):
+        """A prebuilt program may lack the flags of a case."""
+        if not super().supports(case):
+            return False
+        needed = {option for option in self._options(case, 1) if str(option).startswith("--")}
+        return not self.binaries or self.tool_missing() is not None or needed <= self._flags
+
     def measure(self, case, seconds, processes):
-        # The warm-up covers the second snapshot, after which the log reuses its segments.
-        argv = [tools.own_example("load"), "--json", "--warm-up", "20", "--data", processes.directory]
-        argv += base.shape(case, seconds)
-        return base.last_json(processes.run(argv, seconds + SPARE_SECONDS))
+        argv = [self.path, "--json", "--warm-up", case.warm_up, "--data", processes.directory]
+        argv += self._options(case, seconds)
+        report = base.last_json(processes.run(argv, case.warm_up + seconds + SPARE_SECONDS))
+        return {**report, "options": f"--{case.variant}" if case.variant else "default options"}
+
+    def _options(self, case, seconds):
+        return base.shape(case, seconds) + ([f"--{case.variant}"] if case.variant else [])
+
+    @functools.cached_property
+    def _flags(self):
+        usage = subprocess.run([self.path, "--help"], capture_output=True, text=True, timeout=60, check=False).stdout
+        return set(re.findall(r"^ +(?:-\w, )?(--[\w-]+)", usage, re.MULTILINE))
 
 
-class CounterServer(base.Peer):
+class CounterServer(Example):
     """Three counter servers. The benchmark sends to the leader."""
 
-    key = "ringraft"
     name = "ringraft counter server"
+    example = "counter"
     cases = base.SERVER
     conditions = "replicated: three processes on this machine, requests to the leader; flush on; default options"
-    ours = True
 
     def tool_missing(self):
-        if tools.missing("cargo"):
-            return "no cargo: install Rust"
+        if reason := super().tool_missing():
+            return reason
         return "no redis-benchmark: Debian's redis-tools" if tools.missing("redis-benchmark") else None
 
     def measure(self, case, seconds, processes):
@@ -52,7 +93,7 @@ class CounterServer(base.Peer):
             data = f"{processes.directory}/node-{id}"
             processes.start(
                 f"counter-{id}",
-                [tools.own_example("counter"), "serve", "--id", id, "--data", data, "--members", members],
+                [self.path, "serve", "--id", id, "--data", data, "--members", members],
             )
 
         def leader():

@@ -5,6 +5,7 @@
 //! settings. Nothing is durable and nothing crosses a socket, so only openraft itself is measured.
 
 mod network;
+mod rate;
 mod store;
 
 use std::collections::BTreeSet;
@@ -30,7 +31,15 @@ struct Args {
     payload: usize,
     #[arg(long, default_value_t = 5)]
     seconds: u64,
+    /// Length of the warm-up in seconds.
+    #[arg(long, default_value_t = 1)]
+    warm: u64,
+    /// Writes per second, as an open loop with at most `--inflight` in flight. 0 is a closed loop.
+    #[arg(long, default_value_t = 0)]
+    rate: u64,
 }
+
+const VERSION: &str = "0.10.0-alpha.37";
 
 const WARMING: u8 = 0;
 const MEASURING: u8 = 1;
@@ -49,6 +58,9 @@ fn main() -> Result<(), Error> {
 async fn run(args: Args) -> Result<(), Error> {
     let leader = start().await?;
     let command: Arc<[u8]> = vec![0x5a; args.payload].into();
+    if args.rate > 0 {
+        return tokio::task::block_in_place(|| rate::run(&args, leader, Command(command)));
+    }
     let phase = Arc::new(AtomicU8::new(WARMING));
     let tasks: Vec<_> = (0..args.inflight)
         .map(|_| {
@@ -56,7 +68,7 @@ async fn run(args: Args) -> Result<(), Error> {
             tokio::spawn(write(leader, command, Arc::clone(&phase)))
         })
         .collect();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    tokio::time::sleep(Duration::from_secs(args.warm)).await;
     let cpu = cpu_seconds();
     let start = Instant::now();
     phase.store(MEASURING, Ordering::Relaxed);
@@ -77,7 +89,7 @@ async fn run(args: Args) -> Result<(), Error> {
             "p99_us": latency.value_at_quantile(0.99),
             "p999_us": latency.value_at_quantile(0.999),
             "cpu_s_per_1k_ops": cpu / done * 1e3,
-            "version": "0.10.0-alpha.37",
+            "version": VERSION,
         })
     );
     Ok(())

@@ -9,6 +9,7 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
@@ -21,12 +22,19 @@ import org.HdrHistogram.ConcurrentHistogram;
  * <p>One thread starts the operations; their completions may come from any thread. An operation
  * counts if it ends within the measured window and succeeds. CPU time is that of this process and
  * of those named by {@code --cpu-of}, from the start to the end of the window.
+ *
+ * <p>With {@code --rate} the loop is open: operations start at that rate, with at most {@code
+ * --inflight} in flight. Each counts if it is planned within the window, from its planned start.
  */
 public final class Load {
+    /** How long after the end of the window an overdue operation may still start. */
+    private static final long GRACE_NS = 1_000_000_000L;
+
     public final int inflight;
     public final int payload;
     public final double seconds;
     public final double warm;
+    private final long rate;
     private final Map<String, String> options = new HashMap<>();
     private final List<Long> cpuOf = new ArrayList<>();
 
@@ -46,6 +54,10 @@ public final class Load {
         }
         inflight = Integer.parseInt(options.getOrDefault("inflight", "1"));
         payload = Integer.parseInt(options.getOrDefault("payload", "16"));
+        rate = Long.parseLong(options.getOrDefault("rate", "0"));
+        if (rate < 0) {
+            throw new IllegalArgumentException("--rate must not be negative");
+        }
         seconds = Double.parseDouble(options.getOrDefault("seconds", "5"));
         // A virtual machine compiles at run time. If nodes and load share two cores, 5 s are not
         // enough: ZooKeeper was 2.6 times as fast after 25 s.
@@ -68,28 +80,40 @@ public final class Load {
 
     /** An operation in flight. */
     public final class Operation {
-        private final long since = System.nanoTime();
+        private final long since;
+        private final boolean plannedInWindow;
+
+        private Operation(long since, boolean plannedInWindow) {
+            this.since = since;
+            this.plannedInWindow = plannedInWindow;
+        }
 
         public void succeeded() {
-            if (measuring) {
+            if (measuring || plannedInWindow) {
                 latency.recordValue(System.nanoTime() - since);
             }
             free.release();
         }
 
         public void failed() {
-            failed.incrementAndGet();
+            if (rate == 0 || plannedInWindow) {
+                failed.incrementAndGet();
+            }
             free.release();
         }
     }
 
     /** Calls {@code start} with a new operation while fewer than {@code inflight} are in flight. */
     public void run(String version, Consumer<Operation> start) throws Exception {
+        if (rate > 0) {
+            runAtRate(version, start);
+            return;
+        }
         Thread window = new Thread(() -> window(version));
         window.start();
         while (!stopping) {
             free.acquire();
-            start.accept(new Operation());
+            start.accept(new Operation(System.nanoTime(), false));
         }
         free.acquire(inflight);
         window.join();
@@ -103,6 +127,36 @@ public final class Load {
         });
     }
 
+    private void runAtRate(String version, Consumer<Operation> start) throws InterruptedException {
+        // The window has its own schedule, so it inherits no overdue operations from the warm-up.
+        offer(warm, false, start);
+        double cpu = cpuSeconds();
+        long begun = System.nanoTime();
+        long unsent = offer(seconds, true, start);
+        free.acquire(inflight);
+        double took = Math.max((System.nanoTime() - begun) / 1e9, seconds);
+        report(version, took, cpuSeconds() - cpu, unsent);
+    }
+
+    /** Starts each operation of a period when it is due. Returns the number of those that never started. */
+    private long offer(double length, boolean measured, Consumer<Operation> start) throws InterruptedException {
+        long begun = System.nanoTime();
+        long limit = begun + (long) (length * 1e9) + (measured ? GRACE_NS : 0);
+        long count = (long) (length * rate);
+        for (long i = 0; i < count; i++) {
+            long planned = begun + (long) (i * 1e9 / rate);
+            long now;
+            while ((now = System.nanoTime()) < planned) {
+                LockSupport.parkNanos(planned - now);
+            }
+            if (now > limit || !free.tryAcquire(limit - now, TimeUnit.NANOSECONDS)) {
+                return count - i;
+            }
+            start.accept(new Operation(planned, measured));
+        }
+        return 0;
+    }
+
     private void window(String version) {
         sleep(warm);
         failed.set(0);
@@ -114,6 +168,10 @@ public final class Load {
         double took = (System.nanoTime() - start) / 1e9;
         cpu = cpuSeconds() - cpu;
         stopping = true;
+        report(version, took, cpu, 0);
+    }
+
+    private void report(String version, double took, double cpu, long unsent) {
         long done = latency.getTotalCount();
         if (done == 0) {
             System.err.println("no operation succeeded; " + failed.get() + " failed");
@@ -122,13 +180,16 @@ public final class Load {
         System.out.printf(
                 Locale.ROOT,
                 "{\"ops_per_s\": %.1f, \"p50_us\": %.1f, \"p99_us\": %.1f, \"p999_us\": %.1f, "
-                        + "\"cpu_s_per_1k_ops\": %.6f, \"failed\": %d, \"version\": \"%s\"}%n",
+                        + "\"cpu_s_per_1k_ops\": %.6f, \"failed\": %d, \"rate\": %d, \"unsent\": %d, "
+                        + "\"version\": \"%s\"}%n",
                 done / took,
                 latency.getValueAtPercentile(50) / 1e3,
                 latency.getValueAtPercentile(99) / 1e3,
                 latency.getValueAtPercentile(99.9) / 1e3,
                 cpu / done * 1e3,
                 failed.get(),
+                rate,
+                unsent,
                 version);
     }
 

@@ -1,0 +1,166 @@
+"""Aeron Cluster with `fdatasync`, and with the best of several settings for each case.
+
+One JVM runs all measurements, each on a new cluster. So its code is compiled before the first round,
+and a round needs only a short warm-up. Between its turns the JVM waits for input and runs no agent.
+"""
+
+from __future__ import annotations
+
+import json
+import select
+import subprocess
+import tempfile
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from harness import report
+from harness.peers import base
+from harness.processes import Failed, Processes, tail
+
+Figures = dict[str, Any]
+
+THREADS = ("shared", "packed", "inline")
+IDLE_STRATEGIES = ("yield", "backoff", "park", "spin")
+# Spinning needs a core for each of up to 13 threads, so it is tried only on request.
+CANDIDATES = [f"{threads}-{idle}" for threads in THREADS for idle in ("yield", "backoff")]
+# As in Aeron's own benchmarks, with a smaller heap.
+JVM_FLAGS = [
+    "--add-opens=java.base/jdk.internal.misc=ALL-UNNAMED",
+    "--add-opens=java.base/java.util.zip=ALL-UNNAMED",
+    "-XX:+UnlockExperimentalVMOptions",
+    "-XX:+TrustFinalNonStaticFields",
+    "-XX:+UseParallelGC",
+    "-XX:+AlwaysPreTouch",
+    "-Xms1g",
+    "-Xmx1g",
+    "-Djava.net.preferIPv4Stack=true",
+    "-Dagrona.disable.bounds.checks=true",
+    "-Daeron.pre.touch.mapped.memory=true",
+]
+JVM_WARM_UP_SECONDS = 20
+TRIAL_WARM_UP_SECONDS = 0.5
+TRIAL_SECONDS = 1.5
+# Time beyond warm-up and window, for start and stop.
+SPARE_SECONDS = 120
+
+
+def is_setting(name: str) -> bool:
+    """Whether a name has the form THREADS-IDLE."""
+    threads, _, idle = name.partition("-")
+    return threads in THREADS and idle in IDLE_STRATEGIES
+
+
+def cost(case: base.Case, figures: Figures) -> tuple[bool, float]:
+    """Ranks a trial by the figure that its case is about. The lowest cost is the best."""
+    if case.rate and report.holds(case.rate, figures):
+        return False, figures["p99_us"]
+    if case.inflight == 1:
+        return False, figures["p50_us"]
+    return True, -figures["ops_per_s"]
+
+
+class Jvm:
+    """The driver's process. It measures once for each line of input, and exits when its input ends."""
+
+    def __init__(self, argv: list[str]) -> None:
+        pipe = subprocess.PIPE
+        self.process = subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, bufsize=0)
+
+    def measure(self, case: base.Case, setting: str, seconds: float, directory: str) -> Figures:
+        """Measures a new cluster. After a failure, the process is gone."""
+        assert self.process.stdin and self.process.stdout
+        threads, idle = setting.split("-")
+        options = ["--data", directory, "--sync", 1, "--threads", threads, "--idle", idle]
+        options += [*base.shape(case, seconds), "--warm", case.warm_up]
+        self.process.stdin.write(("\t".join(map(str, options)) + "\n").encode())
+        limit = case.warm_up + seconds + SPARE_SECONDS
+        output = ""
+        while select.select([self.process.stdout], [], [], limit)[0]:
+            line = self.process.stdout.readline()
+            if line.startswith(b"{"):
+                figures: Figures = json.loads(line)
+                return {**figures, "error": tail(output, 1)}
+            if not line:
+                break
+            output += line.decode(errors="replace")
+        self.stop()
+        raise Failed(f"its driver printed no report: {tail(output)}")
+
+    def stop(self) -> None:
+        """Stops the process, which removes its buffers from shared memory."""
+        self.process.terminate()
+        try:
+            self.process.wait(10)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+            self.process.wait()
+
+
+class Aeron(base.JavaPeer):
+    """Aeron Cluster: three members in one JVM."""
+
+    key = "aeron"
+    name = "Aeron Cluster"
+    module = "aeron"
+    cases = base.REPLICATED
+    warm_up = 2
+    conditions = (
+        "{version}; three members and the load in one JVM, UDP on loopback; file sync level 1, no checksums; "
+        "{setting}, {origin}; {warm_up} s warm-up in a warm JVM"
+    )
+
+    def __init__(self) -> None:
+        self.candidates = CANDIDATES
+        self.jvm_warm_up = JVM_WARM_UP_SECONDS
+        self.chosen: dict[str, str] = {}
+        self.jvm: Jvm | None = None
+
+    def tune(self, cases: list[base.Case], data: str, say: Callable[[str], None]) -> list[str]:
+        """Tries each candidate in each case, and keeps the best. Returns a line about each case."""
+        if len(self.candidates) == 1:
+            return []
+        lines = []
+        for case in cases:
+            costs, results = {}, []
+            for setting in self.candidates:
+                try:
+                    with tempfile.TemporaryDirectory(prefix="peers-", dir=data) as directory:
+                        trial = replace(case, warm_up=TRIAL_WARM_UP_SECONDS)
+                        figures = self._warm_jvm(data).measure(trial, setting, TRIAL_SECONDS, directory)
+                    costs[setting] = cost(case, figures)
+                    results.append(f"{setting} {report.brief(case, figures)}")
+                except (Failed, OSError) as error:
+                    results.append(f"{setting} FAILED: {error}")
+                say(f"tuning  {case.key}  {self.name}: {results[-1]}")
+            if costs:
+                self.chosen[case.key] = min(costs, key=costs.__getitem__)
+            lines.append(f"{case.key}, {self.name}: {'; '.join(results)}")
+        return lines
+
+    def measure(self, case: base.Case, seconds: float, processes: Processes) -> Figures:
+        count = len(self.candidates)
+        setting = self.chosen.get(case.key) if count > 1 else self.candidates[0]
+        if setting is None:
+            raise Failed("all its settings failed in the tuning pass")
+        figures = self._warm_jvm(processes.directory).measure(case, setting, seconds, processes.directory)
+        origin = f"the best of {count} settings" if count > 1 else "as requested"
+        return {**figures, "setting": setting, "origin": origin}
+
+    def close(self) -> None:
+        if self.jvm:
+            self.jvm.stop()
+            self.jvm = None
+
+    def _warm_jvm(self, data: str) -> Jvm:
+        """Returns the JVM. A new one first runs each kind of load, so that all paths are compiled."""
+        if self.jvm and self.jvm.process.poll() is None:
+            return self.jvm
+        self.jvm = Jvm(self.java("AeronLoad", flags=JVM_FLAGS))
+        loads = [base.replicated(16, 16384), base.at_rate(100_000), base.replicated(16, 1)]
+        for turn, case in enumerate(loads if self.jvm_warm_up else []):
+            # The first, a middle and the last candidate.
+            setting = self.candidates[turn * (len(self.candidates) - 1) // (len(loads) - 1)]
+            with tempfile.TemporaryDirectory(prefix="peers-", dir=data) as directory:
+                self.jvm.measure(case, setting, self.jvm_warm_up / len(loads), directory)
+        return self.jvm

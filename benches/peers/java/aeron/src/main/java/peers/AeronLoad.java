@@ -1,0 +1,52 @@
+package peers;
+
+import java.io.BufferedReader;
+import java.io.File;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import org.agrona.IoUtil;
+
+/**
+ * Puts a new Aeron Cluster in this process under load, and prints one JSON object. {@link Options} lists the arguments.
+ *
+ * <p>Without arguments, it does so for each line of its standard input, which has the arguments with tabs between them.
+ * The compiled code then serves all measurements, and nothing runs between them.
+ */
+public final class AeronLoad {
+    public static void main(String[] args) throws Exception {
+        // Aeron's buffers between threads belong in memory. Only the archive is on the disk.
+        File memory = Files.createTempDirectory(Path.of("/dev/shm"), "aeron-peer-").toFile();
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> IoUtil.delete(memory, true)));
+        try {
+            if (args.length > 0) {
+                measure(new Options(args), memory);
+            } else {
+                BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+                for (String line; (line = input.readLine()) != null; ) {
+                    measure(new Options(line.split("\t")), memory);
+                }
+            }
+        } catch (Throwable error) {
+            System.err.println(error);
+            System.exit(1);
+        }
+        System.exit(0);
+    }
+
+    private static void measure(Options options, File memory) throws Exception {
+        File buffers = new File(memory, "cluster");
+        Members members = new Members(options, buffers);
+        Client client = new Client(options, members);
+        // The garbage of the start is not collected during the measurement.
+        System.gc();
+        members.beginLoad();
+        String report = client.measure();
+        members.endLoad();
+        client.close();
+        members.close();
+        IoUtil.delete(buffers, false);
+        System.out.println(report);
+    }
+}
