@@ -11,8 +11,8 @@ HELD_SHARE = 0.98
 
 
 def holds(rate, figures):
-    """Whether a system kept up with the offered rate in a round, and answered every operation."""
-    return figures["ops_per_s"] >= HELD_SHARE * rate and not figures.get("failed") and not figures.get("unsent")
+    """Whether a system kept up with the offered rate in a round, and no operation failed. Unsent ones lower the rate."""
+    return figures["ops_per_s"] >= HELD_SHARE * rate and not figures.get("failed")
 
 
 def brief(case, figures):

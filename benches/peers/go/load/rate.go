@@ -56,18 +56,13 @@ func runAtRate(options *Options, facts map[string]any, op func(worker int) error
 	cpu = cpuSeconds(options.CPUOf) - cpu
 
 	done := float64(outcomes.latency.TotalCount())
-	if done == 0 {
-		Fail("no operation succeeded; %d failed, last error: %s", outcomes.failed, outcomes.failure)
-	}
-	report := map[string]any{
-		"rate":             options.Rate,
-		"ops_per_s":        done / took,
-		"p50_us":           outcomes.latency.ValueAtQuantile(50),
-		"p99_us":           outcomes.latency.ValueAtQuantile(99),
-		"p999_us":          outcomes.latency.ValueAtQuantile(99.9),
-		"cpu_s_per_1k_ops": cpu / done * 1e3,
-		"failed":           outcomes.failed,
-		"unsent":           unsent,
+	report := map[string]any{"rate": options.Rate, "ops_per_s": done / took, "failed": outcomes.failed, "unsent": unsent}
+	// An overloaded system may answer nothing, which is a result too.
+	if done > 0 {
+		report["p50_us"] = outcomes.latency.ValueAtQuantile(50)
+		report["p99_us"] = outcomes.latency.ValueAtQuantile(99)
+		report["p999_us"] = outcomes.latency.ValueAtQuantile(99.9)
+		report["cpu_s_per_1k_ops"] = cpu / done * 1e3
 	}
 	if outcomes.failed > 0 {
 		report["failure"] = outcomes.failure

@@ -173,6 +173,17 @@ public final class Load {
 
     private void report(String version, double took, double cpu, long unsent) {
         long done = latency.getTotalCount();
+        if (done == 0 && rate > 0) {
+            // An overloaded system may answer nothing, which is a result too.
+            System.out.printf(
+                    Locale.ROOT,
+                    "{\"ops_per_s\": 0, \"failed\": %d, \"rate\": %d, \"unsent\": %d, \"version\": \"%s\"}%n",
+                    failed.get(),
+                    rate,
+                    unsent,
+                    version);
+            return;
+        }
         if (done == 0) {
             System.err.println("no operation succeeded; " + failed.get() + " failed");
             System.exit(1);
