@@ -58,10 +58,10 @@ def main() -> None:
         results = json.loads(text)
         print(report.table(results["rows"]))
         args.svg.write_text(chart.draw(results), encoding="utf-8")
+    except (json.JSONDecodeError, KeyError, TypeError):
+        sys.exit(f"plot: {args.results or 'the output of the harness'} has no results of `run --json`")
     except (OSError, ValueError) as error:
         sys.exit(f"plot: {error}")
-    except (KeyError, TypeError):
-        sys.exit("plot: these are not the results of `run --json`")
     gaps = [f"{name}: {reason}" for name, reason in results["absent"].items()] + results["failures"]
     if gaps:
         sys.exit(f"plot: {args.svg} is incomplete: {'; '.join(gaps)}")

@@ -60,7 +60,7 @@ def draw(results: dict[str, Any]) -> str:
         parts += _frame(figure.removesuffix("_us"), x, y, rates, ticks)
         for number, points in enumerate(series):
             parts += _curve(number, points, figure, x, y)
-    notes = [line for note in _notes(results, rows) for line in textwrap.wrap(note, 135)]
+    notes = [line for note in _notes(results, rows) for line in textwrap.wrap(note, 135, break_on_hyphens=False)]
     parts += [_text(12, BOTTOM + 66 + 16 * i, line, 'font-size="11"') for i, line in enumerate(notes)]
     size = f'viewBox="0 0 {WIDTH} {BOTTOM + 62 + 16 * len(notes)}" width="{WIDTH}"'
     head = f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img" font-family="sans-serif" font-size="13" fill="{GREY}">'
