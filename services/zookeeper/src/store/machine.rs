@@ -273,11 +273,9 @@ impl StateMachine for Machine {
             };
             self.decide(place, entry.command, reply);
             // Before the reply, which is sent when the next command is taken.
-            let zxid = &self.shared.figures().zxid;
-            zxid.store(self.state.zxid(), Ordering::Release);
+            self.publish();
             self.shared.tell(index, &mut self.news);
         }
-        self.publish();
         Ok(())
     }
 
