@@ -52,7 +52,7 @@ pub enum IdleStrategy {
     /// Yields for the `grace` period after the last work, then sleeps until woken. A longer grace saves wake-ups (tens of
     /// microseconds each on a sleeping core) and costs that much CPU time after every burst. A thread with only occasional work
     /// (not all of its last four sleeps were shorter than 1 ms) sleeps at once. So does one whose core other threads have recently kept
-    /// busy.
+    /// busy, and on fewer than four cores the thread of the connections.
     Park {
         /// How long to yield before sleeping.
         grace: Duration,

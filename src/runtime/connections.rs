@@ -155,6 +155,8 @@ impl Link for Connections {
 }
 
 impl<A: Agent + HasNetwork> Common<A> for Connections {
+    const HAS_SOCKETS: bool = true;
+
     fn opened(&mut self, agent: &mut A) {
         let network = agent.network();
         let (announcement, members) = (network.announcement(), network.members());

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +57,9 @@ pub(crate) trait Agent: Sized + Send + 'static {
 
 /// What a thread has once for all groups: the connections, or nothing.
 pub(crate) trait Common<A>: Send + 'static {
+    /// Whether only a system call finds its input.
+    const HAS_SOCKETS: bool = false;
+
     /// A group begins to run on this thread.
     fn opened(&mut self, _agent: &mut A) {}
     /// The group with this id no longer runs here.
@@ -109,14 +113,14 @@ struct Entry<A> {
     part: Part<A>,
     /// It stands in `Groups::next`.
     is_next: bool,
-    /// What its last turn did.
-    work: usize,
+    /// Its last turn did something.
+    has_worked: bool,
     /// Its entry in `Groups::timers`; `u64::MAX` for none.
     timer_us: u64,
     /// A later entry that it still has there, and may need again.
     superseded_us: u64,
     /// When draining gives up; set when it begins.
-    drain_until_us: Option<u64>,
+    drain_until_us: Option<NonZeroU64>,
 }
 
 pub(crate) struct Groups<A> {
@@ -158,7 +162,7 @@ impl<A: Agent> Groups<A> {
         self.entries[number] = Some(Box::new(Entry {
             part,
             is_next: false,
-            work: 0,
+            has_worked: false,
             timer_us: u64::MAX,
             superseded_us: u64::MAX,
             drain_until_us: None,
@@ -308,7 +312,7 @@ impl<A: Agent> Groups<A> {
         let done = entry.part.guarded(run);
         match done {
             Some(Ok(work)) => {
-                entry.work += work;
+                entry.has_worked |= work > 0;
                 return work;
             }
             Some(Err(fault)) => {
@@ -326,7 +330,7 @@ impl<A: Agent> Groups<A> {
             return;
         };
         entry.is_next = false;
-        let has_worked = std::mem::take(&mut entry.work) > 0;
+        let has_worked = std::mem::take(&mut entry.has_worked);
         if !entry.continues(now_us, has_worked) {
             return self.end(number);
         }
@@ -391,9 +395,11 @@ impl<A: Agent> Entry<A> {
             Stop::No => true,
             Stop::Now => false,
             Stop::Drain => {
-                let until = *self
+                let limit = NonZeroU64::MIN.saturating_add(part.drain_limit_us);
+                let until = self
                     .drain_until_us
-                    .get_or_insert(now_us.saturating_add(part.drain_limit_us));
+                    .get_or_insert(limit.saturating_add(now_us))
+                    .get();
                 let mut is_done = || part.agent.drained() && part.shared.table.all_answered();
                 now_us < until && (has_worked || !is_done())
             }

@@ -16,6 +16,7 @@ use crate::error::StartError;
 use crate::flow::apply::Apply;
 use crate::flow::network::body::Body;
 use crate::request::own_thread::HostNumber;
+use crate::runtime::agents::SharedAgent;
 use crate::runtime::connections::{Connections, ConsensusPulse, OnClient};
 use crate::runtime::driver::DrivenThread;
 use crate::runtime::driving::Driving;
@@ -23,7 +24,7 @@ use crate::runtime::flushes::Flushes;
 use crate::runtime::inboxes::{Inboxes, OwnThread, Place, StageInboxes};
 use crate::runtime::layout::{Layout, cores};
 use crate::runtime::lifetime::Lifetime;
-use crate::runtime::scheduler::Agent;
+use crate::runtime::scheduler::{Agent, Common};
 use crate::runtime::worker::{Inbox, Worker};
 use crate::util::clock::Clock;
 use crate::util::panic;
@@ -201,7 +202,7 @@ impl HostThreads {
     /// Starts a thread for the state machine of one group. It ends with the group.
     fn start_apply_thread(&self, config: &Config) -> Result<OwnThread<Apply>, StartError> {
         let lifetime = Arc::new(Lifetime::without_directory(Some(self.lifetime.clone())));
-        let backoff = Backoff::new(idle(&config.host));
+        let backoff = Backoff::new(idle::<Apply>(&config.host));
         let (clock, sleeper) = (self.clock.clone(), Sleeper::parking());
         let (worker, inbox) = Worker::new((), sleeper, backoff, clock, lifetime.clone());
         let name = format!("rr{}-apply-{}", config.host.id, config.group.id);
@@ -335,7 +336,8 @@ impl<'a> Starter<'a> {
         let sleeper = network_sleeper(&net);
         let connections =
             Connections::new(self.config.id.0, net, on_client, Some(self.env.clone()));
-        let (worker, inbox) = self.worker(connections, sleeper, idle(self.config));
+        let idle = idle::<SharedAgent>(self.config);
+        let (worker, inbox) = self.worker(connections, sleeper, idle);
         self.running.wakers.push(inbox.thread());
         let inboxes = self.start_background(StageInboxes::Shared(inbox))?;
         let thread = DrivenThread {
@@ -384,7 +386,7 @@ impl<'a> Starter<'a> {
             }
             _ => CpuShare::Full,
         };
-        let (worker, inbox) = self.worker(common, sleeper, idle(self.config));
+        let (worker, inbox) = self.worker(common, sleeper, idle::<A>(self.config));
         self.spawn(name, share, worker)?;
         self.running.wakers.push(inbox.thread());
         Ok(inbox)
@@ -439,8 +441,16 @@ fn spawn<A: Agent>(
     })
 }
 
-fn idle(config: &HostConfig) -> Idle {
+/// On fewer cores, a thread that stays awake for its sockets gains nothing by its system calls: the other threads need the core.
+const CORES_FOR_POLLING: usize = 4;
+
+fn idle<A: Agent>(config: &HostConfig) -> Idle {
     match config.idle {
+        IdleStrategy::Park { .. } if A::Common::HAS_SOCKETS && cores() < CORES_FOR_POLLING => {
+            Idle::Park {
+                grace: Duration::ZERO,
+            }
+        }
         IdleStrategy::Spin => Idle::Spin,
         IdleStrategy::Yield => Idle::Yield,
         IdleStrategy::Park { grace } => Idle::Park { grace },
