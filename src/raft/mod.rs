@@ -552,6 +552,10 @@ impl Core {
     /// Frees the room for messages and requests that do not wait: the group rests.
     pub(crate) fn release_memory(&mut self) {
         self.outputs.shrink_to_fit();
+        self.uncommitted.shrink_to_fit();
+        if self.is_resting() {
+            self.votes = Vec::new(); // It is no candidate.
+        }
         self.writes.release_memory();
         self.reads.release_memory();
     }
