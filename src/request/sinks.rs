@@ -7,9 +7,10 @@
 //! runs instead, a slow command would hold back the answers before it. Sink 0 cannot be such a list: a caller may take its answer and
 //! free the slot before the reply stage gets there.
 //!
-//! Invariant: a thread that must not wait for user code ([`own_thread`]) runs none of it: no waker, no callback, no `notify`.
+//! Invariant: a thread that must not wait for user code ([`own_thread`]) runs none of it while the node runs: no waker, no callback, no
+//! `notify`.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringbuf::{Link, List, ManySender, Notify, Receiver, Sleeper, Waker};
@@ -69,6 +70,8 @@ pub(crate) struct Notifiers {
     notify: OnceLock<Box<[Notified; SINKS]>>,
     /// A bit for each queue that the reply stage has to notify.
     pub(crate) owed: AtomicU64,
+    /// The reply stage may have ended, so the thread that answers has to notify.
+    has_ended: AtomicBool,
 }
 
 impl Notifiers {
@@ -88,6 +91,13 @@ impl Notifiers {
         if let Some(notify) = notify {
             panic::contain("the notify of a completion queue", || notify.notify());
         }
+    }
+
+    /// Sends the pending notifications at the end of the node. Later ones are sent at once.
+    pub(super) fn end(&self) {
+        self.has_ended.store(true, Ordering::SeqCst);
+        fence(Ordering::SeqCst);
+        self.notify_owed();
     }
 
     /// Sends the pending notifications. Returns how many there were.
@@ -188,8 +198,11 @@ impl Sinks {
             if own_thread::runs_user_code() {
                 notifiers.notify_queue(at);
             } else {
-                notifiers.owed.fetch_or(1 << at, Ordering::AcqRel);
+                notifiers.owed.fetch_or(1 << at, Ordering::SeqCst);
                 reply_stage.wake();
+                if notifiers.has_ended.load(Ordering::SeqCst) {
+                    notifiers.notify_owed();
+                }
             }
         }
     }

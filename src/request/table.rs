@@ -575,6 +575,7 @@ impl Table {
         });
         // The reply stage may have ended before the last answers came.
         self.deliver_all();
+        self.sinks.notifiers.end();
         self.waiting.end();
     }
 

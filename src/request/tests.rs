@@ -12,7 +12,7 @@ use crate::error::{ProposeError, RequestError};
 use crate::request::completion_queue::CompletionQueue;
 use crate::request::failure::Failure;
 use crate::request::latency::Hops;
-use crate::request::own_thread::HostNumber;
+use crate::request::own_thread::{Current, HostNumber};
 use crate::request::pending::Pending;
 use crate::request::sinks::{Answered, Sinks};
 use crate::request::table::{Caller, Table};
@@ -295,4 +295,27 @@ fn a_request_that_expires_before_its_run_is_refused_leaves_no_gap() {
         failed(0, ProposeError::Busy),
     ];
     assert_eq!((answers, table.taken()), (expected.into(), 0));
+}
+
+/// The reply stage, which notifies for threads without user code, may be gone by then.
+#[test]
+fn a_queue_is_notified_of_the_answers_at_the_end_and_after_it() {
+    let (table, _replied) = table();
+    let count = Arc::new(AtomicUsize::new(0));
+    let counts = count.clone();
+    let notify = move || _ = counts.fetch_add(1, Ordering::Relaxed);
+    let mut queue = CompletionQueue::open(table.clone(), notify).expect("a place is free");
+    let caller = Caller {
+        sink: queue.id().sink,
+        ..Caller::default()
+    };
+    let _consensus = Current::of(table.host(), false).enter();
+    let take = || table.take(caller, 0, u64::MAX, b"").expect("a free slot");
+    take();
+    queue.sleep(|| table.abandon_all(false));
+    assert_eq!(count.load(Ordering::Relaxed), 1);
+    assert_eq!(queue.drain(2, |_| ()), 1);
+    let late = take();
+    queue.sleep(|| table.complete(late, Err(Failure::TimedOut), &[]));
+    assert_eq!(count.load(Ordering::Relaxed), 2);
 }
