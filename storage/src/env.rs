@@ -88,8 +88,9 @@ impl Env {
         self.flusher.completion_fd()
     }
 
-    /// Starts the flushes that go through the journal, also those of a single log. Call it once per turn of the event loop, after
-    /// [`Log::start_flush`](crate::Log::start_flush) of all logs. Never waits.
+    /// Starts the flushes that go through the journal. Call it once per turn of the event loop, after
+    /// [`Log::start_flush`](crate::Log::start_flush) of all logs. From the first call on, the short flushes of a single log use the
+    /// journal too. Never waits.
     pub fn submit(&self) {
         self.journal.submit();
     }

@@ -110,6 +110,8 @@ pub(super) struct Gathered<F> {
     pub(super) writing: Writing,
     /// Direct writes are possible, as far as is known.
     pub(super) takes_direct: bool,
+    /// The owner of the logs submits rounds. One with few logs need not, and they do without the journal then.
+    pub(super) has_submitter: bool,
     /// The thread sleeps without a time limit.
     pub(super) is_asleep: bool,
     /// Other threads that sleep until a round ends.
@@ -137,6 +139,7 @@ impl<F> Default for Gathered<F> {
             to_close: Vec::new(),
             writing: Writing::Nothing,
             takes_direct: false,
+            has_submitter: false,
             is_asleep: false,
             waiting: 0,
             demand: Demand::default(),

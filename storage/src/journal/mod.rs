@@ -252,7 +252,8 @@ impl<D: Dir> Core<D> {
         let mut gathered = self.gathered();
         gathered.count_flush(is_many);
         let is_shared = gathered.is_shared();
-        let is_short = pace.count(bytes, &self.options) && gathered.takes_direct;
+        let is_submitted = gathered.has_submitter || !D::BACKGROUND;
+        let is_short = pace.count(bytes, &self.options) && gathered.takes_direct && is_submitted;
         // Few logs have few descriptors: the journal keeps at most one full segment of each open.
         let is_behind = seals && !is_shared && gathered.void_below < pace.sealed_below;
         let may_stay = is_small && (is_shared || is_short && !is_behind);
@@ -329,6 +330,7 @@ impl<D: Dir> Core<D> {
 
     fn submit(&self) {
         let mut gathered = self.gathered();
+        gathered.has_submitter = true;
         if gathered.round.is_empty() {
             return;
         }

@@ -217,6 +217,7 @@ fn busy_on_disk(root: &Path) -> Option<(Env, Log<SharedDisk>)> {
         return None;
     }
     let (mut log, start) = (open(&env.disk(root.join("group-1"))), Instant::now());
+    env.submit();
     while log.direct_flushes() == 0 {
         assert!(start.elapsed().as_secs() < 60, "no direct write");
         log.append_some(1, 1, 8);
@@ -289,4 +290,21 @@ fn a_blocked_background_thread_leaves_few_segments_open() {
     }
     assert!(log.direct_flushes() > 30, "{}", log.direct_flushes());
     drop(end);
+}
+
+#[test]
+fn a_single_log_whose_owner_submits_nothing_flushes_by_itself() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let env = Env::start_with(root.path(), FlushBackend::Auto, FOR_FEW).expect("a flusher");
+    let (mut log, start) = (open(&env.disk(root.path().join("group-1"))), Instant::now());
+    for _ in 0..200 {
+        log.append_some(1, 1, 8);
+        log.start_flush().expect("begun");
+        while log.poll_flush().expect("flushed") == FlushState::Running {
+            assert!(start.elapsed().as_secs() < 60, "a flush does not end");
+            env.reap();
+            thread::yield_now();
+        }
+    }
+    assert!(!root.path().join(NAMES[0]).exists());
 }
