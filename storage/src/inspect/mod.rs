@@ -27,7 +27,7 @@ pub use small::{MetaReport, SlotReport, SmallFile};
 use crate::damage::DataLoss;
 use crate::decision::{Action, Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
-use crate::files::exclusion::Exclusion;
+use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::host::{HOST_NAME, HostIdentity, group_name, groups_in, missing};
 use crate::files::identity::{Identity, IdentityFile, has_changed_cluster};
 use crate::files::meta::Vote;
@@ -62,6 +62,8 @@ pub struct Inspection {
     pub heal: SmallFile<DataLoss>,
     /// The file `excluded`.
     pub excluded: Option<Exclusion>,
+    /// The cause in that file, if there is one.
+    pub exclusion_cause: ExclusionCause,
     /// The files in `log/`, by name.
     pub segments: Vec<SegmentReport>,
     /// The files in `snap/`, with the finding and the action of the next start.
@@ -116,8 +118,15 @@ impl Inspection {
             });
         }
         if let Some(Exclusion { by, .. }) = self.excluded {
+            let why = match self.exclusion_cause {
+                ExclusionCause::OtherDirectory => "it knows this node by another one",
+                ExclusionCause::FoundedOver => {
+                    "its group was founded over a member of an older one"
+                }
+                ExclusionCause::Diverged => "its committed entries contradict that node's",
+            };
             lines.push(format!(
-                "excluded: node {by} refused this directory, because it knows this node by another one"
+                "excluded: node {by} refused this directory, because {why}. The node starts, but stays excluded"
             ));
         }
         let bad = |decision: &&Decision| {
@@ -368,6 +377,9 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
         peers,
         heal,
         excluded,
+        exclusion_cause: excluded
+            .map(|_| ExclusionCause::read(dir))
+            .unwrap_or_default(),
         segments,
         snapshots,
     })

@@ -1,6 +1,7 @@
 //! An empty directory gives up founding, or founds anew; the list of its last start; a loss that the running node learns of.
 
 use super::*;
+use crate::inspect::{ReadOnly, inspect_in};
 use crate::medium::memory::{Fault, Loss};
 use crate::{
     Disk, Exclusion, ExclusionCause, Founders, HostDirectory, HostIdentity, IdentityFile, StartList,
@@ -183,6 +184,10 @@ fn an_exclusion_keeps_its_cause() {
     drop(files);
     let (log, found) = reopen(&memory);
     assert_eq!(found.excluded, Some(exclusion));
+    let damage = inspect_in(&ReadOnly::of(memory.clone()))
+        .expect("readable")
+        .damage();
+    assert!(damage.concat().contains("entries contradict"), "{damage:?}");
     assert_eq!(
         log.origin_files().exclusion_cause(),
         ExclusionCause::Diverged
