@@ -180,7 +180,11 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
     }
 
     fn deadline_us(&self) -> u64 {
-        self.multiplexer.deadline_us()
+        // A group that announces itself anew causes events in its turn.
+        match self.multiplexer.has_events() {
+            true => 0,
+            false => self.multiplexer.deadline_us(),
+        }
     }
 
     fn tick(&mut self, groups: &mut Groups<A>, now_us: u64) -> usize {

@@ -68,7 +68,7 @@ pub(crate) trait Common<A>: Send + 'static {
     fn reap(&mut self) {}
     /// Starts the flushes that the groups have asked for in this turn.
     fn submit(&mut self) {}
-    /// When [`Common::tick`] has something to do.
+    /// When [`Common::tick`] or [`Common::receive`] has something to do without any input.
     fn deadline_us(&self) -> u64 {
         u64::MAX
     }

@@ -208,6 +208,11 @@ impl Multiplexer {
         true
     }
 
+    /// Whether [`Multiplexer::deliver_events`] has something to do.
+    pub(crate) fn has_events(&self) -> bool {
+        self.presence.has_events()
+    }
+
     /// Passes on which groups are up with which peers. Returns how many events there were.
     pub(crate) fn deliver_events(&mut self, groups: &mut impl OpenGroups) -> usize {
         let mut count = 0;

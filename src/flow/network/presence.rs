@@ -304,6 +304,10 @@ impl Presence {
         self.events.pop_front()
     }
 
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     /// Whether frames of the group may pass to and from the peer.
     pub(crate) fn is_up(&self, peer: u64, group: u32) -> bool {
         let group = self
