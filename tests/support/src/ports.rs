@@ -5,6 +5,7 @@
 //! while it uses the others.
 
 use std::net::TcpListener;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 const FIRST: u16 = 12_000;
 const LAST: u16 = 31_000;
@@ -23,7 +24,10 @@ impl Ports {
     pub fn claim() -> Self {
         let blocks = (LAST - FIRST) / BLOCK;
         // Processes start searching at different places; only the claim guarantees exclusion.
-        let start = (std::process::id() as u16).wrapping_mul(31) % blocks;
+        // So does each claim: a node of an earlier test may still be ending, and dial its peers' ports.
+        static CLAIMS: AtomicU16 = AtomicU16::new(0);
+        let start = (std::process::id() as u16).wrapping_mul(31);
+        let start = start.wrapping_add(CLAIMS.fetch_add(1, Ordering::Relaxed)) % blocks;
         (0..blocks)
             .map(|at| FIRST + (start + at) % blocks * BLOCK)
             .find_map(|first| {
