@@ -58,7 +58,9 @@ impl Group<'_> {
         }
         let is_returning = |one: &Member| one.is_returning_voter() && (self.is_up)(one.id);
         match self.agreed_list().map(|list| self.towards(list)) {
-            None | Some(Step::None) if next.iter().any(is_returning) => Step::CatchUp,
+            None | Some(Step::None | Step::Absent(_)) if next.iter().any(is_returning) => {
+                Step::CatchUp
+            }
             step => step.unwrap_or(Step::None),
         }
     }
@@ -381,6 +383,24 @@ mod tests {
         assert_eq!(steps(three, &replaced), ["1 2 3 4?", "1 2 4"]);
         let moved = [node(1, "1 2 3@x", true), node(3, "1 2 3@x", true)];
         assert_eq!(steps(three, &moved), ["1 2 3@x"]);
+    }
+
+    /// Nothing else makes the leader look again when that voter has caught up.
+    #[test]
+    fn a_returning_voter_is_awaited_although_a_list_has_a_wrong_line() {
+        let mut current = members(0, "1 2 3").members().to_vec();
+        let returning = &mut current[2];
+        (returning.voter, returning.learner, returning.incarnation) = (false, true, 30);
+        returning.set_returning_voter(true);
+        let current = Membership::new(0, 1, current).unwrap();
+        let wrong = "1 2 3@x";
+        let standings = [
+            node(1, wrong, true),
+            node(2, wrong, true),
+            empty(3, "1 2 3"),
+        ];
+        assert_eq!(step(&current, &standings, 3), Step::CatchUp);
+        assert!(matches!(step(&current, &standings, 0), Step::Change(..)));
     }
 
     #[test]
