@@ -103,7 +103,8 @@ impl EventLoop {
     /// # Errors
     /// The system refuses to watch it.
     pub fn watch(&self, descriptor: BorrowedFd<'_>) -> io::Result<()> {
-        let mut source = SourceFd(&descriptor.as_raw_fd());
+        let descriptor = descriptor.as_raw_fd();
+        let mut source = SourceFd(&descriptor);
         (self.poll.registry()).register(&mut source, WAKER, Interest::READABLE)
     }
 
