@@ -1,5 +1,5 @@
 //! Checks that each planted bug of `tests/mutants` still applies to the code. `cargo run --release --example mutants`
-//! checks in a few minutes that all are caught.
+//! checks that all are caught.
 
 #[path = "../mutants/list.rs"]
 mod list;

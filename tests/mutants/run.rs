@@ -7,20 +7,22 @@
 //! ```
 //!
 //! The bugs are text files in `list`, so the product contains none of them. The source tree is copied to
-//! `target/mutants/tree`, where each bug is planted and built, and its catcher runs. First, every catcher must pass on
-//! the tree without a bug. The output of the catchers is in `target/mutants/logs`.
+//! `target/mutants/tree`, where the bugs are planted and built: most of them together, each behind a switch
+//! (`switches.rs`). First, every catcher must pass with all switches off. Then it runs with its bug. The output of the
+//! catchers is in `target/mutants/logs`.
 
 mod list;
 mod sandbox;
+mod switches;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 
 use list::{Catcher, Mutant};
-use sandbox::{BASELINE, Outcome, Sandbox};
+use sandbox::{Bug, Outcome, Sandbox};
 
 #[derive(Parser)]
 #[command(about = "Plants known bugs and checks that the tests catch each one")]
@@ -28,6 +30,9 @@ struct Options {
     /// Plant only this bug; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
+    /// Plant only the bugs that change a file below this folder; may be repeated
+    #[arg(long, value_name = "FOLDER")]
+    below: Vec<PathBuf>,
     /// Use this catcher for every bug, for example `test --lib`
     #[arg(long)]
     catcher: Option<Catcher>,
@@ -68,6 +73,13 @@ fn run(options: &Options) -> Result<bool, String> {
         }
     }
     mutants.retain(|mutant| options.only.is_empty() || options.only.contains(&mutant.name));
+    if !options.below.is_empty() {
+        let is_below = |file: &Path| options.below.iter().any(|it| file.starts_with(it));
+        mutants.retain(|mutant| mutant.edits.iter().any(|edit| is_below(&edit.file)));
+    }
+    if mutants.is_empty() {
+        return Err("no planted bug matches these options; --list shows all".to_owned());
+    }
     if let Some(catcher) = &options.catcher {
         mutants.iter_mut().for_each(|m| m.catcher = catcher.clone());
     }
@@ -85,12 +97,14 @@ fn run(options: &Options) -> Result<bool, String> {
 
     let limit = Duration::from_secs(options.seconds);
     let sandbox = Sandbox::new(root, options.seeds, options.jobs, limit)?;
+    let switched = switches::switch(sandbox.tree(), &mutants)?;
+    let planted = sandbox.plant(&switched.files)?;
     let mut catchers: Vec<Catcher> = mutants.iter().map(|m| m.catcher.clone()).collect();
     catchers.sort();
     catchers.dedup();
     for catcher in &catchers {
         let begun = Instant::now();
-        match sandbox.run_catcher(BASELINE, catcher)? {
+        match sandbox.run_catcher(Bug::None, catcher)? {
             Outcome::Passed => {
                 let seconds = begun.elapsed().as_secs();
                 println!("baseline: `{catcher}` passes ({seconds} s)");
@@ -100,6 +114,11 @@ fn run(options: &Options) -> Result<bool, String> {
                 println!(
                     "baseline: `{catcher}` finds nothing in {seconds} s, but did not finish all seeds"
                 );
+            }
+            Outcome::BuildFailed => {
+                return Err(format!(
+                    "`{catcher}` does not compile with these bugs; see the newest file in target/mutants/logs"
+                ));
             }
             outcome => {
                 return Err(format!(
@@ -112,15 +131,25 @@ fn run(options: &Options) -> Result<bool, String> {
     let widest = mutants.iter().map(|m| m.name.len()).max().unwrap_or(0);
     println!("\n{:widest$}  {:>6}  {:>6}  caught by", "bug", "seeds", "s");
     let mut escaped = Vec::new();
-    for mutant in &mutants {
+    let mut try_bug = |bug: Bug<'_>, mutant: &Mutant| {
         let begun = Instant::now();
-        let outcome = run_mutant(&sandbox, mutant)?;
+        let outcome = sandbox.run_catcher(bug, &mutant.catcher)?;
         let seconds = begun.elapsed().as_secs();
         let (name, seeds) = (&mutant.name, outcome.seeds());
         println!("{name:widest$}  {seeds:>6}  {seconds:>6}  {outcome}");
         if !matches!(outcome, Outcome::Caught { .. }) {
-            escaped.push(name.as_str());
+            escaped.push(name.clone());
         }
+        Ok::<(), String>(())
+    };
+    for mutant in switched.bugs {
+        try_bug(Bug::Switched(&mutant.name), mutant)?;
+    }
+    planted.remove()?;
+    for mutant in switched.others {
+        let planted = sandbox.plant(&mutant.apply(sandbox.tree())?)?;
+        try_bug(Bug::Alone(&mutant.name), mutant)?;
+        planted.remove()?;
     }
     match &*escaped {
         [] => println!("\nall {} planted bugs were caught", mutants.len()),
@@ -132,13 +161,4 @@ fn run(options: &Options) -> Result<bool, String> {
         ),
     }
     Ok(escaped.is_empty())
-}
-
-/// Plants the bug, runs its catcher, and removes the bug.
-fn run_mutant(sandbox: &Sandbox, mutant: &Mutant) -> Result<Outcome, String> {
-    let changed = mutant.apply(sandbox.tree())?;
-    let planted = sandbox.plant(&changed)?;
-    let outcome = sandbox.run_catcher(&mutant.name, &mutant.catcher);
-    planted.remove()?;
-    outcome
 }

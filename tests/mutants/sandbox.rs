@@ -10,9 +10,17 @@ use std::{fmt, thread};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::list::Catcher;
+use crate::switches;
 
-/// The name of the run without a planted bug.
-pub const BASELINE: &str = "baseline";
+/// The bug with which a catcher runs.
+#[derive(Clone, Copy)]
+pub enum Bug<'a> {
+    None,
+    /// The tree has it behind a switch.
+    Switched(&'a str),
+    /// It has just been written into the tree.
+    Alone(&'a str),
+}
 
 /// The simulator prints this before the number of a failing seed.
 const REPLAY: &str = "--example simulate -- --seed ";
@@ -137,7 +145,11 @@ impl Sandbox {
     }
 
     /// Builds the copy and runs the catcher on it.
-    pub fn run_catcher(&self, name: &str, catcher: &Catcher) -> Result<Outcome, String> {
+    pub fn run_catcher(&self, bug: Bug<'_>, catcher: &Catcher) -> Result<Outcome, String> {
+        let name = match bug {
+            Bug::None => "baseline",
+            Bug::Switched(name) | Bug::Alone(name) => name,
+        };
         let kind = catcher.to_string();
         let kind = kind.split(' ').next().unwrap_or_default();
         let logs = self.dir.join("logs");
@@ -206,8 +218,11 @@ impl Sandbox {
         }
         // Otherwise the binary would still contain the previous bug.
         let built = read(&build_log)?;
-        if name != BASELINE && !built.contains("Compiling ringraft") {
+        if matches!(bug, Bug::Alone(_)) && !built.contains("Compiling ringraft") {
             return Err(format!("{name}: cargo has rebuilt nothing"));
+        }
+        if let Bug::Switched(name) = bug {
+            run.env(switches::variable(name), "");
         }
         let passed = wait(&mut run, &log, self.limit)?;
         let output = read(&log)?;
