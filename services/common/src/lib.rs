@@ -3,6 +3,7 @@
 //! - [`log`]: log lines as text or JSON, which never block or end the process.
 //! - [`clients`]: rate-limited lines about clients.
 //! - [`event_loop`]: one thread that serves thousands of clients.
+//! - [`outbox`]: proposes the commands of one of its turns with few calls.
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
@@ -16,6 +17,7 @@ pub mod clients;
 pub mod event_loop;
 pub mod log;
 pub mod monitor;
+pub mod outbox;
 pub mod pod;
 pub mod process;
 pub mod properties;

@@ -12,7 +12,6 @@ mod client;
 mod commands;
 mod connection;
 mod demo;
-mod gathered;
 mod guard;
 mod info;
 mod join;

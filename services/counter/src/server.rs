@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use common::clients;
 use common::event_loop::{EventLoop, Listener, Service, Slots, Socket, Turn};
+use common::outbox::Outbox;
 use ringraft::session::SessionMetrics;
 use ringraft::{
     CompletionQueue, Consistency, Driver, Guard, Index, Node, ProposeError, ReadError,
@@ -24,7 +25,6 @@ use crate::administration::Administration;
 use crate::client::Context;
 use crate::commands::{Action, dispatch, write_reply};
 use crate::connection::{Connection, NUMBER_BITS};
-use crate::gathered::Gathered;
 use crate::limits::{ClientStats, Limits, MAX_CLIENTS};
 use crate::local::not_member;
 use crate::members;
@@ -43,6 +43,9 @@ const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
 const LOCAL_REPLIES_PER_TURN: u32 = 32;
 /// In a long turn, a driven node is polled this often, so that its heartbeats leave in time.
 const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
+/// From so many gathered commands or bytes on, the node gets them before the turn ends.
+const OUTBOX_COMMANDS: usize = 2048;
+const OUTBOX_BYTES: usize = 256 << 10;
 
 /// A node that has started.
 pub struct Started {
@@ -56,7 +59,7 @@ pub struct Server {
     node: Node,
     /// The driver, and when it was last polled.
     driver: Option<(Driver, Instant)>,
-    gathered: Gathered,
+    gathered: Outbox,
     watch: Watch,
     sessions: SessionMetrics,
     saves: Saves,
@@ -206,7 +209,7 @@ impl Server {
             watch: node.watch(),
             node,
             driver: driver.map(|driver| (driver, Instant::now())),
-            gathered: Gathered::default(),
+            gathered: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
             sessions,
             saves: Saves::default(),
             administration,
@@ -245,9 +248,10 @@ impl Server {
 
     fn propose_gathered(&mut self) {
         let (slots, queue) = (&mut self.slots, self.completions.id());
-        self.gathered.propose(&self.node, queue, |tag, error| {
-            answer(slots, tag, Err(error.into()), &[]);
-        });
+        let mut refuse = |tag, error: ProposeError| answer(slots, tag, Err(error.into()), &[]);
+        self.gathered.submit(&self.node, queue, &mut refuse);
+        // Their connections propose them again, until the time for retries is up.
+        self.gathered.clear(|tag| refuse(tag, ProposeError::Busy));
     }
 
     /// Delivers the replies to `RAFT` commands.
@@ -466,7 +470,8 @@ impl Server {
         let submitted = self.check_leader(consistency).and_then(|()| match is_read {
             true => self.propose_or_read(tag, consistency, &self.encoded),
             false => {
-                self.gathered.push(tag, &self.encoded);
+                self.gathered
+                    .push(tag, |out| out.extend_from_slice(&self.encoded));
                 Ok(())
             }
         });

@@ -6,7 +6,6 @@
 mod maintenance;
 mod members;
 mod operators;
-mod outbox;
 mod requests;
 
 use std::io;
@@ -16,13 +15,13 @@ use std::time::{Duration, Instant};
 
 use common::clients::{cut_off, due};
 use common::event_loop::{Service, Slots, Socket, Turn, Waker};
+use common::outbox::Outbox;
 use ringraft::{CompletionQueue, Index, Node, RequestError, Role, Watch};
 
 use crate::clients::connection::Connection;
 use crate::clients::{Clients, MAX_CLIENTS};
 use crate::config::Config;
 use crate::protocol::jute::Malformed;
-use crate::server::outbox::Outbox;
 use crate::store::notifications::{News, Shared};
 
 /// Tags of the server's own requests, which no connection has.
@@ -33,6 +32,9 @@ const EXPIRED_NODES: u64 = u64::MAX - 1;
 const CHECK: Duration = Duration::from_millis(50);
 /// Containers that were left, and nodes whose time is over, are looked for so often.
 const SCAN: Duration = Duration::from_secs(1);
+/// So many commands or bytes gather, or wait for a busy node. Further requests stay in their connections.
+const OUTBOX_COMMANDS: usize = 128;
+const OUTBOX_BYTES: usize = 64 << 10;
 /// Reasons for ending a connection.
 const NO_LEADER: &str = "this server knows no leader";
 const NO_MEMBER: &str = "this server is no member";
@@ -91,7 +93,7 @@ impl Server {
             watch: node.watch(),
             completions: completions
                 .ok_or_else(|| io::Error::other("the node has no queue left"))?,
-            outbox: Outbox::default(),
+            outbox: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
             node,
             shared,
             admin_listener,

@@ -1,24 +1,41 @@
-//! Gathers the commands of one turn of the loop, so that one call proposes them all.
+//! Gathers the commands of one turn of an event loop, so that few calls propose them all.
 //!
 //! Invariant: commands go to the node in the order in which they were added. Those for which it has no room stay here.
 
 use ringraft::{Node, ProposeError, QueueId};
 
-/// The outbox is full with so many commands, or so many bytes.
-const MAX_COMMANDS: usize = 128;
-const MAX_BYTES: usize = 64 << 10;
+/// The most commands of one call.
+const RUN: usize = 128;
 
-#[derive(Default)]
-pub(super) struct Outbox {
+/// Commands that the node has not accepted yet, each with the tag of its answer.
+#[derive(Debug)]
+pub struct Outbox {
     /// The commands, one after the other.
     bytes: Vec<u8>,
     /// The tag and the length of each.
     commands: Vec<(u64, usize)>,
+    full_commands: usize,
+    full_bytes: usize,
 }
 
 impl Outbox {
+    /// An outbox that is full with so many commands, or so many bytes.
+    pub fn new(full_commands: usize, full_bytes: usize) -> Self {
+        Self {
+            bytes: Vec::new(),
+            commands: Vec::new(),
+            full_commands,
+            full_bytes,
+        }
+    }
+
+    /// Whether the node should get the commands before more are added.
+    pub fn is_full(&self) -> bool {
+        self.commands.len() >= self.full_commands || self.bytes.len() >= self.full_bytes
+    }
+
     /// Whether another command may be added. A full outbox proposes its commands first.
-    pub(super) fn make_room(&mut self, node: &Node, queue: QueueId) -> bool {
+    pub fn make_room(&mut self, node: &Node, queue: QueueId) -> bool {
         if self.is_full() {
             // The next `submit` gets the same error, and reports it.
             let _ = self.propose(node, queue);
@@ -26,57 +43,76 @@ impl Outbox {
         !self.is_full()
     }
 
-    /// Adds the command that `write` appends, after [`make_room`](Self::make_room) has allowed that.
-    pub(super) fn push(&mut self, tag: u64, write: impl FnOnce(&mut Vec<u8>)) {
+    /// Adds the command that `write` appends.
+    pub fn push(&mut self, tag: u64, write: impl FnOnce(&mut Vec<u8>)) {
         let before = self.bytes.len();
         write(&mut self.bytes);
         self.commands.push((tag, self.bytes.len() - before));
     }
 
-    /// Proposes commands until the node is busy. `failed` gets the tags of those that it will never take.
-    pub(super) fn submit(
+    /// Proposes commands until the node is busy. `failed` gets the tags of those that it refuses for another reason.
+    pub fn submit(
         &mut self,
         node: &Node,
         queue: QueueId,
         mut failed: impl FnMut(u64, ProposeError),
     ) {
-        while !self.commands.is_empty() {
+        loop {
             match self.propose(node, queue) {
-                Ok(()) => {}
-                Err(ProposeError::Busy) => return,
-                Err(error) => {
+                Ok(()) | Err(ProposeError::Busy) => return,
+                Err(error @ ProposeError::TooLarge { .. }) => {
                     failed(self.commands[0].0, error);
                     self.remove(1);
                 }
+                // A later command must not overtake one that may be proposed again.
+                Err(error) => return self.clear(|tag| failed(tag, error.clone())),
             }
         }
     }
 
+    /// Removes the commands that wait, and passes their tags to `each`.
+    pub fn clear(&mut self, each: impl FnMut(u64)) {
+        self.tags().for_each(each);
+        self.remove(self.commands.len());
+    }
+
     /// The tags of the commands that wait.
-    pub(super) fn tags(&self) -> impl Iterator<Item = u64> {
+    pub fn tags(&self) -> impl Iterator<Item = u64> {
         self.commands.iter().map(|(tag, _)| *tag)
     }
 
-    fn is_full(&self) -> bool {
-        self.commands.len() >= MAX_COMMANDS || self.bytes.len() >= MAX_BYTES
-    }
-
+    /// Proposes commands until the node refuses one, which stays as the first.
     fn propose(&mut self, node: &Node, queue: QueueId) -> Result<(), ProposeError> {
-        let mut commands: [(u64, &[u8]); MAX_COMMANDS] = [(0, &[]); MAX_COMMANDS];
-        let mut rest = &self.bytes[..];
-        for (command, (tag, len)) in commands.iter_mut().zip(&self.commands) {
-            let (bytes, after) = rest.split_at(*len);
-            (*command, rest) = ((*tag, bytes), after);
+        let (mut accepted, mut outcome, mut bytes) = (0, Ok(()), &self.bytes[..]);
+        while accepted < self.commands.len() && outcome.is_ok() {
+            let (waiting, mut rest) = (&self.commands[accepted..], bytes);
+            let mut run = [(0, &[][..]); RUN];
+            for (command, (tag, len)) in run.iter_mut().zip(waiting) {
+                let (own, after) = rest.split_at(*len);
+                (*command, rest) = ((*tag, own), after);
+            }
+            let proposed = node.propose_many_to(queue, &run[..waiting.len().min(RUN)]);
+            outcome = proposed.map(|count| {
+                bytes = &bytes[len_of(&waiting[..count])..];
+                accepted += count;
+            });
         }
-        let accepted = node.propose_many_to(queue, &commands[..self.commands.len()])?;
         self.remove(accepted);
-        Ok(())
+        outcome
     }
 
     fn remove(&mut self, count: usize) {
-        let bytes: usize = self.commands.drain(..count).map(|(_, len)| len).sum();
-        self.bytes.drain(..bytes);
+        if count == 0 {
+            return;
+        }
+        self.bytes.drain(..len_of(&self.commands[..count]));
+        self.commands.drain(..count);
+        self.bytes.shrink_to(2 * self.full_bytes);
     }
+}
+
+fn len_of(commands: &[(u64, usize)]) -> usize {
+    commands.iter().map(|(_, len)| len).sum()
 }
 
 #[cfg(test)]
@@ -118,12 +154,12 @@ mod tests {
         let mut queue = queue.expect("a queue is free");
         let command = |tag| vec![tag as u8; if tag == 100 { 1001 } else { tag as usize }];
 
-        let (mut outbox, mut count) = (Outbox::default(), 0);
+        let (mut outbox, mut count) = (Outbox::new(150, 64 << 10), 0);
         while outbox.make_room(&node, queue.id()) {
             outbox.push(count, |out| out.extend(command(count)));
             count += 1;
         }
-        assert_eq!(count, 64 + MAX_COMMANDS as u64, "no answer was taken");
+        assert_eq!(count, 64 + 150, "no answer was taken");
         let (mut answered, mut failed, begin) = (Vec::new(), Vec::new(), Instant::now());
         while answered.len() + failed.len() < count as usize {
             assert!(begin.elapsed() < limit, "only {answered:?}");
@@ -136,5 +172,11 @@ mod tests {
         }
         assert_eq!(failed, [(100, ProposeError::TooLarge { max: 1000 })]);
         assert!(answered.into_iter().eq((0..100).chain(101..count)));
+
+        node.shutdown().expect("it ends in order");
+        (0..2).for_each(|tag| outbox.push(tag, |out| out.push(0)));
+        failed.clear();
+        outbox.submit(&node, queue.id(), |tag, error| failed.push((tag, error)));
+        assert_eq!((failed.len(), outbox.tags().count()), (2, 0));
     }
 }
