@@ -5,17 +5,19 @@
 //! the node after that instant, so it is paused first.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use test_support::error::Fallible;
+use test_support::error::{Error, Fallible};
 use test_support::rng::Rng;
 
 use super::{Nemesis, victim};
+use crate::cluster::info;
 use crate::disks::Storage;
-use crate::wait::sleep;
+use crate::wait::{poll, sleep};
 use crate::world::World;
 
 pub(super) fn all() -> Vec<Box<dyn Nemesis>> {
-    vec![Box::new(PowerCut)]
+    vec![Box::new(PowerCut), Box::new(DuringDirectWrites)]
 }
 
 struct PowerCut;
@@ -72,5 +74,41 @@ impl Nemesis for PowerCut {
             world.cluster().start_node(id)?;
         }
         sleep(rng.millis(0, 300))
+    }
+}
+
+/// A log flushes by direct writes only after many short flushes, and a power cut makes it start anew.
+struct DuringDirectWrites;
+
+impl Nemesis for DuringDirectWrites {
+    fn name(&self) -> &'static str {
+        "power-direct"
+    }
+
+    fn description(&self) -> &'static str {
+        "power cuts while all nodes flush by direct writes of their journals"
+    }
+
+    fn storage(&self) -> Storage {
+        Storage::Reflink
+    }
+
+    fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
+        const LIMIT: Duration = Duration::from_secs(120);
+        for id in world.cluster().ids() {
+            let mut first = None;
+            let writes_directly = || {
+                let Some(raft) = info(id, "raft") else {
+                    return Ok(None);
+                };
+                let count = &raft["direct_flushes"];
+                let has_grown = first.get_or_insert_with(|| count.clone()) != count;
+                // Without io_uring there are none.
+                Ok((has_grown || raft["flush_backend"] != "io_uring").then_some(()))
+            };
+            let none = || Error::Violation(format!("node {id} makes no direct write in {LIMIT:?}"));
+            poll(LIMIT, writes_directly)?.ok_or_else(none)?;
+        }
+        PowerCut.inject(world, rng)
     }
 }
