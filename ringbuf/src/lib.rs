@@ -18,7 +18,8 @@
 //! - A panic in a closure loses at most its own slot, and the ring stays usable.
 //!   [`Sender::try_send`], [`ManySender::try_send`] and [`Receiver::drain`] have the details.
 //! - No wake-up is lost: [`Sleeper`] announces the sleep, checks for work again, and only then
-//!   sleeps. A thread with many readers learns from a [`ReadySet`] which of them were woken.
+//!   sleeps. A thread with many readers learns from a [`ReadySet`] which of them were woken,
+//!   and a reader with many rings from a [`RingSet`] which of them have slots.
 //!
 //! The slots and cursors come from the `disruptor` crate, which only this crate uses. Of its
 //! interface, only the event poller, `try_publish` and `try_batch_publish` are used. There is no
@@ -57,6 +58,7 @@ mod backoff;
 mod list;
 mod marks;
 mod ready;
+mod ring_set;
 mod sleeper;
 mod sync;
 
@@ -77,6 +79,7 @@ mod tests;
 pub use backoff::{Backoff, Idle, IdleAction};
 pub use list::{Link, List};
 pub use ready::ReadySet;
+pub use ring_set::RingSet;
 pub use sleeper::{Notify, Sleeper, Waker};
 
 #[cfg(not(all(loom, test)))]

@@ -1,9 +1,9 @@
 //! One mark per reader of a thread, which any thread can set and one takes. `ready.rs` tells what
-//! for.
+//! for. Each reader also has a bit for each of its rings (`ring_set.rs`).
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use crate::sync::{AtomicU64, fence};
+use crate::sync::{AtomicU8, AtomicU64, fence};
 
 const BITS: usize = u64::BITS as usize;
 
@@ -13,6 +13,37 @@ pub(crate) struct Marks {
     words: Box<[AtomicU64]>,
     /// A bit for each reader.
     readers: Box<[AtomicU64]>,
+    /// By reader.
+    rings: Box<[RingBits]>,
+}
+
+/// A bit for each ring of one reader that may have slots.
+pub(crate) struct RingBits(AtomicU8);
+
+impl RingBits {
+    #[inline]
+    pub(crate) fn is_set(&self, bit: u8) -> bool {
+        self.0.load(Relaxed) & bit != 0
+    }
+
+    #[inline]
+    pub(crate) fn set(&self, bit: u8) {
+        if !self.is_set(bit) {
+            self.0.fetch_or(bit, SeqCst);
+            fence(SeqCst);
+        }
+    }
+
+    /// Clears the bit. False if it was not set.
+    #[inline]
+    pub(crate) fn take(&self, bit: u8) -> bool {
+        let is_set = self.is_set(bit);
+        if is_set {
+            self.0.fetch_and(!bit, SeqCst);
+            fence(SeqCst);
+        }
+        is_set
+    }
 }
 
 impl Marks {
@@ -23,7 +54,14 @@ impl Marks {
         Self {
             words: zeros(words.div_ceil(BITS)),
             readers: zeros(words),
+            rings: (0..readers).map(|_| RingBits(AtomicU8::new(0))).collect(),
         }
+    }
+
+    /// `None` for a reader beyond those that were asked for.
+    #[inline]
+    pub(crate) fn rings(&self, reader: usize) -> Option<&RingBits> {
+        self.rings.get(reader)
     }
 
     /// The number of readers that there are marks for.

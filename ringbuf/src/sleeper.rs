@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use crate::marks::Marks;
+use crate::marks::{Marks, RingBits};
 use crate::sync::{self, Arc, AtomicBool, AtomicU64, Thread, fence};
 
 /// Ends the sleep of a thread, for example by an unpark or a write to an eventfd that it polls.
@@ -72,6 +72,8 @@ pub struct Waker {
     target: Option<Arc<Target>>,
     /// The reader to mark, if the thread has many.
     reader: u32,
+    /// The bit of its ring, if the reader has a [`RingSet`](crate::RingSet); 0 otherwise.
+    ring_bit: u8,
 }
 
 impl Waker {
@@ -81,11 +83,25 @@ impl Waker {
         Self {
             target: None,
             reader: 0,
+            ring_bit: 0,
         }
     }
 
+    #[inline]
     fn marks(&self) -> Option<&Marks> {
         self.target.as_ref()?.marks.as_deref()
+    }
+
+    #[inline]
+    pub(crate) fn ring_bits(&self) -> Option<&RingBits> {
+        self.marks()?.rings(self.reader as usize)
+    }
+
+    pub(crate) fn with_ring_bit(&self, ring_bit: u8) -> Self {
+        Self {
+            ring_bit,
+            ..self.clone()
+        }
     }
 
     /// The waker of another reader on the same thread; the same waker if the thread has no
@@ -111,6 +127,11 @@ impl Waker {
         let Some(target) = &self.target else { return };
         let Target { state, marks } = &**target;
         fence(SeqCst);
+        if self.ring_bit != 0
+            && let Some(bits) = self.ring_bits()
+        {
+            bits.set(self.ring_bit);
+        }
         if let Some(marks) = marks
             && !marks.mark(self.reader as usize)
         {
@@ -196,6 +217,7 @@ impl Sleeper {
         Waker {
             target: Some(Arc::new(Target { state, marks })),
             reader: 0,
+            ring_bit: 0,
         }
     }
 

@@ -3,7 +3,7 @@
 #[cfg(not(all(loom, test)))]
 mod imp {
     pub(crate) use std::sync::Arc;
-    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, fence};
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, fence};
     pub(crate) use std::thread::{Thread, current};
 
     use std::time::Duration;
@@ -20,7 +20,7 @@ mod imp {
 #[cfg(all(loom, test))]
 mod imp {
     pub(crate) use loom::sync::Arc;
-    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, fence};
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, fence};
     pub(crate) use loom::thread::{Thread, current};
 
     use std::time::Duration;

@@ -242,12 +242,13 @@ impl<A: Agent> Worker<A> {
 
     /// Waits until there is work, for `longest` at most: first awake, as long as the idle strategy says, and then asleep.
     pub(super) fn wait(&mut self, longest: Duration) {
-        let begin_us = self.clock.now_us();
         let mut timeout = self.idle_time().min(longest);
+        let mut begin_us = None;
         while !timeout.is_zero() {
             if self.backoff.idle() == IdleAction::Sleep {
                 return self.sleep(timeout);
             }
+            let begin_us = *begin_us.get_or_insert_with(|| self.clock.now_us());
             self.common.reap();
             if self.wait_for_input(Duration::ZERO) {
                 return;

@@ -15,7 +15,7 @@ use loom::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use loom::sync::atomic::{AtomicBool, AtomicUsize, fence};
 use loom::thread;
 
-use crate::{Link, List, ReadySet, Sleeper, Waker};
+use crate::{Link, List, ReadySet, RingSet, Sleeper, Waker};
 
 /// The counter that writers publish and the reader checks. (It uses std's `Arc`: loom's aborts the
 /// process if it is dropped while a failed model unwinds, and some models here must fail.)
@@ -212,6 +212,41 @@ fn a_slot_for_a_marked_reader_is_seen() {
                 ready.take(|_| is_marked = true);
                 match is_marked {
                     true => taken = published.get(),
+                    false => drop(sleeper.park(|| !ready.is_empty(), None)),
+                }
+            }
+        };
+        run_all(thread, vec![writer]);
+    });
+}
+
+/// The second slot finds the bit of its ring set, while the reader may be clearing it.
+#[test]
+fn a_slot_in_a_ring_whose_bit_is_set_is_seen() {
+    model(|| {
+        let sleeper = Sleeper::parking();
+        let mut ready = ReadySet::new(1);
+        let rings = RingSet::of(&ready.waker(0, &sleeper));
+        let published = Published::new();
+        let writer = {
+            let (published, waker) = (published.clone(), rings.waker(3));
+            thread::spawn(move || {
+                for to in 1..=2 {
+                    published.set(to);
+                    waker.wake();
+                }
+            })
+        };
+        let thread = move || {
+            let mut taken = 0;
+            while taken < 2 {
+                let mut is_marked = false;
+                ready.take(|_| is_marked = true);
+                match is_marked {
+                    true => rings.visit_with(3, || {
+                        taken = published.get();
+                        false
+                    }),
                     false => drop(sleeper.park(|| !ready.is_empty(), None)),
                 }
             }

@@ -30,7 +30,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use ringbuf::{Receiver, Sender, Take, Waker};
+use ringbuf::{Receiver, RingSet, Sender, Take, Waker};
 use storage::Membership;
 use storage::record::{self, Header};
 
@@ -52,7 +52,7 @@ use crate::flow::rings::trim::{self, Trim};
 use crate::flow::rings::{
     ApplyEvent, BulkMessage, InBulk, InBulkMessage, InSmall, LogOperation, LogWrite, Order,
     PeerEvent, Proposal, ReadLevel, ReadRequest, SendBulk, SendSmall, SnapshotRequest,
-    TransferEvent,
+    TransferEvent, bit,
 };
 use crate::flow::shared::Shared;
 use crate::flow::shared::members::{MetNodes, Own};
@@ -75,6 +75,7 @@ const BULK_ENTRY_ROOM: usize = 8;
 
 /// The rings that the stage reads.
 pub(crate) struct Inputs {
+    pub(crate) rings: RingSet,
     pub(crate) small: Receiver<InSmall>,
     pub(crate) bulk: Receiver<InBulk>,
     pub(crate) propose: Receiver<Proposal>,
@@ -264,23 +265,31 @@ impl Consensus {
         if !engine.has_room() {
             return work;
         }
-        work += inputs
-            .small
-            .drain_while(TURN, |slot| engine.small(now_us, slot));
-        work += engine.reads(now_us, &mut inputs.read);
+        let rings = &inputs.rings;
+        work += rings.visit(bit::IN_SMALL, &mut inputs.small, |ring| {
+            ring.drain_while(TURN, |slot| engine.small(now_us, slot))
+        });
+        work += match engine.can_repeat_reads() {
+            true => engine.reads(now_us, &mut inputs.read),
+            false => rings.visit(bit::READ, &mut inputs.read, |ring| {
+                engine.reads(now_us, ring)
+            }),
+        };
         work += engine.disk(now_us);
-        work += inputs
-            .transfer
-            .drain_while(TURN, |event| engine.transfer(now_us, event));
+        work += rings.visit(bit::TRANSFER_EVENT, &mut inputs.transfer, |ring| {
+            ring.drain_while(TURN, |event| engine.transfer(now_us, event))
+        });
         work += engine.compact(now_us);
-        work += inputs
-            .bulk
-            .drain_while(TURN, |slot| engine.bulk(now_us, slot));
-        work += engine.proposals(now_us, &mut inputs.propose);
+        work += rings.visit(bit::IN_BULK, &mut inputs.bulk, |ring| {
+            ring.drain_while(TURN, |slot| engine.bulk(now_us, slot))
+        });
+        work += rings.visit(bit::PROPOSE, &mut inputs.propose, |ring| {
+            engine.proposals(now_us, ring)
+        });
         work += engine.continue_change(now_us);
         work += engine.finish_reset(now_us);
         work += engine.review_members(now_us);
-        if inputs.propose.is_empty() {
+        if !rings.has_slots(bit::PROPOSE, &inputs.propose) {
             work += engine.leave(now_us);
         }
         engine.finish_transfer();
@@ -305,22 +314,24 @@ impl Consensus {
 
     pub(crate) fn has_work(&mut self) -> bool {
         let Self { inputs, engine } = self;
+        let rings = &inputs.rings;
         engine.can_write_held()
             || engine.has_room()
-                && (!inputs.small.is_empty()
-                    || !inputs.read.is_empty()
+                && (rings.has_slots(bit::IN_SMALL, &inputs.small)
+                    || rings.has_slots(bit::READ, &inputs.read)
                     || engine.can_repeat_reads()
                     || engine.disk_moved()
-                    || !inputs.transfer.is_empty()
+                    || rings.has_slots(bit::TRANSFER_EVENT, &inputs.transfer)
                     || engine.can_compact()
                     || engine.has_new_metadata()
                     || engine.can_trim()
                     || (engine.has_bulk_room()
-                        && (!inputs.bulk.is_empty()
+                        && (rings.has_slots(bit::IN_BULK, &inputs.bulk)
                             || engine.core.due_membership().is_some()
                             || engine.is_reset_due()
                             || engine.list.is_due
-                            || (!inputs.propose.is_empty() && engine.takes_proposals()))))
+                            || (rings.has_slots(bit::PROPOSE, &inputs.propose)
+                                && engine.takes_proposals()))))
     }
 
     #[cfg(feature = "sim")]

@@ -22,7 +22,7 @@ mod term_check;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringbuf::{Receiver, Sender};
+use ringbuf::{Receiver, RingSet, Sender};
 use storage::{Membership, Reader};
 
 use crate::error::Fault;
@@ -35,6 +35,7 @@ use crate::wire::presence::{Announcement, GroupRefusal};
 
 /// The rings that the stage reads: what it sends.
 pub(crate) struct Inputs {
+    pub(crate) rings: RingSet,
     pub(crate) small: Receiver<SendSmall>,
     pub(crate) bulk: Receiver<SendBulk>,
     pub(crate) transfer: Receiver<SendTransfer>,

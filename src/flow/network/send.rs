@@ -14,7 +14,7 @@ use crate::flow::network::Inputs;
 use crate::flow::network::body::{Body, Pool, Pooled};
 use crate::flow::network::link::{Link, Outgoing};
 use crate::flow::network::receive::RefusedForward;
-use crate::flow::rings::{BulkMessage, Order};
+use crate::flow::rings::{BulkMessage, Order, SendBulk, SendSmall, SendTransfer, bit};
 use crate::flow::shared::Shared;
 use crate::raft::{Append, Message};
 use crate::request::failure::Failure;
@@ -57,7 +57,7 @@ impl Outbound {
     pub(super) fn small(&mut self, link: &mut impl Link) -> usize {
         self.shared.ack_metadata.refresh(&mut self.ack_metadata);
         let (group, ack_metadata) = (self.group, &self.ack_metadata);
-        self.inputs.small.drain(TURN, |slot| {
+        let send = |slot: &SendSmall| {
             let mut head = wire::Head::default();
             let kind = wire::encode(&slot.message, &mut head);
             if slot.message.answers_leader() {
@@ -73,7 +73,9 @@ impl Outbound {
                 head: head.as_ref(),
                 body: None,
             });
-        })
+        };
+        let Inputs { rings, small, .. } = &mut self.inputs;
+        rings.visit(bit::SEND_SMALL, small, |ring| ring.drain(TURN, send))
     }
 
     pub(super) fn bulk(&mut self, link: &mut impl Link) -> usize {
@@ -87,7 +89,7 @@ impl Outbound {
             ..
         } = self;
         let group = *group;
-        inputs.bulk.drain_while(TURN, |slot| {
+        let send = |slot: &SendBulk| {
             match slot.message {
                 BulkMessage::Append(append) => match state_of(&append, reader, shared) {
                     AppendState::Ready(append) => {
@@ -131,7 +133,9 @@ impl Outbound {
                 }
             }
             Take::Taken
-        })
+        };
+        let Inputs { rings, bulk, .. } = inputs;
+        rings.visit(bit::SEND_BULK, bulk, |ring| ring.drain_while(TURN, send))
     }
 
     pub(super) fn take_orders(&mut self) -> Vec<Order> {
@@ -147,7 +151,7 @@ impl Outbound {
 
     pub(super) fn transfer(&mut self, link: &mut impl Link) -> usize {
         let group = self.group;
-        self.inputs.transfer.drain(TURN, |slot| {
+        let send = |slot: &SendTransfer| {
             let (kind, head) = wire::transfer::encode(slot.message);
             let (lane, body) = match slot.message.is_bulk() {
                 true => (Lane::Bulk, Some(Body::Transfer(slot.bytes.clone()))),
@@ -162,11 +166,23 @@ impl Outbound {
                 head: head.as_ref(),
                 body,
             });
-        })
+        };
+        let Inputs {
+            rings, transfer, ..
+        } = &mut self.inputs;
+        rings.visit(bit::SEND_TRANSFER, transfer, |ring| ring.drain(TURN, send))
     }
 
     pub(super) fn has_work(&mut self) -> bool {
-        !self.inputs.small.is_empty() || self.is_bulk_ready() || !self.inputs.transfer.is_empty()
+        let Inputs {
+            rings,
+            small,
+            transfer,
+            ..
+        } = &self.inputs;
+        rings.has_slots(bit::SEND_SMALL, small)
+            || rings.has_slots(bit::SEND_TRANSFER, transfer)
+            || rings.may_have_slots(bit::SEND_BULK) && self.is_bulk_ready()
     }
 
     fn is_bulk_ready(&mut self) -> bool {

@@ -31,6 +31,19 @@ use storage::{Membership, SnapshotId, record};
 use crate::raft::Message;
 use crate::wire::transfer::TransferMessage;
 
+/// The number of each ring in the `RingSet` of its reader. Consensus and network have one set if they share a thread. The other
+/// stages have one ring, or are not on the path of an entry.
+pub(crate) mod bit {
+    pub(crate) const PROPOSE: u8 = 0;
+    pub(crate) const READ: u8 = 1;
+    pub(crate) const IN_SMALL: u8 = 2;
+    pub(crate) const IN_BULK: u8 = 3;
+    pub(crate) const TRANSFER_EVENT: u8 = 4;
+    pub(crate) const SEND_SMALL: u8 = 5;
+    pub(crate) const SEND_BULK: u8 = 6;
+    pub(crate) const SEND_TRANSFER: u8 = 7;
+}
+
 /// The rings that any thread may write to.
 #[derive(Clone, Debug)]
 pub(crate) struct Ingress {

@@ -1,6 +1,6 @@
 //! Makes the rings of one group and hands each stage its ends. The numbers are those of ARCHITECTURE.md.
 
-use ringbuf::{Gauge, Receiver, Sender, Waker};
+use ringbuf::{Gauge, Receiver, RingSet, Sender, Waker};
 
 use crate::config::Config;
 use crate::config::group::GroupConfig;
@@ -8,7 +8,7 @@ use crate::flow::consensus;
 use crate::flow::network;
 use crate::flow::rings::{
     ApplyEvent, InBulk, InSmall, InTransfer, Ingress, LogWrite, Proposal, ReadRequest, SendBulk,
-    SendSmall, SendTransfer, SnapshotRequest, TransferEvent,
+    SendSmall, SendTransfer, SnapshotRequest, TransferEvent, bit,
 };
 use crate::flow::transfer::{self, CHUNK_BYTES};
 use crate::runtime::group::wakers::Wakers;
@@ -65,7 +65,8 @@ pub(in crate::runtime) struct Ends {
 
 /// Makes rings 1 to 8 and 10 to 13; ring 9, `replied`, belongs to the table of requests.
 pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Wakers) -> Ends {
-    let (ingress, propose, read) = ingress(config, wakers);
+    let (of_consensus, of_network) = (RingSet::of(&wakers.consensus), RingSet::of(&wakers.network));
+    let (ingress, propose, read) = ingress(config, &of_consensus);
     let first_buffer = first_buffer(&config.group);
 
     // Ring 3, `entry`: consensus → append, one batch per slot.
@@ -79,21 +80,32 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
 
     // Rings 4 and 5, `send_small` and `send_bulk`: consensus → network.
     // Full: consensus takes no input.
-    let to_network = (&wakers.consensus, &wakers.network);
-    let (send_small, small) =
-        ring_with_room("send_small", sizes.small, SendSmall::slot, to_network);
-    let (send_bulk, bulk) = ring_with_room("send_bulk", sizes.bulk, SendBulk::slot, to_network);
+    let (send_small, small) = ring_with_room(
+        "send_small",
+        sizes.small,
+        SendSmall::slot,
+        (&wakers.consensus, &of_network.waker(bit::SEND_SMALL)),
+    );
+    let (send_bulk, bulk) = ring_with_room(
+        "send_bulk",
+        sizes.bulk,
+        SendBulk::slot,
+        (&wakers.consensus, &of_network.waker(bit::SEND_BULK)),
+    );
 
     // Rings 6 and 7, `in_small` and `in_bulk`: network → consensus.
     // Full: messages wait in the network stage, up to a limit (`flow/network/backlog.rs`).
-    let from_network = (&wakers.network, &wakers.consensus);
-    let (in_small, received_small) =
-        ring_with_room("in_small", sizes.small, InSmall::slot, from_network);
+    let (in_small, received_small) = ring_with_room(
+        "in_small",
+        sizes.small,
+        InSmall::slot,
+        (&wakers.network, &of_consensus.waker(bit::IN_SMALL)),
+    );
     let (in_bulk, received_bulk) = ring_with_room(
         "in_bulk",
         sizes.inbound_bulk,
         move || InBulk::slot(first_buffer),
-        from_network,
+        (&wakers.network, &of_consensus.waker(bit::IN_BULK)),
     );
 
     // Ring 8, `apply`: consensus → apply, events at an index. Full: reads get `Busy`.
@@ -104,11 +116,12 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
         (&wakers.consensus, &wakers.apply),
     );
 
-    let transfer = transfer_rings(config, wakers);
+    let transfer = transfer_rings(config, wakers, &of_consensus, &of_network);
     Ends {
         ingress,
         consensus: (
             consensus::Inputs {
+                rings: of_consensus,
                 small: received_small,
                 bulk: received_bulk,
                 propose,
@@ -126,6 +139,7 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
         append,
         network: (
             network::Inputs {
+                rings: of_network,
                 small,
                 bulk,
                 transfer: transfer.to_network,
@@ -144,21 +158,21 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
 /// Rings 1 and 2: any thread → consensus. Full: the caller gets `Busy` at once.
 fn ingress(
     config: &Config,
-    wakers: &Wakers,
+    of_consensus: &RingSet,
 ) -> (Ingress, Receiver<Proposal>, Receiver<ReadRequest>) {
     let first_inline = first_inline(&config.group);
     let (propose, proposals) = ringbuf::ring_many(
         "propose",
         config.group.propose_ring,
         move || Proposal::slot(first_inline),
-        wakers.consensus.clone(),
+        of_consensus.waker(bit::PROPOSE),
     );
     // As many slots as there can be requests, so it is hardly ever full.
     let (read, reads) = ringbuf::ring_many(
         "read",
         config.group.max_pending,
         ReadRequest::slot,
-        wakers.consensus.clone(),
+        of_consensus.waker(bit::READ),
     );
     (Ingress { propose, read }, proposals, reads)
 }
@@ -172,7 +186,12 @@ struct TransferRings {
 }
 
 /// Rings 10 to 13, around the transfer stage. None of them ever holds up an entry.
-fn transfer_rings(config: &Config, wakers: &Wakers) -> TransferRings {
+fn transfer_rings(
+    config: &Config,
+    wakers: &Wakers,
+    of_consensus: &RingSet,
+    of_network: &RingSet,
+) -> TransferRings {
     // Ring 10, `snapshot_request`: consensus → transfer. Full: the core asks again.
     let (request, requests) = ringbuf::ring(
         "snapshot_request",
@@ -185,7 +204,7 @@ fn transfer_rings(config: &Config, wakers: &Wakers) -> TransferRings {
         "send_transfer",
         TRANSFER_SLOTS,
         SendTransfer::slot,
-        (&wakers.transfer, &wakers.network),
+        (&wakers.transfer, &of_network.waker(bit::SEND_TRANSFER)),
     );
     // Ring 12, `in_transfer`: network → transfer. Full: the message is lost, and its sender repeats it.
     let chunks = config.group.snapshot_window_bytes.div_ceil(CHUNK_BYTES);
@@ -200,7 +219,7 @@ fn transfer_rings(config: &Config, wakers: &Wakers) -> TransferRings {
         "transfer_event",
         TRANSFER_SLOTS,
         || TransferEvent::Failed { to: 0 },
-        (&wakers.transfer, &wakers.consensus),
+        (&wakers.transfer, &of_consensus.waker(bit::TRANSFER_EVENT)),
     );
     TransferRings {
         stage: (
