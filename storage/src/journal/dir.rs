@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::journal::pace::Pace;
@@ -95,15 +95,21 @@ impl<D: Dir> Dir for Journaled<D> {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Self::File> {
+        self.create_until(name, len, &AtomicBool::new(false))
+    }
+
+    fn create_until(
+        &self,
+        name: &str,
+        len: u64,
+        is_hurried: &AtomicBool,
+    ) -> io::Result<Self::File> {
         self.release(name)?;
-        // The flushes of a file are rare while many logs share the journal. A single log leaves it when its batches grow.
-        let is_shared = |journal: &Arc<Journal<D>>| {
-            let gathered = journal.0.gathered();
-            gathered.is_in_use() && gathered.is_shared()
-        };
-        let file = match self.journal.as_ref().is_some_and(is_shared) {
+        // While the journal is in use, the flushes of a file are rare or long.
+        let is_in_use = |journal: &Arc<Journal<D>>| journal.0.gathered().is_in_use();
+        let file = match self.journal.as_ref().is_some_and(is_in_use) {
             true => self.dir.allocate(name, len)?,
-            false => self.dir.create(name, len)?,
+            false => self.dir.create_until(name, len, is_hurried)?,
         };
         Ok(self.file(file))
     }

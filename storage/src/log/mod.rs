@@ -54,6 +54,9 @@ pub(crate) const MAX_OPEN: usize = 8;
 /// The next segment is allocated when the current one is half full, at the latest when it has so many bytes.
 const SPARE_AT: u64 = 4 << 20;
 
+/// Zeros in a new segment pay for flushes of at most so many bytes.
+const SHORT_FLUSH: u64 = 16 << 10;
+
 /// Fills the first block of a new segment, after its header.
 static ZEROS: [u8; RECORDS_AT as usize] = [0; RECORDS_AT as usize];
 
@@ -84,6 +87,8 @@ pub struct Log<D: Dir> {
     pub(crate) flusher: D::Flusher,
     pub(crate) preallocator: Preallocator<D>,
     pub(crate) flushes: u64,
+    /// `flushes` when the last segment began.
+    flushes_before_segment: u64,
     /// The duration of the last flush that has completed, until it is taken.
     pub(crate) flush_time: Option<Duration>,
     pub(crate) poison: Option<Box<StorageError>>,
@@ -152,6 +157,7 @@ impl<D: Dir> Log<D> {
             flusher,
             preallocator,
             flushes: 0,
+            flushes_before_segment: 0,
             flush_time: None,
             poison: None,
             _lock: lock,
@@ -216,7 +222,9 @@ impl<D: Dir> Log<D> {
             }
             if !full {
                 if self.tail >= SPARE_AT.min(len as u64 / 2)
-                    && self.preallocator.request(len as u64, 0)
+                    && self
+                        .preallocator
+                        .request(len as u64, 0, self.has_short_flushes())
                     && self.needs_reserve()
                 {
                     self.preallocator.request_reserve();
@@ -227,6 +235,12 @@ impl<D: Dir> Log<D> {
             self.roll(records)?;
             is_new = true;
         }
+    }
+
+    /// Whether the flushes of the last segment were short on average. Without any, nothing is known against that.
+    fn has_short_flushes(&self) -> bool {
+        let flushes = self.flushes - self.flushes_before_segment;
+        self.flushes == 0 || self.tail <= (flushes + 1) * SHORT_FLUSH
     }
 
     /// Whether the segments have stopped growing, and the log still begins with a shorter one.
@@ -331,6 +345,7 @@ impl<D: Dir> Log<D> {
     pub(crate) fn push_segment(&mut self, segment: Segment<D::File>) {
         self.segments.push_back(segment);
         self.tail = RECORDS_AT;
+        self.flushes_before_segment = self.flushes;
     }
 
     /// The header of the last segment.

@@ -1,8 +1,10 @@
 //! Preallocates the next segment, and reuses purged ones.
 //!
-//! Allocating a segment and filling it with zeros takes up to tens of milliseconds. A background thread does that while
-//! the log fills the second half of the segment before, so that the log never waits for it. Segments purged from the
-//! front of the log are reused once no reader holds them.
+//! A background thread allocates a segment while the log fills the one before. Segments purged from the front of the log
+//! are reused once no reader holds them.
+//!
+//! Zeros in a new file make its later flushes faster, but double what the disk writes. So the thread writes them only for a
+//! log with short flushes, and stops when the log needs the file: on a busy disk they can take seconds.
 //!
 //! The first segments of a log are too short for that, so its first purge frees less than the later ones. A log that has a
 //! snapshot, and will be purged, keeps one more file in reserve until then. So it reuses files from its first purge on.
@@ -16,6 +18,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::error::{Doing, StorageError};
@@ -145,7 +148,12 @@ impl<D: Dir> SegmentFactory<D> {
 
     /// Prepares a segment of `len` bytes: a purged one that no reader holds, or else a new file. It is longer than
     /// `segment_bytes` only if its first record needs that: it has at least `least` bytes.
-    fn preallocate(&mut self, len: u64, least: u64) -> SpareResult<D::File> {
+    fn preallocate(
+        &mut self,
+        len: u64,
+        least: u64,
+        is_hurried: &AtomicBool,
+    ) -> SpareResult<D::File> {
         if let Some(failed) = &self.failed {
             return Err((**failed).clone());
         }
@@ -155,7 +163,7 @@ impl<D: Dir> SegmentFactory<D> {
         self.retire_waiting();
         let Some(Segment { view, file, .. }) = self.take_unread() else {
             let seq = self.next_seq;
-            return self.create(len, &[(0, &self.spare_header(seq, len))]);
+            return self.create(len, &[(0, &self.spare_header(seq, len))], is_hurried);
         };
         let view = Arc::into_inner(view).expect("`take_unread` saw that nothing else holds it");
         let file = file.get()?;
@@ -168,7 +176,7 @@ impl<D: Dir> SegmentFactory<D> {
     }
 
     /// Creates a file that waits like a purged segment, if none waits, a purge is to be expected, and the disk has room.
-    fn reserve(&mut self) {
+    fn reserve(&mut self, is_hurried: &AtomicBool) {
         let len = self.wanted_bytes;
         let has_snapshot = || self.dir.list(FOLDER).is_ok_and(|names| !names.is_empty());
         let has_room = || (self.dir.free_bytes()).is_none_or(|free| free / RESERVE_MARGIN >= len);
@@ -177,7 +185,7 @@ impl<D: Dir> SegmentFactory<D> {
         }
         let header = self.spare_header(self.next_seq, len);
         // Without it the log creates the file when it needs it, and reports the error then.
-        if let Ok(spare) = self.create(len, &[(0, &header)]) {
+        if let Ok(spare) = self.create(len, &[(0, &header)], is_hurried) {
             let name = segment_name(spare.seq);
             let mut segment = spare.into_segment(0, 0);
             segment.file.close(&self.dir, name);
@@ -186,17 +194,25 @@ impl<D: Dir> SegmentFactory<D> {
     }
 
     /// Creates the next segment file, of `len` bytes. What `parts` put into it is durable before it has its name.
-    fn create(&mut self, len: u64, parts: &[(u64, &[u8])]) -> SpareResult<D::File> {
+    fn create(
+        &mut self,
+        len: u64,
+        parts: &[(u64, &[u8])],
+        is_hurried: &AtomicBool,
+    ) -> SpareResult<D::File> {
         let seq = self.next_seq;
         self.next_seq += 1;
         let temporary = format!("log/{seq:016}.tmp");
         let path = self.dir.path(&temporary);
-        let file = self.dir.create(&temporary, len).map_err(|e| {
-            // Free the part that was allocated, since the disk may be full. If that fails too, the next start removes
-            // the file.
-            let _ = self.dir.remove(&temporary);
-            StorageError::io("allocate segment", &path, e)
-        })?;
+        let file = self
+            .dir
+            .create_until(&temporary, len, is_hurried)
+            .map_err(|e| {
+                // Free the part that was allocated, since the disk may be full. If that fails too, the next start removes
+                // the file.
+                let _ = self.dir.remove(&temporary);
+                StorageError::io("allocate segment", &path, e)
+            })?;
         self.write_durably(&file, parts)?;
         let map = file.map().doing("map", &path)?;
         drop(file);
@@ -245,7 +261,7 @@ impl<D: Dir> SegmentFactory<D> {
             incarnation,
         };
         let parts = [(0, &header.encode()[..]), (RECORDS_AT, &marker.encode())];
-        let created = self.create(header.len, &parts)?;
+        let created = self.create(header.len, &parts, &AtomicBool::new(false))?;
         Ok(created.into_segment(base, prev_term))
     }
 
@@ -355,6 +371,8 @@ struct Jobs<D: Dir> {
     factory: Mutex<SegmentFactory<D>>,
     /// Locked for moments only.
     queue: Mutex<Queue<D::File>>,
+    /// New files get no more zeros, until the next request.
+    is_hurried: AtomicBool,
 }
 
 struct Queue<F> {
@@ -382,9 +400,11 @@ impl<D: Dir> Jobs<D> {
                 return;
             };
             let done = catch_unwind(AssertUnwindSafe(|| match job {
-                Job::Preallocate { len, least } => Some(factory.preallocate(len, least)),
+                Job::Preallocate { len, least } => {
+                    Some(factory.preallocate(len, least, &self.is_hurried))
+                }
                 Job::Reserve => {
-                    factory.reserve();
+                    factory.reserve(&self.is_hurried);
                     None
                 }
                 Job::Retire(segment) => {
@@ -430,6 +450,7 @@ impl<D: Dir> Preallocator<D> {
                 jobs: VecDeque::new(),
                 spare: None,
             }),
+            is_hurried: AtomicBool::new(false),
         });
         let of_log = Arc::downgrade(&jobs);
         let work = move || {
@@ -453,10 +474,11 @@ impl<D: Dir> Preallocator<D> {
 
     /// Requests the next segment, unless that has been done. It follows one of `before` bytes, and must have at least
     /// `least` bytes. Returns whether the request is new.
-    pub(crate) fn request(&mut self, before: u64, least: u64) -> bool {
+    pub(crate) fn request(&mut self, before: u64, least: u64, wants_zeros: bool) -> bool {
         if std::mem::replace(&mut self.is_requested, true) {
             return false;
         }
+        self.jobs.is_hurried.store(!wants_zeros, Ordering::Relaxed);
         let mut len = FIRST_SEGMENT.max(before.saturating_mul(GROWTH));
         while len < least {
             len *= GROWTH;
@@ -489,9 +511,10 @@ impl<D: Dir> Preallocator<D> {
     }
 
     fn receive(&mut self, before: u64, least: u64) -> SpareResult<D::File> {
-        self.request(before, least);
+        self.request(before, least, false);
         let mut spare = self.jobs.queue().spare.take();
         if spare.is_none() {
+            self.jobs.is_hurried.store(true, Ordering::Relaxed);
             // The log waits, so the reserve has to.
             let is_urgent = |job: &Job<_>| !matches!(job, Job::Reserve);
             self.jobs.queue().jobs.retain(is_urgent);
@@ -550,6 +573,7 @@ impl<D: Dir> std::fmt::Debug for Preallocator<D> {
 impl<D: Dir> Drop for Preallocator<D> {
     fn drop(&mut self) {
         // Nobody needs another segment. But the directory is unlocked next, so purges have to end before.
+        self.jobs.is_hurried.store(true, Ordering::Relaxed);
         let is_purge = |job: &Job<_>| matches!(job, Job::Retire(_));
         self.jobs.queue().jobs.retain(is_purge);
         self.jobs.work();
@@ -583,8 +607,8 @@ mod tests {
         // The number after this one does not exist.
         let mut bad = Preallocator::new(factory(u64::MAX));
         let mut good = Preallocator::new(factory(1));
-        bad.request(0, 0);
-        good.request(0, 0);
+        bad.request(0, 0, true);
+        good.request(0, 0, true);
         for _ in 0..2 {
             let error = bad.take(0, 0).expect_err("it panics").to_string();
             assert!(error.contains("panicked"), "{error}");

@@ -7,6 +7,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 #[cfg(target_os = "linux")]
@@ -55,10 +56,10 @@ fn allocate_file(_: &fs::File, _: u64) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Writes every byte of a new file.
-fn fill(file: &DiskFile, len: u64) -> io::Result<()> {
+/// Writes every byte of a new file, unless it `may_stop` before.
+fn fill(file: &DiskFile, len: u64, may_stop: impl Fn() -> bool) -> io::Result<()> {
     let mut at = 0;
-    while at < len {
+    while at < len && !may_stop() {
         let n = ZEROS.len().min((len - at) as usize);
         file.file.write_all_at(&ZEROS[..n], at)?;
         at += n as u64;
@@ -158,19 +159,21 @@ impl Dir for Disk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<DiskFile> {
-        let file = self.create_empty(name)?;
-        // Allocate everything first, so that a full disk shows before anything is written.
-        allocate_file(&file.file, len)?;
-        // Flushing a range that was allocated but never written commits the file system's journal. So write all of it now.
-        fill(&file, len)?;
-        Ok(file)
+        self.create_until(name, len, &AtomicBool::new(false))
     }
 
     fn allocate(&self, name: &str, len: u64) -> io::Result<DiskFile> {
+        self.create_until(name, len, &AtomicBool::new(true))
+    }
+
+    fn create_until(&self, name: &str, len: u64, is_hurried: &AtomicBool) -> io::Result<DiskFile> {
         let file = self.create_empty(name)?;
-        if !allocate_file(&file.file, len)? {
-            fill(&file, len)?;
-        }
+        // Allocate everything first, so that a full disk shows before anything is written.
+        let is_allocated = allocate_file(&file.file, len)?;
+        // Flushing a range that was allocated but never written commits the file system's journal. So write it now.
+        fill(&file, len, || {
+            is_allocated && is_hurried.load(Ordering::Relaxed)
+        })?;
         Ok(file)
     }
 
@@ -311,6 +314,15 @@ mod tests {
                 * 512
                 >= len
         );
+    }
+
+    #[test]
+    fn the_zeros_end_as_soon_as_they_may() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = Disk::new(dir.path()).create_empty("f").expect("created");
+        let length = || file.length().expect("length");
+        fill(&file, 4 * ZERO_CHUNK, || length() >= ZERO_CHUNK).expect("written");
+        assert_eq!(length(), ZERO_CHUNK);
     }
 
     #[cfg(target_os = "linux")]

@@ -75,6 +75,8 @@ struct World {
     step: u64,
     counts: Counts,
     hold_flushes: bool,
+    /// Files that a disk would have allocated without writing zeros.
+    only_allocated: u64,
     fail_reads: bool,
     refuses_direct_writes: bool,
     /// The next direct write ends with this outcome after its first sector.
@@ -450,6 +452,11 @@ impl Memory {
         self.world().hold_flushes = hold;
     }
 
+    #[cfg(test)]
+    pub(crate) fn files_without_zeros(&self) -> u64 {
+        self.world().only_allocated
+    }
+
     /// Makes this a file system without direct writes, also after a power cut.
     pub fn refuse_direct_writes(&self) {
         self.world().refuses_direct_writes = true;
@@ -503,6 +510,11 @@ impl Dir for Memory {
             inode,
             path: self.path(name).into(),
         })
+    }
+
+    fn allocate(&self, name: &str, len: u64) -> io::Result<MemoryFile> {
+        self.world().only_allocated += 1;
+        self.create(name, len)
     }
 
     fn create_empty(&self, name: &str) -> io::Result<MemoryFile> {

@@ -33,6 +33,7 @@ use std::ops::Range;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::shared_bytes::SharedBytes;
@@ -82,6 +83,19 @@ pub trait Dir: Clone + Send + Sync + 'static {
     /// longer than they save.
     fn allocate(&self, name: &str, len: u64) -> io::Result<Self::File> {
         self.create(name, len)
+    }
+
+    /// Like [`Dir::create`] until `is_hurried` is set, by any thread. The rest of the file is then like that of [`Dir::allocate`].
+    fn create_until(
+        &self,
+        name: &str,
+        len: u64,
+        is_hurried: &AtomicBool,
+    ) -> io::Result<Self::File> {
+        match is_hurried.load(Ordering::Relaxed) {
+            true => self.allocate(name, len),
+            false => self.create(name, len),
+        }
     }
 
     /// Creates or replaces the file `name`. It is empty, and grows when its end is written.

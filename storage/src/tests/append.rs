@@ -383,3 +383,27 @@ fn appending_a_lower_term_panics() {
     log.append_some(3, 2, 10);
     log.append_some(1, 1, 10);
 }
+
+#[test]
+fn only_a_log_with_short_flushes_writes_zeros_into_its_next_segment() {
+    for (records_per_flush, without_zeros) in [(4, 0), (24, 1)] {
+        let memory = Memory::new(1);
+        let options = Options {
+            segment_bytes: 1 << 20,
+            ..small()
+        };
+        let opened = Log::open(memory.clone(), options, CLUSTER, GROUP, NODE);
+        let mut log = opened.expect("the directory opens").0;
+        let mut append_until = |count| {
+            while log.last() < count {
+                log.append_some(records_per_flush, 1, 1000);
+                log.flush();
+            }
+        };
+        // Into the second segment, of 256 KiB, and then beyond its middle.
+        append_until(100);
+        let before = memory.files_without_zeros();
+        append_until(400);
+        assert_eq!(memory.files_without_zeros() - before, without_zeros);
+    }
+}
