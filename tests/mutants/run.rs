@@ -27,10 +27,10 @@ use sandbox::{Bug, Outcome, Sandbox};
 #[derive(Parser)]
 #[command(about = "Plants known bugs and checks that the tests catch each one")]
 struct Options {
-    /// Plant only this bug; may be repeated
+    /// Plant this bug, instead of all; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Plant only the bugs that change a file below this folder; may be repeated
+    /// Plant the bugs that change a file below this folder, instead of all; may be repeated
     #[arg(long, value_name = "FOLDER")]
     below: Vec<PathBuf>,
     /// Use this catcher for every bug, for example `test --lib`
@@ -72,10 +72,12 @@ fn run(options: &Options) -> Result<bool, String> {
             ));
         }
     }
-    mutants.retain(|mutant| options.only.is_empty() || options.only.contains(&mutant.name));
-    if !options.below.is_empty() {
+    if !options.only.is_empty() || !options.below.is_empty() {
         let is_below = |file: &Path| options.below.iter().any(|it| file.starts_with(it));
-        mutants.retain(|mutant| mutant.edits.iter().any(|edit| is_below(&edit.file)));
+        mutants.retain(|mutant| {
+            options.only.contains(&mutant.name)
+                || mutant.edits.iter().any(|edit| is_below(&edit.file))
+        });
     }
     if mutants.is_empty() {
         return Err("no planted bug matches these options; --list shows all".to_owned());

@@ -24,6 +24,8 @@ pub enum Bug<'a> {
 
 /// The simulator prints this before the number of a failing seed.
 const REPLAY: &str = "--example simulate -- --seed ";
+/// The end of the line of a test that has failed.
+const FAILED: &str = " ... FAILED";
 /// The simulator prints this if all seeds passed but some path was not reached.
 const NEVER_REACHED: &str = "never reached in ";
 
@@ -258,6 +260,7 @@ impl Sandbox {
 }
 
 /// Runs a command with its output in `log`. Returns whether it succeeded; `None` if it was killed at the time limit.
+/// The first test that fails ends it.
 fn wait(command: &mut Command, log: &Path, limit: Duration) -> Result<Option<bool>, String> {
     let shown = format!("{command:?}");
     let failed = |e: std::io::Error| format!("{shown}: {e}");
@@ -275,14 +278,15 @@ fn wait(command: &mut Command, log: &Path, limit: Duration) -> Result<Option<boo
         if let Some(status) = child.try_wait().map_err(failed)? {
             return Ok(Some(status.success()));
         }
-        if Instant::now() >= deadline {
+        let has_failed = read(log)?.contains(FAILED);
+        if has_failed || Instant::now() >= deadline {
             if let Some(group) = Pid::from_raw(child.id() as i32) {
                 kill_process_group(group, Signal::KILL).map_err(|e| failed(e.into()))?;
             }
             child.wait().map_err(failed)?;
-            return Ok(None);
+            return Ok(has_failed.then_some(false));
         }
-        thread::sleep(Duration::from_millis(20));
+        thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -315,7 +319,7 @@ fn finding(output: &str, catcher: &Catcher) -> String {
     };
     let test = output
         .lines()
-        .find_map(|line| line.strip_suffix(" ... FAILED"))
+        .find_map(|line| line.strip_suffix(FAILED))
         .map(|line| line.trim_start_matches("test ").to_owned());
     let line = match catcher {
         Catcher::Simulate(_) => output
