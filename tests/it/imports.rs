@@ -83,7 +83,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "clients monitor pod properties queue secrets start",
+            "clients monitor outbox pod properties queue secrets start",
             "event_loop log process",
         ],
         exceptions: &[],

@@ -11,6 +11,7 @@
 
 mod admin;
 mod api;
+mod benchmarks;
 mod cluster;
 mod corpus;
 mod corruption;
