@@ -22,14 +22,18 @@ use crate::wire::standing::{STANDING, Standing, address_number};
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
+    let mut hashes = Vec::new();
     for seed in 0..8 {
         let (one, other) = (run(&Options::new(seed)), run(&Options::new(seed)));
         assert_eq!(one.trace_hash, other.trace_hash, "seed {seed}");
         assert_eq!(one.counts, other.counts, "seed {seed}");
         assert_eq!(one.steps, other.steps, "seed {seed}");
+        assert!(
+            !hashes.contains(&one.trace_hash),
+            "seed {seed} repeats another"
+        );
+        hashes.push(one.trace_hash);
     }
-    let hash = |seed| run(&Options::new(seed)).trace_hash;
-    assert_ne!(hash(1), hash(2), "different seeds give different runs");
 }
 
 #[test]

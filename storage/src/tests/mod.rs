@@ -32,6 +32,7 @@ use crate::{
     SnapshotId, SnapshotMeta, StorageError, Vote,
 };
 use std::io::{Read as _, Write as _};
+use std::sync::LazyLock;
 
 pub(crate) const CLUSTER: u64 = 0xC1;
 pub(crate) const GROUP: u32 = 5;
@@ -70,8 +71,9 @@ pub(crate) fn open<D: Dir>(dir: &D) -> Log<D> {
 /// The payload is a function of index and term, so every record is different.
 pub(crate) fn payload(index: u64, term: u64, len: usize) -> Vec<u8> {
     // The bytes repeat after 256, and an unoptimised build copies much faster than it computes.
-    let period = (0..len.min(256) as u64).map(|i| (index * 31 + term * 101 + i) as u8);
-    let mut payload = period.collect::<Vec<u8>>().repeat(len.div_ceil(256));
+    static TWO_PERIODS: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=255).chain(0..=255).collect());
+    let first = (index * 31 + term * 101) as usize % 256;
+    let mut payload = TWO_PERIODS[first..first + len.min(256)].repeat(len.div_ceil(256));
     payload.truncate(len);
     payload
 }

@@ -11,8 +11,8 @@ use super::world::{Event, World};
 #[derive(Debug)]
 pub(super) struct Members {
     pub(super) founding: Membership,
-    /// By the id of the entry.
-    by_entry: BTreeMap<u64, Membership>,
+    /// By the index and the id of the entry.
+    by_entry: BTreeMap<(u64, u64), Membership>,
 }
 
 impl Members {
@@ -26,14 +26,18 @@ impl Members {
     /// Those among the entries after `prev`, each with its index.
     pub(super) fn among(&self, prev: u64, entries: &[Entry]) -> Vec<(u64, Membership)> {
         let all = (prev + 1..).zip(entries);
-        all.filter_map(|(index, entry)| Some((index, self.by_entry.get(&entry.id)?.clone())))
-            .collect()
+        all.filter_map(|(index, entry)| {
+            Some((index, self.by_entry.get(&(index, entry.id))?.clone()))
+        })
+        .collect()
     }
 
     /// The membership as of the end of a log, and its index.
     pub(super) fn after(&self, log: &Log) -> (u64, Membership) {
-        let mut all = self.among(0, log.between(0, log.last()));
-        all.pop().unwrap_or_else(|| (0, self.founding.clone()))
+        let is_in_log = |(index, id): (u64, u64)| log.get(index).is_some_and(|it| it.id == id);
+        let last = self.by_entry.iter().rfind(|(entry, _)| is_in_log(**entry));
+        let last = last.map(|((index, _), membership)| (*index, membership.clone()));
+        last.unwrap_or_else(|| (0, self.founding.clone()))
     }
 
     /// What a node knows that starts with this log, of which a snapshot covers everything up to `base`.
@@ -107,7 +111,7 @@ impl World {
         let term = self.machine(id).core.as_ref().expect("it leads").term();
         let entries = self.append_new(id, term, 1, 0);
         self.trace(|| format!("{id} appends {membership:?}"));
-        let entry = entries[0].id;
+        let entry = (self.machine(id).log.last(), entries[0].id);
         self.members.by_entry.insert(entry, membership.clone());
         let now_us = self.now_us;
         let machine = self.machine(id);
