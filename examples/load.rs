@@ -5,8 +5,10 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use clap::builder::RangedU64ValueParser;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, ValueEnum};
+use ringraft::session::MAX_WINDOW;
 use ringraft::{Flush, IdleStrategy, Status, Threads};
 
 #[path = "../benches/three_nodes/floor.rs"]
@@ -16,21 +18,30 @@ mod three_nodes;
 
 use three_nodes::{Cluster, Load, Shape};
 
+/// The longest warm-up or measurement: a day.
+const MAX_SECONDS: u64 = 86_400;
+/// The most commands in flight.
+const MAX_PENDING: u64 = 1 << 24;
+
+fn within(range: std::ops::RangeInclusive<u64>) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(range)
+}
+
 #[derive(Parser)]
 #[command(about = "Puts a durable cluster in this process under load and prints the results")]
 struct Args {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: u32,
-    /// Size of a command in bytes.
-    #[arg(long, default_value_t = 16)]
+    /// Size of a command in bytes: up to 1 MiB, or 64 KiB with several groups.
+    #[arg(long, default_value_t = 16, value_parser = within(0..=1 << 20))]
     payload: usize,
-    /// Commands in flight, in all groups together. 0 measures an idle cluster.
-    #[arg(long, default_value_t = 1024)]
+    /// Commands in flight, in all groups together: a multiple of --groups. 0 measures an idle cluster.
+    #[arg(long, default_value_t = 1024, value_parser = within(0..=MAX_PENDING))]
     inflight: usize,
     /// Send this many commands per second, and measure each from its planned start. --inflight is
     /// then the most in flight; further commands are sent late.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     rate: Option<u64>,
     /// Number of groups. Several have the limits of `GroupConfig::one_of_many`.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024),
@@ -43,11 +54,11 @@ struct Args {
     #[arg(long)]
     single_calls: bool,
     /// Length of the measurement in seconds.
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=MAX_SECONDS))]
     seconds: u64,
-    /// Length of the warm-up in seconds. The log creates new segment files until its second
-    /// snapshot, and reuses them from then on.
-    #[arg(long, default_value_t = 1)]
+    /// Length of the warm-up in seconds. The log creates new segment files until it is first
+    /// compacted, and reuses them from then on.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=MAX_SECONDS))]
     warm_up: u64,
     /// Log bytes between snapshots.
     #[arg(long, default_value_t = 256 << 20)]
@@ -64,7 +75,7 @@ struct Args {
     flush: FlushArg,
     /// Maximum pending requests of a node, for which it allocates memory at its start. Default:
     /// 16384 (256 for each of several groups), or more if more are to be in flight.
-    #[arg(long)]
+    #[arg(long, value_parser = within(64..=MAX_PENDING))]
     max_pending: Option<usize>,
     /// Grace period of an idle thread before it sleeps, in microseconds.
     #[arg(long, default_value_t = 50)]
@@ -99,6 +110,37 @@ enum FlushArg {
 }
 
 impl Args {
+    /// What is wrong with the options together.
+    fn problem(&self) -> Option<String> {
+        let problems = [
+            (
+                self.inflight % self.groups as usize != 0,
+                "--inflight must be a multiple of --groups",
+            ),
+            (
+                self.inflight == 0 && self.rate.is_some(),
+                "--rate needs an --inflight above 0",
+            ),
+            (
+                self.follower && self.nodes == 1,
+                "--follower needs more than one node",
+            ),
+            (
+                self.groups > 1 && self.payload > 64 << 10,
+                "several groups take a --payload of at most 65536",
+            ),
+            (
+                self.max_pending.is_some_and(|it| !it.is_power_of_two()),
+                "--max-pending must be a power of two",
+            ),
+        ];
+        if self.sessions && self.inflight >= MAX_WINDOW as usize {
+            return Some(format!("--sessions needs an --inflight below {MAX_WINDOW}"));
+        }
+        let found = problems.into_iter().find(|(is_there, _)| *is_there);
+        found.map(|(_, problem)| problem.to_owned())
+    }
+
     fn shape(&self) -> Shape {
         let least_pending = if self.groups == 1 { 16 << 10 } else { 256 };
         let inflight = self.inflight / self.groups as usize;
@@ -150,17 +192,16 @@ impl Args {
 fn main() {
     let args = Args::parse();
     let is_idle = args.inflight == 0;
-    if args.inflight % args.groups as usize != 0 || is_idle && args.rate.is_some() {
-        let problem = "--inflight must be a multiple of --groups, and above 0 with --rate";
-        Args::command()
-            .error(ErrorKind::ValueValidation, problem)
-            .exit();
+    if let Some(problem) = args.problem() {
+        refuse(problem);
     }
-    let dir = match &args.data {
-        Some(parent) => tempfile::tempdir_in(parent),
-        None => tempfile::tempdir(),
-    }
-    .expect("a temporary directory");
+    let parent = args.data.clone().unwrap_or_else(std::env::temp_dir);
+    let dir = tempfile::tempdir_in(&parent).unwrap_or_else(|error| {
+        refuse(format!(
+            "cannot create a directory in {}: {error}. Name another one with --data",
+            parent.display()
+        ))
+    });
     let shape = args.shape();
     let floor =
         storage::flush_floor(dir.path(), 500).expect("the disk's own flush can be measured");
@@ -243,6 +284,12 @@ fn main() {
             println!("{name:20} {value}");
         }
     }
+}
+
+fn refuse(problem: String) -> ! {
+    Args::command()
+        .error(ErrorKind::ValueValidation, problem)
+        .exit()
 }
 
 fn round(value: f64) -> f64 {
