@@ -114,7 +114,7 @@ impl Args {
     fn problem(&self) -> Option<String> {
         let problems = [
             (
-                self.inflight % self.groups as usize != 0,
+                !self.inflight.is_multiple_of(self.groups as usize),
                 "--inflight must be a multiple of --groups",
             ),
             (
