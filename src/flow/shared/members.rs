@@ -145,7 +145,9 @@ pub(crate) fn with_roles(
                 .expect("each id is from one of the two")
                 .clone()
         };
-        member.set_returning_voter(member.learner && versions().any(Member::is_returning_voter));
+        // A promotion may be taken back until its joint membership has ended.
+        let may_learn = member.learner || ids.is_joint() && !member.outgoing;
+        member.set_returning_voter(may_learn && versions().any(Member::is_returning_voter));
         member
     });
     let mut membership = Membership::new(before.founding, index, members.collect())?;
@@ -208,6 +210,28 @@ mod tests {
         // From then on nothing else is taken for it.
         let later = with(&[1], &[3], &votes, 32);
         assert_eq!(incarnation_of_3(&later), 31);
+    }
+
+    #[test]
+    fn a_returning_voter_stays_one_if_its_promotion_is_taken_back() {
+        let mut returning = Member::voter(3, "n3:1");
+        (returning.voter, returning.learner) = (false, true);
+        returning.set_returning_voter(true);
+        let first = Membership::new(7, 3, vec![Member::voter(1, "n1:1"), returning]);
+        let with = |[voters, outgoing, learners]: [&[u64]; 3], before: &Membership| {
+            let ids = raft::Membership {
+                voters: voters.to_vec(),
+                outgoing: outgoing.to_vec(),
+                learners: learners.to_vec(),
+                ..raft::Membership::default()
+            };
+            let met = MetNodes::new(vec![(1, 10), (3, 30)]);
+            with_roles(&ids, before.index + 1, (before, before), &met).expect("they fit")
+        };
+        let joint = with([&[1, 3], &[1], &[]], &first.expect("two members"));
+        let returns = |roles| with(roles, &joint).members()[1].is_returning_voter();
+        assert!(returns([&[1], &[], &[3]]), "taken back");
+        assert!(!returns([&[1, 3], &[], &[]]), "finished");
     }
 
     #[test]
