@@ -9,6 +9,7 @@
 //! | a node is refused as one of another cluster or group than the one to keep | the same |
 //! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter down for good, or after a rollback | resets the members on the node with the most recent log |
 //! | after a rollback and several attempts, there is a leader and nobody serves | empties the leader's directory |
+//! | after several attempts, a node that is to leave still runs with a wrong address in its list | corrects that line |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 
@@ -18,6 +19,7 @@ use crate::sim::node::task::ALL_TASKS;
 use crate::sim::site::{OWN, Site};
 use crate::sim::world::trace;
 use crate::status::{Role, Status};
+use crate::types::Member;
 
 const MAX_ATTEMPTS: usize = 10;
 
@@ -33,6 +35,7 @@ impl Site<'_> {
                 || self.empty_strangers()?
                 || self.reset_members()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.empty_stuck_leader()?
+                || attempt >= MAX_ATTEMPTS / 2 && self.correct_leaving_lists()?
                 || self.rejoin()?
                 || self.set_members()?;
             match self.check_calm_site()? {
@@ -86,6 +89,25 @@ impl Site<'_> {
         let has_applied = self.remedy("remedy: lists corrected", &wrong);
         self.restart_all(&wrong, &list)?;
         Ok(has_applied)
+    }
+
+    /// A leader dials the address in its list, so a wrong one may keep it from a member that it needs in order to leave.
+    fn correct_leaving_lists(&mut self) -> Applied {
+        let wanted = self.wanted_list();
+        let right = |line: &Member| {
+            let found = wanted.iter().find(|it| it.id == line.id);
+            found.unwrap_or(line).clone()
+        };
+        let mut corrected = Vec::new();
+        for at in 0..OWN {
+            let list: Vec<Member> = self.servers[at].list.iter().map(right).collect();
+            let is_leaving = self.servers[at].is_on() && !self.wanted.contains(&at);
+            if is_leaving && list != self.servers[at].list {
+                self.restart_all(&[at], &list)?;
+                corrected.push(at);
+            }
+        }
+        Ok(self.remedy("remedy: list of a leaving node corrected", &corrected))
     }
 
     /// Whether a node says that two processes use one id. A wrong address has led to the cluster beside, which has the same name, and
