@@ -208,6 +208,38 @@ fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
     assert!(noticed > 20 && repaired > 20, "{noticed}, {repaired}");
 }
 
+/// Damage to the last direct write passes for a torn one. So the entries that it declares void still count.
+#[test]
+fn a_damaged_direct_write_brings_back_no_vote_that_was_replaced_without_the_journal() {
+    let (memory, mut groups) = busy();
+    let group = &mut groups[0];
+    let vote = |group: &mut Group, term| {
+        group.log.vote_for(term, 1);
+        group.log.flush();
+    };
+    (1..=4).for_each(|term| vote(group, term));
+    // This writes the second copy of the vote.
+    group.commit(1, 8).expect("durable");
+    let core = group.log.dir.journal().0.clone();
+    core.settle();
+    let direct = group.log.direct_flushes();
+    group.commit(1, 8).expect("durable");
+    assert_eq!(group.log.direct_flushes(), direct + 1);
+    let is_live = core.gathered().has(b"group-1/meta");
+    core.gathered().leave();
+    vote(group, 5);
+    for at in (0..64 << 10).step_by(4096) {
+        let left = memory.power_cut(Loss::All);
+        let flip = |bytes: &mut [u8]| bytes[at + 8] ^= 1;
+        left.damage(NAMES[0], flip).expect("damaged");
+        match open_all(&left) {
+            Ok(found) => assert_eq!(found[0].log.vote().term, 5, "at {at}"),
+            Err(_) => assert_refused(&left, NAMES[0]),
+        }
+    }
+    assert!(is_live, "the entries of the vote were void too early");
+}
+
 /// Makes short flushes until one is a direct write. `None` if this machine has none.
 fn busy_on_disk(root: &Path) -> Option<(Env, Log<SharedDisk>)> {
     let env = Env::start_with(root, FlushBackend::Auto, FOR_FEW).expect("a flusher");
