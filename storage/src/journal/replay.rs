@@ -196,6 +196,12 @@ fn needed<D: Dir>(root: &D) -> Result<Vec<OfLog>, StorageError> {
     Ok(logs.into_iter().map(of_log).collect())
 }
 
+/// Whether the journal has entries of this file of any log that are not void, whatever the file holds.
+#[cfg(test)]
+pub(super) fn has_entries<D: Dir>(root: &D, file: &str) -> bool {
+    needed(root).is_ok_and(|logs| logs.iter().any(|log| log.patches.contains_key(file)))
+}
+
 fn patches_of<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Patches {
     let mut patches = Patches::new();
     for entry in entries {

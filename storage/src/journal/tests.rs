@@ -658,6 +658,8 @@ fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
             let left = memory.power_cut(Loss::All);
             left.damage(NAMES[0], |bytes| bytes[at + 8] ^= 1)
                 .expect("damaged");
+            // A replay also compares the terms, so the vote alone would not show it.
+            assert!(!replay::has_entries(&left, "meta"), "left {way}, at {at}");
             match open_all(&left) {
                 Ok(found) => assert_eq!(found[0].log.vote().term, 5, "left {way}, at {at}"),
                 Err(_) => assert_refused(&left, NAMES[0]),

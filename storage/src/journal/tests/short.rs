@@ -225,19 +225,18 @@ fn a_damaged_direct_write_brings_back_no_vote_that_was_replaced_without_the_jour
     let direct = group.log.direct_flushes();
     group.commit(1, 8).expect("durable");
     assert_eq!(group.log.direct_flushes(), direct + 1);
-    let is_live = core.gathered().has(b"group-1/meta");
     core.gathered().leave();
     vote(group, 5);
     for at in (0..64 << 10).step_by(4096) {
         let left = memory.power_cut(Loss::All);
         let flip = |bytes: &mut [u8]| bytes[at + 8] ^= 1;
         left.damage(NAMES[0], flip).expect("damaged");
+        assert!(!replay::has_entries(&left, "meta"), "at {at}");
         match open_all(&left) {
             Ok(found) => assert_eq!(found[0].log.vote().term, 5, "at {at}"),
             Err(_) => assert_refused(&left, NAMES[0]),
         }
     }
-    assert!(is_live, "the entries of the vote were void too early");
 }
 
 /// Makes short flushes until one is a direct write. `None` if this machine has none.
