@@ -16,8 +16,10 @@ use crate::world::Setup;
 
 /// Holds several 4 MiB segments, each of which is preallocated.
 const DISK_MIB: u64 = 64;
-/// Holds three images and their copies, which share blocks.
-const IMAGE_STORE_MIB: u64 = 512;
+/// For power cuts: a host makes direct writes only if 1 GiB is free. The image is sparse.
+const REFLINK_DISK_MIB: u64 = 1536;
+/// Holds three images and their copies, which share blocks. It is sparse, too.
+const IMAGE_STORE_MIB: u64 = 4096;
 
 /// The kind of storage below the data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,9 +101,13 @@ impl Disks {
             Storage::Ext4 | Storage::Faulty => dir.to_path_buf(),
             Storage::Reflink => disks.create_image_store()?,
         };
+        let mib = match setup.storage {
+            Storage::Reflink => REFLINK_DISK_MIB,
+            _ => DISK_MIB,
+        };
         for id in 1..=setup.nodes {
             let image = images.join(format!("disk-{id}.img"));
-            run(&["truncate", "-s", &format!("{DISK_MIB}M"), text(&image)])?;
+            run(&["truncate", "-s", &format!("{mib}M"), text(&image)])?;
             // The loop device may have 4 KiB sectors; by default mkfs gives a disk this small smaller blocks.
             run(&["mkfs.ext4", "-q", "-F", "-b", "4096", text(&image)])?;
             let faulty = (setup.storage == Storage::Faulty).then(|| FaultyDevice::over(&image));
