@@ -3,11 +3,11 @@
 //! A background thread allocates a segment while the log fills the one before. Segments purged from the front of the log
 //! are reused once no reader holds them.
 //!
-//! Zeros in a new file make its later flushes faster, but double what the disk writes. So the thread writes them only for a
-//! log with short flushes, and stops when the log needs the file: on a busy disk they can take seconds.
-//!
 //! The first segments of a log are too short for that, so its first purge frees less than the later ones. A log that has a
 //! snapshot, and will be purged, keeps one more file in reserve until then. So it reuses files from its first purge on.
+//!
+//! Zeros in a new file make its later flushes faster, but double what the disk writes. So the thread writes them only for a
+//! log with short flushes, and stops when the log needs the file: on a busy disk they can take seconds.
 //!
 //! Invariants:
 //! - A file gets its final name only after its spare header is durable.
