@@ -37,6 +37,8 @@ use crate::clients;
 const WAKER: Token = Token(usize::MAX);
 /// Interval between retries of requests that the node refused.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+/// With fewer cores, a loop that polls without work takes the core that the node needs for the answer.
+const SPIN_CORES: usize = 4;
 /// Bytes read from a client at once.
 const READ_BYTES: usize = 64 << 10;
 const MAX_EVENTS_PER_TURN: usize = 1024;
@@ -115,9 +117,11 @@ impl EventLoop {
     pub fn run<S: Service>(&mut self, service: &mut S, stop: &AtomicBool) -> io::Result<Exit> {
         let [mut last_retry, mut last_check] = [Instant::now(); 2];
         let (mut backoff, mut stays_awake) = (Backoff::new(Idle::default()), false);
+        let may_spin =
+            std::thread::available_parallelism().is_ok_and(|cores| cores.get() >= SPIN_CORES);
         loop {
             let delivered = service.deliver();
-            self.poll(service, delivered > 0 || stays_awake)?;
+            self.poll(service, delivered > 0 || stays_awake && may_spin)?;
             let now = Instant::now();
             self.turn.now = now;
             let slots = service.slots();
