@@ -10,3 +10,5 @@ pub(crate) use storage::record::KIND_MEMBERSHIP;
 pub(crate) const KIND_QUERY: u8 = 4;
 /// A command that an operator has ordered all nodes to skip.
 pub(crate) use storage::record::KIND_SKIPPED;
+/// A timer is due (`state_machine/timers.rs`). Empty; the token is the timer's key.
+pub(crate) const KIND_TIMER: u8 = 6;

@@ -123,6 +123,14 @@ pub enum ReadError {
     /// There was no answer within the time limit: the leader did not confirm the read, this node has not applied the writes that
     /// the read must see, or its state machine is busy. Read again, or on another node.
     TimedOut,
+    /// This node lacks more entries than [`Node::with_max_lag`](crate::Node::with_max_lag) allows. Read on another node.
+    Behind {
+        /// The committed entries that it knows of, and has not applied.
+        entries: u64,
+    },
+    /// This node is receiving or restoring a snapshot, and the read was not to wait ([`Node::with_max_lag`](crate::Node::with_max_lag)).
+    /// Read on another node. [`Status::snapshot`](crate::Status::snapshot) shows the progress.
+    InstallingSnapshot,
     /// [`StateMachine::query`](crate::StateMachine::query) panicked. The node goes on. Its log has the message of the panic; the same
     /// query will probably panic again, on any node.
     QueryPanicked,
@@ -149,6 +157,8 @@ impl fmt::Display for ReadError {
             Self::TimedOut => {
                 f.write_str("read timed out: this node is behind, or its state machine is busy")
             }
+            Self::Behind { entries } => write!(f, "this node is {entries} entries behind: read on another one"),
+            Self::InstallingSnapshot => f.write_str("this node is installing a snapshot: read on another one"),
             Self::QueryPanicked => f.write_str(
                 "the state machine panicked while it answered the query; the node's log has the message",
             ),
@@ -508,6 +518,14 @@ pub enum StartError {
         /// What shows that.
         evidence: &'static str,
     },
+    /// A group with this number was deleted on this host, and may have replicas left elsewhere. A new group needs a higher
+    /// [`StartOptions::generation`](crate::StartOptions::generation).
+    GroupDeleted {
+        /// The number of the group.
+        group: u32,
+        /// The generation that was deleted.
+        generation: u16,
+    },
 }
 
 fn foreign_state(f: &mut fmt::Formatter<'_>, applied: Index, evidence: &str) -> fmt::Result {
@@ -574,6 +592,12 @@ impl fmt::Display for StartError {
                  node's. Restore the log directory that belongs to this state, or empty both and start over"
             ),
             Self::ForeignState { applied, evidence } => foreign_state(f, *applied, evidence),
+            Self::GroupDeleted { group, generation } => write!(
+                f,
+                "generation {generation} of group {group} was deleted on this host. To use its number again, give the new group a \
+                 higher generation on all its hosts (StartOptions::generation). To return to the group that still runs elsewhere, \
+                 open it without members, and add this host there"
+            ),
         }
     }
 }

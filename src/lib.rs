@@ -145,13 +145,14 @@ pub use hooks::bench;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use hooks::fuzzing;
-pub use host::Host;
+pub use host::{DeleteError, Host};
 #[cfg(feature = "tls")]
 pub use net::TlsFiles;
 pub use net::{Guard, GuardError};
 pub use node::backup::restore;
 pub use node::committed::{Committed, ReadCommittedError};
 pub use node::events::Events;
+pub use node::subscription::{AppliedBatch, SubscribeError, Subscription};
 pub use node::watch::{NodeState, Watch};
 pub use node::{Consistency, Node};
 pub use request::completion_queue::{Completion, CompletionQueue, QueueId};
@@ -165,7 +166,11 @@ pub use session::{Session, Sessions};
 pub use state_machine::Kind;
 pub use state_machine::election::Election;
 pub use state_machine::test_log::TestLog;
-pub use state_machine::{Batch, CapturedState, Entry, EntryStamp, Service, StateMachine};
+pub use state_machine::timers::TimerError;
+pub use state_machine::{
+    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, Entry, EntryStamp, Service,
+    StateMachine,
+};
 pub use status::histogram::Histogram;
 pub use status::{
     ChangePhase, ChangeStatus, EventCount, Exclusion, ExclusionCause, FailedRequests, HopStatus,

@@ -13,6 +13,7 @@
 //! cargo run --release --example measure -- guards
 //! cargo run --release --example measure -- strangers
 //! cargo run --release --example measure -- limits
+//! cargo run --release --example measure -- embedding
 //! ```
 //!
 //! Three durable nodes and the load run in this process (except for `failover`), over loopback, in
@@ -30,6 +31,7 @@ mod constant_rate;
 #[path = "../../benches/three_nodes/count.rs"]
 mod count;
 mod driver;
+mod embedding;
 mod etcd;
 mod failover;
 mod figures;
@@ -80,6 +82,8 @@ enum Command {
     Strangers(strangers::Args),
     /// Measures what each limit of the configuration does to speed.
     Limits(limits::Args),
+    /// Measures a subscriber beside the commits, and the costs of a million timers.
+    Embedding(embedding::Args),
 }
 
 /// Options of all commands.
@@ -114,6 +118,7 @@ fn main() -> ExitCode {
         Command::Members(args) => members::run(&args).map(|figures| (figures, args.common)),
         Command::Guards(args) => guards::run(&args).map(|figures| (figures, args.common)),
         Command::Strangers(args) => strangers::run(&args).map(|figures| (figures, args.common)),
+        Command::Embedding(args) => embedding::run(&args).map(|figures| (figures, args.common)),
         Command::Limits(args) => limits::run(&args).map(|figures| (figures, args.common)),
     };
     match done {

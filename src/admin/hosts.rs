@@ -51,7 +51,7 @@ impl AdminError {
     /// The error that an answer stands for; `None` if the command was executed.
     pub(super) fn of(answer: &Answer) -> Option<Self> {
         match answer {
-            Answer::Status(_) | Answer::Done { .. } => None,
+            Answer::Status(_) | Answer::Groups { .. } | Answer::Done { .. } => None,
             Answer::NotLeader { .. } => Some(Self::TimedOut("the leader has changed".into())),
             Answer::NotCaughtUp { node } => {
                 Some(Self::TimedOut(format!("node {node} has not caught up")))

@@ -17,7 +17,7 @@ pub(super) const PART_OF_FILE: u8 = 0;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Request {
-    /// The group; `None` for all, which only [`Command::Status`] accepts.
+    /// The group; `None` for all, which only the commands for a whole host accept.
     #[serde(default)]
     pub group: Option<u32>,
     /// After this many milliseconds the host answers that the outcome is unknown.
@@ -83,6 +83,28 @@ pub enum Command {
         /// Also if the node cannot ask a leader whether it lacks something.
         stale: bool,
     },
+    /// [`Host::stored_groups`](crate::Host::stored_groups) and [`Host::groups`](crate::Host::groups).
+    ListGroups,
+    /// [`Host::delete_group`](crate::Host::delete_group).
+    DeleteGroup {
+        /// Shut the group down first if it is open.
+        close: bool,
+    },
+    /// [`Host::restore_group`](crate::Host::restore_group), but the program opens the group later. The backup has to suit the state
+    /// machine of one of the open groups, if there are any.
+    RestoreGroup {
+        /// The backup, on the host.
+        path: String,
+        /// The members that found the group.
+        members: Vec<MemberReport>,
+        /// [`StartOptions::generation`](crate::StartOptions::generation)
+        generation: Option<u16>,
+    },
+    /// [`Host::spread_leaders`](crate::Host::spread_leaders).
+    SpreadLeaders {
+        /// On or off.
+        enabled: bool,
+    },
 }
 
 /// What the host answers.
@@ -92,6 +114,13 @@ pub enum Command {
 pub enum Answer {
     /// The state of the host.
     Status(HostReport),
+    /// The groups of the host.
+    Groups {
+        /// Those in its directory.
+        stored: Vec<u32>,
+        /// Those that run.
+        open: Vec<u32>,
+    },
     /// Done.
     Done {
         /// The new leader, after a transfer.

@@ -166,6 +166,8 @@ pub struct SnapshotReport {
     pub taking: Option<u64>,
     /// [`SnapshotStatus::receiving`]
     pub receiving: Option<TransferReport>,
+    /// [`SnapshotStatus::installing`]
+    pub installing: Option<u64>,
     /// [`SnapshotStatus::sending`]
     pub sending: Vec<TransferReport>,
 }
@@ -366,6 +368,7 @@ impl From<&SnapshotStatus> for SnapshotReport {
             index: snapshot.index,
             bytes: snapshot.bytes,
             taking: snapshot.taking,
+            installing: snapshot.installing,
             receiving: snapshot.receiving.as_ref().map(TransferReport::from),
             sending: snapshot.sending.iter().map(TransferReport::from).collect(),
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use crate::admin::message::{Answer, Command, PART_OF_FILE, Request};
@@ -29,25 +29,37 @@ const LONGEST: Duration = Duration::from_secs(3600);
 
 /// The groups of a host that clients can reach.
 #[derive(Debug, Default)]
-pub(crate) struct Nodes(Mutex<BTreeMap<u32, WeakNode>>);
+pub(crate) struct Nodes {
+    by_group: Mutex<BTreeMap<u32, WeakNode>>,
+    host: OnceLock<Weak<dyn HostCommands>>,
+}
+
+/// Executes the commands that concern the host, and not an open group.
+pub(crate) trait HostCommands: Send + Sync {
+    fn execute(&self, command: &Command, group: Option<u32>) -> Answer;
+}
 
 impl Nodes {
+    pub(crate) fn set_host(&self, host: Weak<dyn HostCommands>) {
+        self.host.get_or_init(|| host);
+    }
+
     pub(crate) fn add(&self, group: u32, node: &Node) {
         let mut nodes = self.lock();
         nodes.retain(|_, node| node.is_alive());
         nodes.insert(group, node.downgrade());
     }
 
-    fn get(&self, group: u32) -> Option<Node> {
+    pub(crate) fn get(&self, group: u32) -> Option<Node> {
         self.lock().get(&group)?.upgrade()
     }
 
-    fn groups(&self) -> Vec<u32> {
+    pub(crate) fn groups(&self) -> Vec<u32> {
         self.lock().keys().copied().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, WeakNode>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_group.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -181,6 +193,18 @@ impl Session {
     fn answer(&self, request: &Request) -> Answer {
         match (&request.command, request.group) {
             (Command::Status { detail }, group) => self.status(group, *detail),
+            (
+                Command::ListGroups
+                | Command::DeleteGroup { .. }
+                | Command::RestoreGroup { .. }
+                | Command::SpreadLeaders { .. },
+                group,
+            ) => match self.nodes.host.get().and_then(Weak::upgrade) {
+                Some(host) => host.execute(&request.command, group),
+                None => Answer::refused(
+                    "its program runs a single group, or has dropped its handle of the Host",
+                ),
+            },
             (_, None) => Answer::refused("the command needs a group"),
             (command, Some(group)) => match self.nodes.get(group) {
                 Some(node) => execute(node.with_timeout(request.limit().min(LONGEST)), command),
@@ -302,9 +326,6 @@ fn execute(node: Node, command: &Command) -> Answer {
         index,
     };
     match command {
-        Command::Status { .. } | Command::ExportSnapshot { .. } => {
-            unreachable!("it was answered before")
-        }
         Command::ChangeMembers { members, expected } => {
             let members: Vec<Member> = members.iter().map(Member::from).collect();
             if let Some(problem) = unresolved(&members, &node) {
@@ -336,5 +357,6 @@ fn execute(node: Node, command: &Command) -> Answer {
             let taken = pending.and_then(|pending| pending.wait());
             taken.map_or_else(Answer::from, |reply| done(Some(reply.index)))
         }
+        _ => unreachable!("it was answered before"),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use net::Guard;
@@ -10,6 +11,7 @@ use storage::HostIdentity;
 use crate::config::check::{address_problem, hash, refuse};
 use crate::error::StartError;
 use crate::types::NodeId;
+use crate::util::rate_limit::Budgets;
 
 /// Bytes of a cluster's name, at most.
 const MAX_NAME: usize = 64;
@@ -116,10 +118,10 @@ pub struct HostConfig {
     pub idle: IdleStrategy,
     /// How log entries are made durable. Default: io_uring if available.
     pub flush: Flush,
-    /// The highest rate, in bytes per second, at which snapshots are written and verified, and at which they are sent. Default:
-    /// `None`, as fast as possible.
+    /// The highest rate, in bytes per second, at which snapshots are written and verified, and the highest at which they are sent to
+    /// followers and into backups. Each bounds the sum over all groups, which take turns. Default: `None`, as fast as possible.
     pub snapshot_bytes_per_second: Option<u64>,
-    /// The highest rate at which a scrub reads, in bytes per second. Default: 2 MiB. Minimum: 1.
+    /// The highest rate at which the scrubs of all groups together read, in bytes per second. Default: 2 MiB. Minimum: 1.
     pub scrub_bytes_per_second: u64,
 }
 
@@ -159,6 +161,11 @@ impl HostConfig {
         self.check_connections()?;
         self.check_rates()?;
         Ok(self)
+    }
+
+    pub(crate) fn budgets(&self) -> Arc<Budgets> {
+        let (snapshots, scrubs) = (self.snapshot_bytes_per_second, self.scrub_bytes_per_second);
+        Arc::new(Budgets::new(snapshots, scrubs))
     }
 
     /// The id by which nodes and directories know the cluster; `None` without a name.

@@ -14,9 +14,13 @@ pub struct StartOptions {
     pub(crate) follow_list: bool,
     pub(crate) found_with_all: bool,
     pub(crate) renumber: bool,
+    pub(crate) catch_up_bytes: Option<u64>,
+    pub(crate) generation: Option<u16>,
 }
 
 impl StartOptions {
+    pub(crate) const CATCH_UP_BYTES: u64 = 4 << 30;
+
     /// The defaults, with which [`Node::start`](crate::Node::start) starts.
     pub fn new() -> Self {
         Self::default()
@@ -50,6 +54,22 @@ impl StartOptions {
     /// [`Host`](crate::Host). Default: false, the directory of another node is refused.
     pub fn renumber(mut self, may: bool) -> Self {
         self.renumber = may;
+        self
+    }
+
+    /// The most bytes of log that a leader keeps, beyond the usual ones, for followers that get a snapshot. A follower needs the entries
+    /// that are appended while its snapshot is taken, sent and restored. If they are more, or the disk runs short, the leader warns and the
+    /// follower needs another snapshot. Default: 4 GiB.
+    pub fn catch_up_bytes(mut self, bytes: u64) -> Self {
+        self.catch_up_bytes = Some(bytes);
+        self
+    }
+
+    /// Tells this group from earlier ones with the same number ([`Host::delete_group`](crate::Host::delete_group)). Members of different
+    /// generations refuse each other, so a replica that has missed its deletion cannot affect the new group. Give the same generation to
+    /// every new member, also to one that joins. The host records it. Default: the recorded one, or 0. Maximum: 4,095.
+    pub fn generation(mut self, generation: u16) -> Self {
+        self.generation = Some(generation);
         self
     }
 }

@@ -134,6 +134,7 @@ pub fn message_heads() -> Vec<(u8, Vec<u8>)> {
         Message::TimeoutNow {
             term,
             lease_request: 1,
+            by_request: true,
         },
         Message::Pause {
             term,

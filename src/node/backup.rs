@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use storage::{Backup, Disk, HostDirectory, NewGroup, StorageError};
 
 use crate::config::Config;
+use crate::config::group::GroupConfig;
 use crate::error::{SnapshotError, StartError};
 use crate::flow::shared::Stop;
 use crate::node::{Node, WeakNode};
 use crate::types::Index;
 use crate::util::clock::Clock;
-use crate::util::rate_limit::Pace;
 
 /// How often a writer is flushed while the snapshot is taken.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ impl WeakNode {
             Stop::No => failed(io::Error::other("nothing was applied yet")),
             _ => SnapshotError::Stopped,
         })?;
-        let (id, mut pace) = (export.id(), Pace::new(shared.exports.bytes_per_second));
+        let (id, mut pace) = (export.id(), shared.budgets.sending.pace(&shared.clock));
         loop {
             if shared.stop() != Stop::No {
                 return Err(SnapshotError::Stopped);
@@ -82,7 +82,7 @@ impl WeakNode {
                 return Ok(id.index);
             };
             to.write_all(piece).map_err(failed)?;
-            pace.wait(&shared.clock, piece.len() as u64);
+            pace.wait(piece.len() as u64, || shared.is_stopping());
         }
     }
 
@@ -91,7 +91,7 @@ impl WeakNode {
         let mut flushed = Instant::now();
         loop {
             let node = self.upgrade().ok_or(SnapshotError::Stopped)?;
-            let mut pending = node.snapshot()?;
+            let mut pending = node.call_for_snapshot(true)?;
             drop(node);
             let taken = loop {
                 if flushed.elapsed() >= SIGN_OF_LIFE {
@@ -126,7 +126,8 @@ fn failed(error: io::Error) -> SnapshotError {
 /// starts. A member that begins with another backup, or with an empty directory, is refused by the others, which say why. The new
 /// cluster can have another name, and other members. Nodes of the old one are refused in the same way.
 ///
-/// On a [`Host`](crate::Host) with many groups, restore each group before the host starts. Blocks until the whole state is copied.
+/// On a [`Host`](crate::Host) with many groups, use [`Host::restore_group`](crate::Host::restore_group) while it runs.
+/// Blocks until the whole state is copied.
 ///
 /// ```no_run
 /// # use ringraft::{Batch, Config, Member, Node, NodeId};
@@ -143,15 +144,7 @@ fn failed(error: io::Error) -> SnapshotError {
 /// [`StartError`]: the backup is damaged, the directory has this group already or belongs to another node, or the disk is full.
 /// Nothing of the group was created.
 pub fn restore(backup: impl AsRef<Path>, config: &Config) -> Result<Index, StartError> {
-    let (id, members) = (config.host.id, &config.group.members);
-    if !members.iter().any(|member| member.id == id) {
-        return Err(StartError::Config {
-            option: "members",
-            problem: format!(
-                "a new cluster needs the members that found it, and node {id} is none of them"
-            ),
-        });
-    }
+    check_founders(config)?;
     let (host, group) = (config.host.clone().checked()?, &config.group);
     group.check(host.id)?;
     let backup = Backup::open(backup.as_ref())?;
@@ -167,21 +160,37 @@ pub fn restore(backup: impl AsRef<Path>, config: &Config) -> Result<Index, Start
     }
     let identity = host.identity(config.unnamed_cluster_id());
     let directory = HostDirectory::open_to_found(Disk::new(&host.data_dir), &identity)?;
-    let mut options = storage::Options::default();
-    options.created_us = Clock::system().unix_us();
-    options.segment_bytes = group.segment_bytes;
-    options.max_record_bytes = group.max_entry_bytes;
-    let new = NewGroup {
-        group_id: group.id,
-        founding: group.membership_from_backup(backup.digest),
-        options,
-    };
-    let found = backup.found(&directory, &new);
+    let found = backup.found(&directory, &new_group(group, &backup));
     if found.is_err() && is_new {
         directory.forget(); // The next attempt may be for another node.
     }
     found?;
     Ok(backup.last.index)
+}
+
+pub(crate) fn check_founders(config: &Config) -> Result<(), StartError> {
+    let (id, members) = (config.host.id, &config.group.members);
+    if !members.iter().any(|member| member.id == id) {
+        return Err(StartError::Config {
+            option: "members",
+            problem: format!(
+                "a new cluster needs the members that found it, and node {id} is none of them"
+            ),
+        });
+    }
+    Ok(())
+}
+
+pub(crate) fn new_group(group: &GroupConfig, backup: &Backup) -> NewGroup {
+    let mut options = storage::Options::default();
+    options.created_us = Clock::system().unix_us();
+    options.segment_bytes = group.segment_bytes;
+    options.max_record_bytes = group.max_entry_bytes;
+    NewGroup {
+        group_id: group.id,
+        founding: group.membership_from_backup(backup.digest),
+        options,
+    }
 }
 
 /// Whether a directory has files of which this library knows nothing. A missing one has none.

@@ -93,7 +93,12 @@ impl Node {
                 tag: run[at].0,
                 ..caller
             };
-            let taken = table.take_many(caller, now_us, self.timeout_us, &mut tokens[..run.len()]);
+            let taken = table.take_many(
+                caller,
+                now_us,
+                self.limits.timeout_us,
+                &mut tokens[..run.len()],
+            );
             let sent = match &tokens[..taken] {
                 [token] => usize::from(self.send(ProposalKind::Command, *token, first)),
                 tokens => self.send_short(tokens, run),

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod committed;
 pub(crate) mod events;
 mod many;
+pub(crate) mod subscription;
 pub(crate) mod watch;
 
 use std::fmt;
@@ -19,6 +20,7 @@ use crate::error::{
     SnapshotError, TransferError, WaitError,
 };
 use crate::event::members_of;
+use crate::flow::handoff::Call;
 use crate::flow::rings::{Ingress, ProposalKind, ReadLevel};
 use crate::flow::shared::{Shared, Stop};
 use crate::node::committed::{Committed, ReadCommittedError};
@@ -80,8 +82,15 @@ const A_READ: Caller = Caller {
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
-    /// The time limit of requests made with this handle.
+    limits: Limits,
+}
+
+/// The limits of the requests that are made with a handle.
+#[derive(Clone, Copy, Debug)]
+struct Limits {
     timeout_us: u64,
+    /// The most entries that a read waits for. `u64::MAX`: it also waits for a snapshot.
+    max_lag: u64,
 }
 
 struct Inner {
@@ -121,14 +130,17 @@ impl Node {
         };
         Self {
             inner: Arc::new(inner),
-            timeout_us: micros(config.group.proposal_timeout),
+            limits: Limits {
+                timeout_us: micros(config.group.proposal_timeout),
+                max_lag: u64::MAX,
+            },
         }
     }
 
     pub(crate) fn downgrade(&self) -> WeakNode {
         WeakNode {
             inner: Arc::downgrade(&self.inner),
-            timeout_us: self.timeout_us,
+            limits: self.limits,
         }
     }
 
@@ -147,10 +159,20 @@ impl Node {
     /// ```
     #[must_use = "it returns another handle, and does not change this one"]
     pub fn with_timeout(&self, limit: Duration) -> Self {
-        Self {
-            inner: self.inner.clone(),
-            timeout_us: micros(limit),
-        }
+        let mut node = self.clone();
+        node.limits.timeout_us = micros(limit);
+        node
+    }
+
+    /// Returns a handle to the same node whose reads fail at once instead of waiting long, so that the caller can ask another node. A read
+    /// ends with [`Behind`](ReadError::Behind) if more than `entries` committed entries are not applied yet, and with
+    /// [`InstallingSnapshot`](ReadError::InstallingSnapshot) while the node receives or installs a snapshot. A read through the log is not
+    /// affected.
+    #[must_use = "it returns another handle, and does not change this one"]
+    pub fn with_max_lag(&self, entries: u64) -> Self {
+        let mut node = self.clone();
+        node.limits.max_lag = entries.min(u64::MAX - 1);
+        node
     }
 
     /// Proposes a command: the leader appends it, a follower forwards it to the leader
@@ -232,14 +254,25 @@ impl Node {
 
     /// Takes a snapshot of the state that this node has applied, unless nothing was applied since the last one. The answer
     /// arrives when the snapshot is on disk and has been read back; its index is that of the last entry in the snapshot. The time
-    /// limit applies only until the state machine begins to capture its state.
+    /// limit applies only until the state machine begins to capture its state. A [`DurableState`](crate::DurableState) saves a
+    /// checkpoint instead.
     ///
     /// # Errors
     /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by the [`Pending`].
     pub fn snapshot(&self) -> Result<Pending<SnapshotError>, SnapshotError> {
-        let shared = &self.inner.shared;
+        self.call_for_snapshot(false)
+    }
+
+    /// `needs_state`: a checkpoint does not suffice.
+    fn call_for_snapshot(
+        &self,
+        needs_state: bool,
+    ) -> Result<Pending<SnapshotError>, SnapshotError> {
         let token = self.take(Caller::default(), &[])?;
-        if !shared.handoff.call(token) {
+        if !self.inner.shared.handoff.call(Call {
+            caller: token,
+            needs_state,
+        }) {
             return Ok(self.pending(self.busy(token)?));
         }
         self.answer_if_ended(token);
@@ -344,9 +377,22 @@ impl Node {
         &self,
         to: Option<NodeId>,
     ) -> Result<Pending<TransferError, NewLeader>, TransferError> {
+        self.move_leadership(to, true)
+    }
+
+    /// `by_request`: the new leader's host does not move the leadership by itself.
+    pub(crate) fn move_leadership(
+        &self,
+        to: Option<NodeId>,
+        by_request: bool,
+    ) -> Result<Pending<TransferError, NewLeader>, TransferError> {
         let to = to.map_or(0, |to| u64::from(to.0));
         let caller = Caller::default();
-        let token = self.submit(ProposalKind::Leadership, caller, &to.to_le_bytes())?;
+        let token = self.submit(
+            ProposalKind::Leadership { by_request },
+            caller,
+            &to.to_le_bytes(),
+        )?;
         Ok(self.pending(token))
     }
 
@@ -428,10 +474,9 @@ impl Node {
 
     /// A handle whose requests have the time limit `limit`, unless that of this handle is shorter.
     pub(crate) fn with_timeout_within(&self, limit: Duration) -> Self {
-        Self {
-            inner: self.inner.clone(),
-            timeout_us: self.timeout_us.min(micros(limit)),
-        }
+        let mut node = self.clone();
+        node.limits.timeout_us = self.limits.timeout_us.min(micros(limit));
+        node
     }
 
     fn pending<E: From<Failure>, T: FromReply>(&self, token: Token) -> Pending<E, T> {
@@ -600,7 +645,7 @@ impl Node {
 #[derive(Debug)]
 pub(crate) struct WeakNode {
     inner: Weak<Inner>,
-    timeout_us: u64,
+    limits: Limits,
 }
 
 impl WeakNode {
@@ -612,8 +657,8 @@ impl WeakNode {
     /// `None` once the last handle was dropped.
     pub(crate) fn upgrade(&self) -> Option<Node> {
         let inner = self.inner.upgrade()?;
-        let timeout_us = self.timeout_us;
-        Some(Node { inner, timeout_us })
+        let limits = self.limits;
+        Some(Node { inner, limits })
     }
 }
 
@@ -740,6 +785,7 @@ impl Node {
         let token = self.take(caller, query)?;
         let sent = self.inner.ingress.read.try_send(|slot| {
             slot.level = level;
+            slot.max_wait = self.limits.max_lag;
             slot.token = token.0;
         });
         if sent.is_err() {
@@ -773,7 +819,7 @@ impl Node {
         self.inner
             .shared
             .table
-            .take(caller, now_us, self.timeout_us, query)
+            .take(caller, now_us, self.limits.timeout_us, query)
             .ok_or(Failure::Busy)
     }
 }

@@ -45,6 +45,8 @@ pub(super) struct Transfer {
     forwarding: Vec<u64>,
     /// The node that was asked to campaign.
     successor: Option<u64>,
+    /// A caller has asked for it, so the next leader's host leaves the leadership where it is.
+    by_request: bool,
 }
 
 /// Proposals wait for the next leader.
@@ -84,11 +86,27 @@ impl Core {
             forwarding_until_us: now_us + self.config.election_timeout_us / 4,
             forwarding: active.collect(),
             successor: None,
+            by_request: false,
         }));
         let term = self.term;
         self.pause = Some(Pause { term, until_us });
         self.broadcast_pause();
         Ok(())
+    }
+
+    /// The transfer that has just begun is not the library's own idea.
+    pub(crate) fn mark_transfer_as_requested(&mut self) {
+        self.transfer.as_mut().expect("it has begun").by_request = true;
+    }
+
+    /// A caller wants this leader to lead.
+    pub(crate) fn keep_leadership(&mut self) {
+        self.requested_term = self.term;
+    }
+
+    /// Whether this node leads because a caller wanted it.
+    pub(crate) fn leads_by_request(&self) -> bool {
+        self.role == Role::Leader && self.requested_term == self.term
     }
 
     pub(crate) fn is_transferring(&self) -> bool {
@@ -188,6 +206,7 @@ impl Core {
             let timeout_now = Message::TimeoutNow {
                 term: self.term,
                 lease_request: self.last_lease_request(),
+                by_request: self.transfer.as_ref().is_some_and(|it| it.by_request),
             };
             self.send(to, timeout_now);
         }
@@ -289,7 +308,13 @@ impl Core {
     }
 
     /// The leader asks this node to replace it.
-    pub(super) fn on_timeout_now(&mut self, from: u64, term: u64, lease_request: u64) {
+    pub(super) fn on_timeout_now(
+        &mut self,
+        from: u64,
+        term: u64,
+        lease_request: u64,
+        by_request: bool,
+    ) {
         if !self.accept_leader(from, term)
             || !self.can_campaign()
             || self
@@ -302,5 +327,6 @@ impl Core {
         self.fail_forwarded_reads();
         self.become_candidate();
         self.asked_to_lead = Some((self.term, lease_request));
+        self.requested_term = if by_request { self.term } else { 0 };
     }
 }

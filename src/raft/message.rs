@@ -161,6 +161,8 @@ pub(crate) enum Message {
     TimeoutNow {
         term: u64,
         lease_request: u64,
+        /// A caller has asked for the transfer.
+        by_request: bool,
     },
     /// The candidate that asks for a pre-vote is no member any more, by the entries up to `index`, which is of `index_term` and
     /// committed.
@@ -370,6 +372,7 @@ impl fmt::Display for Message {
             Self::TimeoutNow {
                 term,
                 lease_request,
+                ..
             } => write!(f, "TimeoutNow term={term} after lease {lease_request}"),
             Self::Removed {
                 term,

@@ -234,6 +234,8 @@ pub(crate) struct Core {
     pause: Option<Pause>,
     /// The term in which this node campaigns because the leader before has asked for it, and the last lease request of that leader.
     asked_to_lead: Option<(u64, u64)>,
+    /// The last term that this node was to lead because a caller wanted it.
+    requested_term: u64,
     preference: Preference,
     rest: Rest,
 
@@ -301,6 +303,7 @@ impl Core {
             transfer: None,
             pause: None,
             asked_to_lead: None,
+            requested_term: 0,
             preference: Preference::default(),
             rest: Rest::default(),
             excluded: false,
@@ -437,7 +440,8 @@ impl Core {
             Message::TimeoutNow {
                 term,
                 lease_request,
-            } => self.on_timeout_now(from, term, lease_request),
+                by_request,
+            } => self.on_timeout_now(from, term, lease_request, by_request),
             Message::Removed {
                 index, index_term, ..
             } => self.on_removed(index, index_term),

@@ -29,6 +29,10 @@ pub(crate) enum Failure {
     Dropped,
     /// The leader did not confirm a read in time.
     Unconfirmed,
+    /// The read would wait for so many entries.
+    Behind { entries: u64 },
+    /// The read would wait for a snapshot.
+    Installing,
     /// The time limit has passed.
     TimedOut,
     /// The command may have been applied, and its reply is lost: a snapshot has replaced the state, or the connection to the leader ended.
@@ -68,6 +72,8 @@ impl From<Failure> for ProposeError {
             Failure::TimedOut | Failure::AnswerLost | Failure::Interrupted => Self::Unknown,
             // No command ends like this; if one did, its outcome would not be known.
             Failure::Unconfirmed
+            | Failure::Behind { .. }
+            | Failure::Installing
             | Failure::QueryPanicked
             | Failure::SnapshotRunning
             | Failure::SnapshotFailed(_)
@@ -91,6 +97,8 @@ impl From<Failure> for ReadError {
             Failure::Stopped | Failure::Interrupted => Self::Stopped,
             Failure::WouldDeadlock => Self::WouldDeadlock,
             Failure::QueryPanicked => Self::QueryPanicked,
+            Failure::Behind { entries } => Self::Behind { entries },
+            Failure::Installing => Self::InstallingSnapshot,
             // The first two happen to reads through the log, those from `SnapshotRunning` on to no read.
             Failure::Dropped
             | Failure::AnswerLost
@@ -122,6 +130,8 @@ impl From<Failure> for SnapshotError {
             | Failure::QueueClosed
             | Failure::Dropped
             | Failure::Unconfirmed
+            | Failure::Behind { .. }
+            | Failure::Installing
             | Failure::QueryPanicked
             | Failure::AnswerLost
             | Failure::NotChanged(_)
@@ -148,6 +158,8 @@ impl From<Failure> for ChangeError {
             | Failure::TimedOut
             | Failure::Interrupted
             | Failure::Unconfirmed
+            | Failure::Behind { .. }
+            | Failure::Installing
             | Failure::QueryPanicked
             | Failure::Removed
             | Failure::ElectionOnly
@@ -178,6 +190,8 @@ impl From<Failure> for ResetError {
             | Failure::ElectionOnly
             | Failure::QueueClosed
             | Failure::Unconfirmed
+            | Failure::Behind { .. }
+            | Failure::Installing
             | Failure::QueryPanicked
             | Failure::SnapshotRunning
             | Failure::SnapshotFailed(_)
@@ -204,6 +218,8 @@ impl From<Failure> for TransferError {
             | Failure::QueueClosed
             | Failure::Dropped
             | Failure::Unconfirmed
+            | Failure::Behind { .. }
+            | Failure::Installing
             | Failure::QueryPanicked
             | Failure::AnswerLost
             | Failure::SnapshotRunning

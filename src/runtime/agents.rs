@@ -345,10 +345,17 @@ impl Agent for Limits {
 
 impl Agent for BackgroundWorker<SharedDisk> {
     const RUNS_USER_CODE: bool = true;
+    const HAS_LONG_TURNS: bool = true;
     type Common = ();
 
     fn turn(&mut self, (): &mut (), now_us: u64) -> Result<usize, Fault> {
-        Ok(self.poll(now_us))
+        Ok(self.maintain(now_us))
+    }
+    fn has_long_turn(&self) -> bool {
+        self.has_job(self.now_us())
+    }
+    fn long_turn(&mut self) {
+        self.run_job(self.now_us());
     }
     fn has_work(&mut self) -> bool {
         BackgroundWorker::has_work(self)

@@ -20,11 +20,11 @@ use crate::runtime::group::migration::migrate;
 use crate::runtime::group::origin::{Beginning, HostCluster};
 use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
-use crate::runtime::group::service;
 use crate::runtime::group::stored;
 use crate::runtime::group::{
     self, Group, Handles, Parts, connect, replaces_lost_directory, with_stored_members,
 };
+use crate::runtime::group::{generation, service};
 use crate::runtime::layout::{self, Layout};
 use crate::runtime::threads::{self, HostParts, HostThreads};
 use crate::state_machine::{StateMachine, format_of};
@@ -232,6 +232,9 @@ pub(crate) fn open_group(
     mut machine: Box<dyn StateMachine>,
 ) -> Result<Handles, StartError> {
     service::check_name(machine.as_ref())?;
+    let founds = !config.group.members.is_empty() && !config.group.rejoin_with_empty_dir;
+    let generation = generation::begin(&*host.directory()?, config.group.id, options, founds)?;
+    let options = &options.clone().generation(generation);
     let place = host.place(number.unwrap_or(ONLY), config)?;
     let wakers = place.wakers();
     let (format, disk) = (format_of(machine.as_ref()), host.disk(config.group.id));
@@ -260,6 +263,7 @@ pub(crate) fn open_group(
             beginning,
             machine,
             state,
+            budgets: host.budgets(),
             clock: host.clock(),
             rejected: host.rejected(),
             nonce: random()?,

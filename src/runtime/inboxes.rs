@@ -20,7 +20,7 @@ use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
 use crate::runtime::group::wakers::Wakers;
 use crate::runtime::lifetime::Lifetime;
-use crate::runtime::scheduler::{Agent, Part};
+use crate::runtime::scheduler::{Agent, Label, Part};
 use crate::runtime::worker::Inbox;
 use crate::util::clock::micros;
 
@@ -151,9 +151,9 @@ impl Place<'_> {
             reply,
         } = stages;
         // All parts are registered before the first one runs, so that none is mistaken for the last.
-        let limits = parts.register("limits", true, limits);
-        let worker = parts.register("background", true, worker);
-        let transfer = parts.register("transfer", true, transfer);
+        let limits = parts.register(&("limits", true), limits);
+        let worker = parts.register(&("background", true), worker);
+        let transfer = parts.register(&("transfer", true), transfer);
         match &inboxes.stages {
             StageInboxes::Shared(node) => {
                 let stages = Stages {
@@ -164,7 +164,7 @@ impl Place<'_> {
                     reply,
                 };
                 let agent = SharedAgent::new(handles.shared, stages);
-                node.add(number, parts.register("node", false, agent));
+                node.add(number, parts.register(&("node", false), agent));
             }
             StageInboxes::SeparateApply {
                 core,
@@ -177,9 +177,9 @@ impl Place<'_> {
                     network,
                     at: "network",
                 };
-                let agent = parts.register("node", false, agent);
-                let apply = parts.register("apply", false, apply);
-                to_reply.add(number, parts.register("reply", false, reply));
+                let agent = parts.register(&("node", false), agent);
+                let apply = parts.register(&("apply", false), apply);
+                to_reply.add(number, parts.register(&("reply", false), reply));
                 self.add_apply(to_apply, apply);
                 core.add(number, agent);
             }
@@ -190,11 +190,11 @@ impl Place<'_> {
                 apply: to_apply,
                 reply: to_reply,
             } => {
-                let consensus = parts.register("consensus", false, consensus);
-                let append = parts.register("append", false, append);
-                let network = parts.register("network", false, network);
-                let apply = parts.register("apply", false, apply);
-                to_reply.add(number, parts.register("reply", false, reply));
+                let consensus = parts.register(&("consensus", false), consensus);
+                let append = parts.register(&("append", false), append);
+                let network = parts.register(&("network", false), network);
+                let apply = parts.register(&("apply", false), apply);
+                to_reply.add(number, parts.register(&("reply", false), reply));
                 self.add_apply(to_apply, apply);
                 to_network.add(number, network);
                 to_append.add(number, append);
@@ -222,14 +222,13 @@ struct Parts {
 }
 
 impl Parts {
-    fn register<A>(&self, name: &'static str, is_background: bool, agent: A) -> Part<A> {
-        self.ending.enter(name, is_background);
+    fn register<A>(&self, label: &'static Label, agent: A) -> Part<A> {
+        self.ending.enter(label.0, label.1);
         Part {
             agent,
             shared: self.shared.clone(),
             ending: self.ending.clone(),
-            name,
-            is_background,
+            label,
             host: self.shared.table.host(),
             drain_limit_us: self.drain_limit_us,
         }

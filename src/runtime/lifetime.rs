@@ -16,7 +16,7 @@ pub(crate) struct Lifetime {
     /// Something that all groups need has failed: no group can be added.
     fault: OnceLock<Fault>,
     /// Stays locked while a thread runs. With what the logs in it share.
-    directory: Mutex<Option<(HostDirectory, Env)>>,
+    directory: Mutex<Option<(Arc<HostDirectory>, Env)>>,
     /// For the thread of a single group: that of its host, whose directory has to stay locked as well.
     _host: Option<Arc<Lifetime>>,
 }
@@ -26,7 +26,7 @@ impl Lifetime {
         Self {
             ends_when_empty: AtomicBool::new(false),
             fault: OnceLock::new(),
-            directory: Mutex::new(Some((directory, env))),
+            directory: Mutex::new(Some((Arc::new(directory), env))),
             _host: None,
         }
     }
@@ -65,6 +65,13 @@ impl Lifetime {
         let directory = self.directory.lock();
         let directory = directory.unwrap_or_else(PoisonError::into_inner);
         read(&directory.as_ref().expect("the host runs").0)
+    }
+
+    /// The directory, which stays locked while the result lives. `None` once the host has ended.
+    pub(super) fn hold_directory(&self) -> Option<Arc<HostDirectory>> {
+        let directory = self.directory.lock();
+        let directory = directory.unwrap_or_else(PoisonError::into_inner);
+        directory.as_ref().map(|(directory, _)| directory.clone())
     }
 
     /// Writes back what is only in the journal, and unlocks the directory. All threads have ended.

@@ -16,6 +16,7 @@ pub(crate) mod inboxes;
 pub(crate) mod layout;
 pub(crate) mod lifetime;
 pub(crate) mod listen;
+mod long_turns;
 pub(crate) mod resources;
 pub(crate) mod scheduler;
 pub(crate) mod threads;

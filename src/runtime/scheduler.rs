@@ -30,6 +30,8 @@ pub(crate) trait Agent: Sized + Send + 'static {
     /// Whether [`Agent::has_work`] knows of everything that another turn would do. Then a group is not polled again only because it
     /// has worked, or because its stages have woken each other: they have mostly done that work by the end of the turn.
     const KNOWS_ITS_WORK: bool = false;
+    /// Whether it has work that may take long ([`Agent::long_turn`]).
+    const HAS_LONG_TURNS: bool = false;
     /// The longest sleep of its thread.
     const LONGEST_SLEEP: Duration = Duration::from_secs(10);
     /// What the thread has once for all groups.
@@ -37,6 +39,12 @@ pub(crate) trait Agent: Sized + Send + 'static {
 
     /// One turn. Returns how much was done.
     fn turn(&mut self, common: &mut Self::Common, now_us: u64) -> Result<usize, Fault>;
+    /// Whether such work is due. [`Agent::turn`] leaves it alone.
+    fn has_long_turn(&self) -> bool {
+        false
+    }
+    /// Does that work, on a thread of its own (`long_turns.rs`).
+    fn long_turn(&mut self) {}
     /// Starts the flush of what the turn has written, after the messages of all groups have left.
     fn flush(&mut self, _now_us: u64) -> Result<usize, Fault> {
         Ok(0)
@@ -94,15 +102,15 @@ pub(crate) trait Common<A>: Send + 'static {
 
 impl<A: Agent> Common<A> for () {}
 
+/// The name under which a part is registered in its `Ending`, and whether it is a background stage: no request waits for that.
+pub(crate) type Label = (&'static str, bool);
+
 /// What a thread runs of one group, and what it needs to end it.
 pub(crate) struct Part<A> {
     pub(crate) agent: A,
     pub(crate) shared: Arc<Shared>,
     pub(crate) ending: Arc<Ending>,
-    /// The name under which the part is registered in `ending`.
-    pub(crate) name: &'static str,
-    /// It is a background stage: no request waits for it.
-    pub(crate) is_background: bool,
+    pub(crate) label: &'static Label,
     /// A copy of the request table's, which a turn would otherwise not touch.
     pub(crate) host: HostNumber,
     /// How long a drain may take.
@@ -168,6 +176,19 @@ impl<A: Agent> Groups<A> {
             drain_until_us: None,
         }));
         self.poll_next(number);
+    }
+
+    /// Passes those groups of the next turn to `take` whose turn is a long one. They are gone until they are added again.
+    pub(super) fn take_long_turns(&mut self, mut take: impl FnMut(usize, Part<A>)) {
+        let is_long = |entry: &mut Box<Entry<A>>| {
+            entry.part.agent.has_long_turn() && entry.part.shared.stop() != Stop::Now
+        };
+        for &number in &self.next {
+            if let Some(entry) = self.entries[number].take_if(is_long) {
+                self.numbers.remove(&entry.part.shared.group);
+                take(number, entry.part);
+            }
+        }
     }
 
     /// The number of the group with this id.
@@ -420,6 +441,15 @@ impl<A: Agent> Part<A> {
         }
     }
 
+    /// Returns the part, unless it has panicked and left its group.
+    pub(super) fn run_long_turn(mut self) -> Option<Self> {
+        if self.shared.stop() == Stop::Now || self.guarded(A::long_turn).is_some() {
+            return Some(self);
+        }
+        self.leave();
+        None
+    }
+
     /// The thread has ended before it took this part: the group has to end everywhere.
     pub(super) fn refuse(self) {
         self.shared.request_stop(Stop::Now);
@@ -432,8 +462,7 @@ impl<A: Agent> Part<A> {
         let Self {
             agent,
             ending,
-            name,
-            is_background,
+            label: &(name, is_background),
             ..
         } = self;
         // This may drop the state machine, which is user code.

@@ -28,6 +28,7 @@ use crate::runtime::scheduler::{Agent, Common};
 use crate::runtime::worker::{Inbox, Worker};
 use crate::util::clock::Clock;
 use crate::util::panic;
+use crate::util::rate_limit::Budgets;
 
 pub(super) fn warn_of_misconfiguration(config: &HostConfig, layout: Layout) {
     let threads = match layout {
@@ -61,6 +62,7 @@ pub(crate) struct HostThreads {
     clock: Clock,
     /// What the logs share.
     env: Env,
+    budgets: Arc<Budgets>,
     /// Connections that were rejected.
     rejected: Arc<AtomicU64>,
     /// Set if the embedder polls the stages.
@@ -118,7 +120,7 @@ impl HostThreads {
             running,
             clock,
             env,
-            ..
+            config,
         } = starter;
         Self {
             number: HostNumber::next(),
@@ -127,6 +129,7 @@ impl HostThreads {
             running: Mutex::new(running),
             clock,
             env,
+            budgets: config.budgets(),
             rejected,
             driving: None,
         }
@@ -156,8 +159,20 @@ impl HostThreads {
         &self.env
     }
 
+    pub(super) fn budgets(&self) -> Arc<Budgets> {
+        self.budgets.clone()
+    }
+
+    pub(crate) fn directory(&self) -> Result<Arc<HostDirectory>, StartError> {
+        let ended = || StartError::Config {
+            option: "group",
+            problem: "this host has been shut down".into(),
+        };
+        self.lifetime.hold_directory().ok_or_else(ended)
+    }
+
     /// The directory of a group.
-    pub(super) fn disk(&self, group: u32) -> SharedDisk {
+    pub(crate) fn disk(&self, group: u32) -> SharedDisk {
         let path = self
             .lifetime
             .directory(|directory| directory.group_path(group));

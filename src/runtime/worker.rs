@@ -14,6 +14,7 @@ use ringbuf::{Backoff, IdleAction, ReadySet, Sleeper, Waker};
 use crate::error::Fault;
 use crate::runtime::connections::Connections;
 use crate::runtime::lifetime::Lifetime;
+use crate::runtime::long_turns::LongTurns;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
 use crate::util::clock::Clock;
 use crate::util::panic;
@@ -63,6 +64,7 @@ pub(crate) struct Worker<A: Agent> {
     common: A::Common,
     groups: Groups<A>,
     arriving: Arc<Mutex<Arriving<A>>>,
+    long_turns: LongTurns<A>,
     ready: ReadySet,
     sleeper: Sleeper,
     backoff: Backoff,
@@ -95,6 +97,7 @@ impl<A: Agent> Worker<A> {
             common,
             groups: Groups::new(),
             arriving,
+            long_turns: LongTurns::new(inbox.thread()),
             ready,
             sleeper,
             backoff,
@@ -136,7 +139,7 @@ impl<A: Agent> Worker<A> {
 
     /// Whether the thread is to end: the host is ending, and no group is left here. Then none can arrive any more.
     pub(super) fn has_ended(&self) -> bool {
-        if !self.groups.is_empty() || !self.lifetime.is_ending() {
+        if !self.groups.is_empty() || !self.long_turns.is_empty() || !self.lifetime.is_ending() {
             return false;
         }
         let mut arriving = self.arriving();
@@ -173,6 +176,9 @@ impl<A: Agent> Worker<A> {
         }
         let now_us = self.clock.now_us();
         self.groups.poll_due(now_us);
+        if A::HAS_LONG_TURNS {
+            self.exchange_long_turns();
+        }
         let received = self.common.receive(&mut self.groups);
         let received = received + self.common.tick(&mut self.groups, now_us);
         let unmark = |number| self.ready.unmark(number);
@@ -187,6 +193,15 @@ impl<A: Agent> Worker<A> {
         }
         self.groups.end_turn(now_us);
         received + work + flushed + self.note_ended()
+    }
+
+    fn exchange_long_turns(&mut self) {
+        for (number, part) in self.long_turns.take_returned() {
+            self.groups.add(number, part);
+        }
+        let add = |number, part| self.long_turns.add(number, part);
+        self.groups.take_long_turns(add);
+        self.long_turns.start_due();
     }
 
     /// Adds the groups that were woken to the next turn. Those of the present one are in [`Groups::end_turn`]'s hands.

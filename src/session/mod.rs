@@ -78,8 +78,9 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, CapturedState, Entry, Service, StateMachine};
-use crate::state_machine::{Kind, Lend};
+use crate::state_machine::{Checkpoint, CheckpointFlush, DurableState, EntryStamp, Kind, Lend};
 use crate::types::{Index, StateDigest, Term};
 
 pub use client::{AsyncSession, Session, SessionError};
@@ -100,6 +101,10 @@ use table::{Admission, AnswerSlot, Table};
 ///
 /// The wrapped machine must answer session commands on every node, and the answer must depend only on the state and the
 /// command, because every node stores it for retries. [`Entry::local`] is therefore true for these commands on all nodes.
+///
+/// A wrapped machine that stores its state itself implements [`DurableState`], whose checkpoints include the session table. Without that,
+/// each start restores the newest snapshot, or applies the whole log again if there is none. The machine then has to recognise the entries
+/// that it has, and write their replies again.
 #[derive(Debug)]
 pub struct Sessions<S> {
     machine: S,
@@ -229,19 +234,17 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.machine.service()
     }
 
-    /// Fails if the wrapped machine keeps its state on a disk of its own. It would come back with commands that the
-    /// in-memory table does not know, and their retries would be applied again.
     fn open(&mut self) -> io::Result<Index> {
-        match self.machine.open()? {
-            0 => Ok(0),
-            index => Err(io::Error::new(
-                io::ErrorKind::Unsupported,
-                format!(
-                    "the machine inside Sessions keeps its own state on disk and opens at index {index}, but the session table \
-                     lives in memory and snapshots only: such a machine must store its sessions itself"
-                ),
-            )),
-        }
+        self.machine.open()
+    }
+
+    fn opened_entry(&self) -> Option<EntryStamp> {
+        self.machine.opened_entry()
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        self.machine.durable()?;
+        Some(self)
     }
 
     fn kind(&self) -> Kind {
@@ -258,6 +261,27 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn leader_stop(&mut self, term: Term) {
         self.machine.leader_stop(term);
+    }
+}
+
+/// The table is part of the checkpoint, so it becomes durable atomically with the state.
+impl<S: StateMachine> DurableState for Sessions<S> {
+    fn save_checkpoint(
+        &mut self,
+        mut checkpoint: Checkpoint,
+    ) -> io::Result<Option<CheckpointFlush>> {
+        Captured::of(&self.table).write(&mut checkpoint.sessions)?;
+        let state = self.machine.durable().ok_or(io::ErrorKind::Unsupported)?;
+        state.save_checkpoint(checkpoint)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        let state = self.machine.durable().ok_or(io::ErrorKind::Unsupported)?;
+        let checkpoint = state.load_checkpoint()?;
+        if let Some(checkpoint) = &checkpoint {
+            self.read(&mut &checkpoint.sessions[..], |_, _| Ok(()))?;
+        }
+        Ok(checkpoint)
     }
 }
 
@@ -302,16 +326,22 @@ impl Lend for SessionFilter<'_> {
         self.finish_current();
         while self.outer.advance() {
             let (entry, reply) = self.outer.current();
-            self.current = if let Some(command) = Request::plain_command(entry.command) {
-                let offset = entry.command.len() - command.len();
-                self.table.expire(entry.time_us);
-                Some((offset, None))
-            } else {
-                match self.table.admit(&entry, reply) {
-                    Admission::Answered => None,
-                    Admission::Apply(offset, slot) => Some((offset, Some(slot))),
-                }
-            };
+            let timer = || entry.timer.map(|_| entry.command);
+            self.current =
+                if let Some(command) = Request::plain_command(entry.command).or_else(timer) {
+                    let offset = entry.command.len() - command.len();
+                    self.table.expire(entry.time_us);
+                    Some((offset, None))
+                } else {
+                    match self.table.admit(&entry, reply) {
+                        Admission::Answered => None,
+                        Admission::Skipped => {
+                            self.outer.skip_current();
+                            None
+                        }
+                        Admission::Apply(offset, slot) => Some((offset, Some(slot))),
+                    }
+                };
             if !self.table.ended.is_empty() {
                 return false;
             }
@@ -336,6 +366,10 @@ impl Lend for SessionFilter<'_> {
 
     fn snapshot_here(&mut self) {
         self.outer.snapshot_here();
+    }
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        self.outer.timers()
     }
 }
 

@@ -86,8 +86,10 @@ pub(super) struct AnswerSlot {
 /// What to do with an entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Admission {
-    /// The reply is complete; nothing is applied.
+    /// The entry has no command for the wrapped machine, and the reply is complete.
     Answered,
+    /// Its command is a retry, or refused. The reply is complete.
+    Skipped,
     /// Apply the command at this offset in the entry, and pass its answer to [`Table::store_answer`].
     Apply(usize, AnswerSlot),
 }
@@ -166,11 +168,13 @@ impl Table {
                 Ok(Some(slot)) => return Admission::Apply(offset, slot),
                 Ok(None) => {
                     self.metrics.add_repeated();
-                    return Admission::Answered;
+                    return Admission::Skipped;
                 }
                 Err(refusal) => {
                     self.metrics.add_refused();
-                    refusal
+                    refusal.encode(reply);
+                    self.publish();
+                    return Admission::Skipped;
                 }
             },
             Request::Open => {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::{Answer, MAX_WINDOW, Request, Sequence, SessionLimits, Sessions};
 use crate::state_machine::Lend;
 use crate::state_machine::test_log::TestLog;
+use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, CapturedState, Entry, StateMachine};
 use crate::types::{Index, NodeId};
 
@@ -39,6 +40,7 @@ impl Lend for Script {
             origin: NodeId(1),
             local: false,
             session: None,
+            timer: None,
             opening: 0,
             command,
         };
@@ -46,6 +48,10 @@ impl Lend for Script {
     }
 
     fn snapshot_here(&mut self) {}
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        None
+    }
 }
 
 fn apply(machine: &mut impl StateMachine, entries: Vec<(Index, u64, Vec<u8>)>) -> Vec<Vec<u8>> {
@@ -497,22 +503,6 @@ fn smaller_limits_evict_at_once_and_keep_what_was_applied() {
     assert_eq!(Answer::decode(&answer), Answer::TooFar);
 }
 
-#[test]
-fn a_machine_with_its_own_disk_is_refused() {
-    struct OnDisk;
-    impl StateMachine for OnDisk {
-        fn apply(&mut self, _: &mut Batch<'_>) -> io::Result<()> {
-            Ok(())
-        }
-        fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
-        fn open(&mut self) -> io::Result<Index> {
-            Ok(5)
-        }
-    }
-    let error = Sessions::new(OnDisk, SMALL).open().expect_err("refused");
-    assert!(error.to_string().contains("opens at index 5"), "{error}");
-}
-
 /// The reference: recomputes everything from simple definitions instead of maintaining indexes.
 struct Model {
     limits: SessionLimits,
@@ -925,6 +915,7 @@ impl Lend for Endless {
             origin: NodeId(1),
             local: true,
             session: None,
+            timer: None,
             opening: 0,
             command: &self.command,
         };
@@ -932,6 +923,10 @@ impl Lend for Endless {
     }
 
     fn snapshot_here(&mut self) {}
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        None
+    }
 }
 
 /// `cargo test --release --lib -- --ignored --nocapture what_sessions_cost`

@@ -3,6 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use crate::sim::file::File;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::machine::hosted::{HostedMachine, Invariant, Surroundings};
 use crate::sim::machine::reference::{NO_REQUEST, ReferenceHistory};
@@ -79,9 +80,9 @@ type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
 /// ([`Request::encode`](crate::session::Request::encode)), or run the machine without `Sessions`. The id of a session is the index at
 /// which it was opened, here and in a [`TestLog`](crate::TestLog).
 ///
-/// Not simulated are state machines that store their state themselves ([`StateMachine::open`] is not called).
+/// For a state machine that stores its state itself, see [`on_disk`](Cluster::on_disk).
 pub struct Cluster<M> {
-    machine: Arc<dyn Fn() -> M + Send + Sync>,
+    machine: Arc<dyn Fn(File) -> M + Send + Sync>,
     commands: Draw,
     queries: Option<Draw>,
     invariants: Vec<Invariant<M>>,
@@ -108,6 +109,16 @@ impl<M: StateMachine> Cluster<M> {
     /// A cluster whose nodes start with `machine()`, and whose clients propose what `command` draws: at most 8,000 bytes.
     pub fn new(
         machine: impl Fn() -> M + Send + Sync + 'static,
+        command: impl Fn(&mut Rng) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self {
+        Self::on_disk(move |_| machine(), command)
+    }
+
+    /// As [`new`](Cluster::new), for a state machine that keeps its state in a [`File`]. Each node has one, which outlasts its processes
+    /// and loses writes in power failures. A state that is torn, or does not fit its [`Checkpoint`](crate::Checkpoint), fails the checks.
+    /// An entry that is applied again after a start has to get the same reply as before.
+    pub fn on_disk(
+        machine: impl Fn(File) -> M + Send + Sync + 'static,
         command: impl Fn(&mut Rng) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
         Self {
@@ -214,7 +225,10 @@ fn describe(report: &Report) -> String {
 
 impl<M: StateMachine> Service for Cluster<M> {
     fn machine(&self, surroundings: Surroundings) -> Box<dyn StateMachine> {
-        let (machine, invariants) = ((self.machine)(), self.invariants.clone());
+        let (machine, invariants) = (
+            (self.machine)(surroundings.file.clone()),
+            self.invariants.clone(),
+        );
         Box::new(HostedMachine::new(machine, invariants, surroundings))
     }
 
@@ -231,7 +245,8 @@ impl<M: StateMachine> Service for Cluster<M> {
         reference: &ReferenceHistory,
         queries: &[AnsweredQuery],
     ) -> CheckResult {
-        let mut machine = (self.machine)();
+        let (mut machine, mut log) = ((self.machine)(File::default()), TestLog::default());
+        machine.open().expect("an empty state opens");
         let mut commands = reference.commands.iter().peekable();
         let mut queries = queries.iter().peekable();
         for index in 0..=reference.last() {
@@ -239,14 +254,17 @@ impl<M: StateMachine> Service for Cluster<M> {
             if let Some(kept) = commands.next_if(|kept| kept.index == index)
                 && let Some(entry) = entry
             {
-                let mut log = TestLog {
-                    next: index,
-                    term: entry.term,
-                    time_us: entry.time_us,
-                    origin: kept.origin,
+                (log.next, log.term, log.time_us, log.origin) =
+                    (index, entry.term, entry.time_us, kept.origin);
+                let replies = match kept.timer {
+                    Some(key) => log.fire(&mut machine, key).map(Vec::from_iter),
+                    None => log.apply(&mut machine, [&kept.command]),
                 };
-                let replies = log.apply(&mut machine, [&kept.command]);
-                let is_same = |replies: &Vec<Vec<u8>>| digest(&replies[0]) == entry.answer;
+                let is_same = |replies: &Vec<Vec<u8>>| {
+                    replies
+                        .first()
+                        .is_some_and(|reply| digest(reply) == entry.answer)
+                };
                 if !replies.as_ref().is_ok_and(is_same) {
                     violation(
                         "replies depend on the commands only",

@@ -3,7 +3,7 @@
 use storage::decision::Found;
 
 /// Counters that must not be 0 after a long run.
-pub(crate) const EXPECTED: [&str; 87] = [
+pub(crate) const EXPECTED: [&str; 91] = [
     "change: done",
     "change: node has not caught up",
     "change: not the leader",
@@ -16,6 +16,10 @@ pub(crate) const EXPECTED: [&str; 87] = [
     "history: compare-and-set succeeded",
     "network: announcement repeated",
     "path: candidate stepped down within its term",
+    "path: deleted group founded again",
+    "path: subscriber fell behind",
+    "path: subscriber read a batch",
+    "timers fired",
     "path: connection closed after a stall",
     "path: connection up on one side only",
     "path: retry answered from a snapshot's session table",

@@ -23,6 +23,7 @@ mod connections;
 mod counts;
 mod coverage;
 mod fault_schedule;
+mod file;
 mod group;
 mod host;
 mod invariants;
@@ -49,6 +50,7 @@ use std::time::Duration;
 
 pub use self::cluster::Cluster;
 pub use self::counts::Counts;
+pub use self::file::File;
 pub(crate) use self::invariants::Violation;
 pub use self::rng::Rng;
 pub use self::test_cluster::TestCluster;
@@ -239,8 +241,13 @@ impl World<'_> {
     fn run_whole(&mut self, steps: Option<u64>) -> Result<(), Violation> {
         let until_us = self.plan.duration_us;
         world::trace!(self, "{:?}", self.plan);
+        if self.plan.deletes_group && steps.is_none() && !self.trace.reports_transitions() {
+            self.run(until_us / 3, u64::MAX)?;
+            self.delete_and_found_again(2 * until_us / 3)?;
+        }
         if self.run(until_us, steps.unwrap_or(u64::MAX))? && steps.is_none() {
             self.check_liveness(self.steps)?;
+            self.check_timers_fire()?;
         }
         for group in 0..self.groups.len() {
             self.check_reference(group)?;

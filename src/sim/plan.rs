@@ -103,6 +103,12 @@ pub(crate) struct Workload {
     pub(crate) sessions: Option<SessionWorkload>,
     /// The state machine keeps its state on a disk of its own.
     pub(crate) own_disk: bool,
+    /// It does so by checkpoints.
+    pub(crate) has_checkpoints: bool,
+    /// Commands set and cancel timers.
+    pub(crate) has_timers: bool,
+    /// Each process has a subscription to its log.
+    pub(crate) has_subscribers: bool,
     /// State machine and clients are an embedder's, and the other fields have their defaults.
     pub(crate) hosted: Option<SharedService>,
     /// The state machine is an embedder's, and a test has the clients.
@@ -163,14 +169,13 @@ impl Workload {
             clients: rng.pick(&[2, 4, 8]),
             are_unequal: kind.is_multiple_of(3),
         });
-        // `Sessions` refuses such a state machine.
+        // With sessions, a state on disk needs checkpoints.
         let own_disk = sessions.is_none() && rng.chance(300_000);
         Self {
             registers,
             sessions,
             own_disk,
-            hosted: None,
-            embedded: None,
+            ..Self::default()
         }
     }
 }
@@ -195,6 +200,8 @@ pub(crate) struct RunPlan {
     pub(crate) config: Config,
     /// Nodes may have lower limits for entries, batches and windows.
     pub(crate) has_unequal_limits: bool,
+    /// The first group is deleted, and its number used again.
+    pub(crate) deletes_group: bool,
     pub(crate) rings: RingSizes,
     pub(crate) conditions: NetworkConditions,
     pub(crate) faults: Vec<FaultKind>,
@@ -272,6 +279,7 @@ impl RunPlan {
             cost_ppm: rng.pick(&[0, 10_000, 100_000]),
             polls_all: rng.chance(150_000),
             workloads: Vec::new(),
+            deletes_group: false,
             has_unequal_limits: false,
             config,
         };
@@ -315,7 +323,7 @@ impl RunPlan {
     /// A cluster without clients, in which nothing fails by itself.
     pub(crate) fn undisturbed(
         hosts: usize,
-        workload: Workload,
+        workloads: Vec<Workload>,
         configure: impl FnOnce(&mut GroupConfig),
     ) -> Self {
         let mut config = Config::new(NodeId(1), "simulated", founders(hosts));
@@ -356,10 +364,24 @@ impl RunPlan {
             stall_ppm: 0,
             cost_ppm: 0,
             polls_all: false,
-            workloads: vec![workload],
+            workloads,
+            deletes_group: false,
             has_unequal_limits: false,
             config,
         }
+    }
+
+    /// Adds checkpoints, timers, subscribers and a deletion to some plans. Its own `rng` leaves the other plans as they are.
+    pub(crate) fn draw_embedding(&mut self, rng: &mut Rng) {
+        if rng.chance(600_000) {
+            return;
+        }
+        for workload in &mut self.workloads {
+            workload.has_checkpoints = !workload.own_disk && rng.chance(500_000);
+            workload.has_timers = !workload.own_disk && rng.chance(500_000);
+            workload.has_subscribers = rng.chance(500_000);
+        }
+        self.deletes_group = self.operator.is_none() && self.founders >= 3 && rng.chance(400_000);
     }
 
     /// Replaces state machines and clients by an embedder's.

@@ -1,6 +1,7 @@
 //! A cluster in the hands of a test: production nodes with a simulated network, disks and clocks, and no faults but those that the
 //! test makes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::pin;
@@ -12,8 +13,10 @@ use std::time::Duration;
 use storage::medium::memory::Loss;
 
 use crate::config::group::GroupConfig;
+use crate::error::ChangeError;
 use crate::node::Node;
 use crate::request::own_thread::{Current, Entered};
+use crate::sim::MAX_GROUPS;
 use crate::sim::invariants::Violation;
 use crate::sim::nodes::Place;
 use crate::sim::plan::{RunPlan, Workload};
@@ -23,7 +26,10 @@ use crate::sim::world::World;
 use crate::sim::world::restart::ProcessEnd;
 use crate::state_machine::StateMachine;
 use crate::status::Role;
-use crate::types::NodeId;
+use crate::types::{Member, NodeId};
+
+/// The most nodes, including those that were removed.
+const MAX_NODES: usize = 9;
 
 /// How long a future may take, in simulated time.
 const LONGEST_WAIT: Duration = Duration::from_secs(600);
@@ -75,6 +81,8 @@ pub struct TestCluster {
     world: World<'static>,
     /// By node: whether it is cut off from the others.
     is_cut: Vec<bool>,
+    /// The ids of sender and receiver.
+    cut_links: BTreeSet<(u64, u64)>,
     _own_thread: Entered,
     /// It stays on the thread that it has marked.
     _not_send: PhantomData<*const ()>,
@@ -118,24 +126,50 @@ impl TestCluster {
         machine: impl Fn() -> M + Send + Sync + 'static,
         configure: impl FnOnce(&mut GroupConfig),
     ) -> Self {
+        Self::with_groups(seed, nodes, 1, move |_| machine(), configure)
+    }
+
+    /// As [`configured`](Self::configured), with a member of each of `groups` groups on every node, as on a [`Host`](crate::Host). The
+    /// groups are numbered from 0, and `machine` gets that number. Methods without a group mean group 0, and faults hit all groups of a
+    /// node.
+    ///
+    /// # Panics
+    /// As `configured`, and if `groups` is not between 1 and [`MAX_GROUPS`].
+    pub fn with_groups<M: StateMachine>(
+        seed: u64,
+        nodes: usize,
+        groups: usize,
+        machine: impl Fn(usize) -> M + Send + Sync + 'static,
+        configure: impl FnOnce(&mut GroupConfig),
+    ) -> Self {
         assert!(
-            (1..=9).contains(&nodes),
-            "{nodes} nodes: 1 to 9 are possible"
+            (1..=MAX_NODES).contains(&nodes),
+            "{nodes} nodes: 1 to {MAX_NODES} are possible"
         );
-        let workload = Workload {
-            embedded: Some(MachineSource(Arc::new(move || Box::new(machine())))),
-            ..Workload::default()
+        assert!(
+            (1..=MAX_GROUPS).contains(&groups),
+            "{groups} groups: 1 to {MAX_GROUPS} are possible"
+        );
+        let machine = Arc::new(machine);
+        let workload = |group| {
+            let machine = machine.clone();
+            Workload {
+                embedded: Some(MachineSource(Arc::new(move || Box::new(machine(group))))),
+                ..Workload::default()
+            }
         };
-        let plan = RunPlan::undisturbed(nodes, workload, configure);
+        let mut plan = RunPlan::undisturbed(nodes, (0..groups).map(workload).collect(), configure);
+        plan.hosts = MAX_NODES;
         let mut world = World::of(plan, &mut Rng::new(seed), None);
         world.fault_free = true;
         let mut cluster = Self {
             _own_thread: Current::of(world.number, true).enter(),
             world,
             is_cut: vec![false; nodes],
+            cut_links: BTreeSet::new(),
             _not_send: PhantomData,
         };
-        cluster.leader();
+        (0..groups).for_each(|group| _ = cluster.leader_of(group));
         cluster
     }
 
@@ -144,32 +178,128 @@ impl TestCluster {
     /// # Panics
     /// If it does not run now.
     pub fn node(&self, id: NodeId) -> Node {
-        let process = self.world.nodes[self.place(id)].process.as_ref();
+        self.node_of(0, id)
+    }
+
+    /// The member of a group on the node with this id.
+    ///
+    /// # Panics
+    /// If it does not run now, or there is no such group.
+    pub fn node_of(&self, group: usize, id: NodeId) -> Node {
+        self.check_group(group);
+        let process = self.world.nodes[Place {
+            group,
+            ..self.place(id)
+        }]
+        .process
+        .as_ref();
         let process = process.unwrap_or_else(|| panic!("node {id} does not run"));
         process.node.clone()
     }
 
-    /// The node that leads. Time passes until a majority of the nodes follows one that is connected.
+    fn check_group(&self, group: usize) {
+        let count = self.world.groups.len();
+        assert!(
+            group < count,
+            "there is no group {group}: they are 0 to {}",
+            count - 1
+        );
+    }
+
+    /// The node that leads. Time passes until a majority of the voters follows one that is connected.
     pub fn leader(&mut self) -> NodeId {
-        let is_cut = self.is_cut.clone();
+        self.leader_of(0)
+    }
+
+    /// As [`leader`](Self::leader), for one of several groups.
+    pub fn leader_of(&mut self, group: usize) -> NodeId {
+        self.check_group(group);
+        let (is_cut, cut_links) = (self.is_cut.clone(), self.cut_links.clone());
         self.until("a majority follows a leader", |world| {
-            let known = world.nodes.of_group(0).zip(&is_cut);
-            let known = known.filter_map(|(node, is_cut)| {
-                let process = node.process.as_ref().filter(|_| !is_cut)?;
-                process.shared.leader()
-            });
-            let known: Vec<NodeId> = known.collect();
-            let leads = |id: &NodeId| {
-                let at = Place {
-                    group: 0,
-                    host: id.0 as usize - 1,
-                };
-                let followers = known.iter().filter(|leader| *leader == id).count();
-                world.nodes[at].last_role.0 == Role::Leader && 2 * followers > is_cut.len()
+            let connected = |id: u64| {
+                let at = Place::of(group, id);
+                world.nodes[at]
+                    .process
+                    .as_ref()
+                    .filter(|_| !is_cut[at.host])
             };
-            let mut reachable = known.iter().filter(|id| !is_cut[id.0 as usize - 1]);
-            reachable.find(|id| leads(id)).copied()
+            let leads = |id: &u64| {
+                let role = world.nodes[Place::of(group, *id)].last_role.0;
+                let Some(process) = connected(*id).filter(|_| role == Role::Leader) else {
+                    return false;
+                };
+                let follows = |voter: &&u64| {
+                    let is_linked = !cut_links.contains(&(*id, **voter))
+                        && !cut_links.contains(&(**voter, *id));
+                    is_linked
+                        && connected(**voter).and_then(|it| it.shared.leader())
+                            == Some(NodeId(*id as u32))
+                };
+                let voters = &process.stages.consensus.core().membership().1.voters;
+                2 * voters.iter().filter(follows).count() > voters.len()
+            };
+            (1..=is_cut.len() as u64)
+                .find(leads)
+                .map(|id| NodeId(id as u32))
         })
+    }
+
+    /// Starts a node with the next id and an empty disk, and makes it a voter of each group. Time passes until it is one.
+    ///
+    /// # Panics
+    /// If the cluster has had nine nodes.
+    pub fn add_node(&mut self) -> NodeId {
+        assert!(
+            self.is_cut.len() < MAX_NODES,
+            "a cluster can have {MAX_NODES} nodes in all"
+        );
+        self.is_cut.push(false);
+        self.apply_cuts();
+        let id = NodeId(self.is_cut.len() as u32);
+        self.restart(id);
+        for votes in [false, true] {
+            self.change_members(|members| {
+                members.retain(|member| member.id != id);
+                members.push(Member {
+                    votes,
+                    ..Member::voter(id, format!("sim:{id}"))
+                });
+            });
+        }
+        id
+    }
+
+    /// Removes a node from the members of each group, and then ends its process. Time passes meanwhile.
+    ///
+    /// # Panics
+    /// If it is the last voter.
+    pub fn remove_node(&mut self, id: NodeId) {
+        self.place(id);
+        self.change_members(|members| members.retain(|member| member.id != id));
+        self.kill(id);
+    }
+
+    /// Makes the same change in each group, and tries again until it is committed.
+    fn change_members(&mut self, change: impl Fn(&mut Vec<Member>)) {
+        let last = self.elapsed() + LONGEST_WAIT;
+        for group in 0..self.world.groups.len() {
+            loop {
+                let leader = self.leader_of(group);
+                let node = self.node_of(group, leader);
+                let mut members = node.members();
+                change(&mut members.list);
+                let pending = node.change_members(&members.list, members.index);
+                match pending.and_then(|pending| self.block_on(pending)) {
+                    Ok(_) => break,
+                    Err(error)
+                        if matches!(error, ChangeError::Invalid(_)) || self.elapsed() > last =>
+                    {
+                        panic!("the members of group {group} cannot be changed: {error}")
+                    }
+                    Err(_) => self.run_for(Duration::from_millis(50)),
+                }
+            }
+        }
     }
 
     /// Lets time pass until the future is ready, and returns its result.
@@ -218,16 +348,20 @@ impl TestCluster {
     fn end(&mut self, id: NodeId, how: ProcessEnd) {
         let at = self.place(id);
         sound(self.world.end_host(at.host, how));
-        self.world.nodes[at].start_us = u64::MAX;
+        for at in self.world.nodes.places(at.host) {
+            self.world.nodes[at].start_us = u64::MAX;
+        }
     }
 
     /// Starts a node again, with what its disk has. Time passes until it runs.
     pub fn restart(&mut self, id: NodeId) {
         let at = self.place(id);
-        self.world.nodes[at].start_us = self.world.now_us;
-        self.until("the node runs", |world| {
-            world.nodes[at].process.is_some().then_some(())
-        });
+        for at in self.world.nodes.places(at.host) {
+            self.world.nodes[at].start_us = self.world.now_us;
+            self.until("the node runs", |world| {
+                world.nodes[at].process.is_some().then_some(())
+            });
+        }
     }
 
     /// Cuts a node off from the others.
@@ -240,20 +374,45 @@ impl TestCluster {
         self.cut(id, false);
     }
 
+    /// Cuts the link between two nodes. Both still reach the others.
+    pub fn cut_link(&mut self, a: NodeId, b: NodeId) {
+        self.cut_one_way(a, b);
+        self.cut_one_way(b, a);
+    }
+
+    /// Blocks what one node sends to another.
+    pub fn cut_one_way(&mut self, from: NodeId, to: NodeId) {
+        self.cut_links
+            .insert((self.place(from).id(), self.place(to).id()));
+        self.apply_cuts();
+    }
+
+    /// Restores the link between two nodes, in both directions. A node that is [disconnected](Self::disconnect) stays so.
+    pub fn restore_link(&mut self, a: NodeId, b: NodeId) {
+        let (a, b) = (self.place(a).id(), self.place(b).id());
+        self.cut_links
+            .retain(|link| *link != (a, b) && *link != (b, a));
+        self.apply_cuts();
+    }
+
     fn cut(&mut self, id: NodeId, is_cut: bool) {
         let host = self.place(id).host;
         self.is_cut[host] = is_cut;
+        self.apply_cuts();
+    }
+
+    fn apply_cuts(&mut self) {
         let mut network = self.world.network.state();
-        for (other, other_is_cut) in self.is_cut.iter().enumerate() {
-            if other != host {
-                network.cut(host, other, is_cut || *other_is_cut);
-                network.cut(other, host, is_cut || *other_is_cut);
+        for (from, from_is_cut) in self.is_cut.iter().enumerate() {
+            for (to, to_is_cut) in self.is_cut.iter().enumerate().filter(|(to, _)| *to != from) {
+                let is_cut = self.cut_links.contains(&(from as u64 + 1, to as u64 + 1));
+                network.cut(to, from, is_cut || *from_is_cut || *to_is_cut);
             }
         }
     }
 
     fn place(&self, id: NodeId) -> Place {
-        let count = self.world.hosts.len();
+        let count = self.is_cut.len();
         let host = (id.0 as usize).wrapping_sub(1);
         assert!(
             host < count,
@@ -408,11 +567,15 @@ mod tests {
             let leader = cluster.leader();
             let follower = NodeId(leader.0 % 3 + 1);
             cluster.run_for(Duration::from_secs(1)); // It learns who leads.
+            if seed % 2 == 1 {
+                cluster.cut_one_way(follower, leader);
+            }
             let pending = cluster.node(follower).propose(b"a");
             let pending = pending.expect("it takes commands");
             cluster.run_for(Duration::from_micros(5 * seed));
             let [a, b] = [leader, follower].map(|id| cluster.place(id).host);
             cluster.world.network.state().disconnect(a, b);
+            cluster.restore_link(follower, leader);
             let begin = cluster.elapsed();
             match cluster.block_on(pending) {
                 Ok(_) => {}
@@ -437,6 +600,98 @@ mod tests {
         };
         assert_eq!(run(3), run(3));
         assert_ne!(run(3), run(4));
+    }
+
+    #[test]
+    fn all_nodes_of_several_groups_are_replaced() {
+        let mut cluster = TestCluster::with_groups(1, 3, 4, |group| Sum(group as u64), |_| ());
+        let leader = cluster.leader();
+        add(&mut cluster, leader, 10);
+        for old in 1..=3 {
+            assert_eq!(cluster.add_node(), NodeId(old + 3));
+            cluster.remove_node(NodeId(old));
+        }
+        for (group, sum) in [10_u64, 1, 2, 3].into_iter().enumerate() {
+            let leader = cluster.leader_of(group);
+            let node = cluster.node_of(group, leader);
+            assert!(
+                node.members()
+                    .list
+                    .iter()
+                    .map(|member| member.id.0)
+                    .eq(4..=6)
+            );
+            let pending = node
+                .read(b"", Consistency::Linearizable)
+                .expect("it takes queries");
+            assert_eq!(
+                cluster.block_on(pending).expect("answered").bytes,
+                sum.to_le_bytes()
+            );
+        }
+    }
+
+    #[test]
+    fn a_cut_link_starves_one_follower_and_leaves_the_leader() {
+        let mut cluster = TestCluster::new(1, 3, Sum::default);
+        let leader = cluster.leader();
+        let follower = NodeId(leader.0 % 3 + 1);
+        cluster.cut_link(leader, follower);
+        add(&mut cluster, leader, 1);
+        cluster.run_for(Duration::from_secs(10));
+        assert_eq!(cluster.leader(), leader);
+        assert_eq!(read(&mut cluster, follower, Consistency::Stale), 0);
+        cluster.restore_link(follower, leader);
+        cluster.run_for(Duration::from_secs(10));
+        assert_eq!(read(&mut cluster, follower, Consistency::Stale), 1);
+    }
+
+    /// Until its disk has replaced the log, a former leader still has its own entries where the snapshot has others.
+    #[test]
+    fn entries_that_a_snapshot_replaces_are_never_applied() {
+        let mut cluster = TestCluster::configured(1, 3, Sum::default, |group| {
+            (
+                group.trailing_entries,
+                group.max_entry_bytes,
+                group.segment_bytes,
+            ) = (0, 8192, 65536);
+        });
+        let former = cluster.leader();
+        cluster.disconnect(former);
+        for _ in 0..100 {
+            drop(
+                cluster
+                    .node(former)
+                    .propose(b"fail")
+                    .expect("it still leads"),
+            );
+        }
+        let leader = cluster.leader();
+        // The log is compacted up to the older of two snapshots. The commit index is beyond the newer one.
+        for commands in [40, 1] {
+            (0..commands).for_each(|_| _ = add(&mut cluster, leader, 8000));
+            let taken = cluster.node(leader).snapshot().expect("it runs");
+            cluster.block_on(taken).expect("taken");
+        }
+        let sum = add(&mut cluster, leader, 1);
+        cluster.run_for(Duration::from_secs(1));
+        cluster.reconnect(former);
+        let (at, term) = (cluster.place(former), cluster.node(leader).status().term);
+        cluster.until("the new term is durable", |world| {
+            (world.nodes[at].process.as_ref()?.durable_state().vote.term == term).then_some(())
+        });
+        let until_us = cluster.world.now_us + 3_000_000;
+        cluster.world.hosts[at.host].stalled =
+            Some((crate::sim::node::task::Task::Write.bit(), until_us));
+        cluster.run_for(Duration::from_secs(2));
+        let status = cluster.node(former).status();
+        assert_eq!(
+            (status.snapshot.restored, status.first),
+            (1, 1),
+            "{status:?}"
+        );
+        cluster.run_for(Duration::from_secs(5));
+        assert_eq!(read(&mut cluster, former, Consistency::Stale), sum);
     }
 
     #[test]

@@ -1,17 +1,20 @@
-//! The state machine, which the embedder implements, and the batches in which it gets committed commands.
+//! The state machine, which the embedder implements.
 
+mod batch;
+pub(crate) mod call;
+mod checkpoint;
 pub(crate) mod election;
 pub(crate) mod test_log;
+pub(crate) mod timers;
 
 use std::io;
 
-use storage::record::Encoded;
 use storage::{MachineFormat, ServiceName};
 
-use crate::entry::KIND_COMMAND;
-use crate::request::table::Table;
-use crate::request::token::Token;
-use crate::types::{Index, NodeId, StateDigest, Term};
+pub use self::batch::{Batch, Entry, EntryStamp};
+pub(crate) use self::batch::{Effects, Lend, Taken};
+pub use self::checkpoint::{Checkpoint, CheckpointFlush, DurableState};
+use crate::types::{Index, StateDigest, Term};
 
 /// The replicated state: a deterministic function of the commands and their order.
 ///
@@ -76,10 +79,17 @@ pub trait StateMachine: Send + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// For a state machine that keeps its state in files of its own: `Some(self)`, always. The log is then compacted after checkpoints,
+    /// without a copy of the state: see [`DurableState`]. Default: `None`, the log is compacted after snapshots.
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        None
+    }
+
     /// Opens a state that is stored on disk by the state machine itself, and returns the index of the last entry that is durable
     /// in it. The node applies the log from the next entry on, or restores a snapshot if the log begins later. The state may
     /// already contain some of the entries after that index, so use [`Entry::index`] to recognise them. Default: 0, a state in
-    /// memory.
+    /// memory. With [`durable`](StateMachine::durable), and inside [`Sessions`](crate::Sessions), the node continues from the last
+    /// checkpoint or snapshot instead, and applies the entries up to this index again.
     ///
     /// After a power failure the log may end before that index, because an entry is applied once it is committed, whether or not this
     /// node has flushed it. A node with peers fetches the missing entries and does not apply them again; until then it takes no
@@ -261,262 +271,3 @@ impl std::fmt::Display for Kind {
 
 /// Writes a captured state to the snapshot file that it is given. Called once. Return the errors of the file unchanged.
 pub type CapturedState = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
-
-/// A committed command.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct Entry<'a> {
-    /// Its position in the log.
-    pub index: Index,
-    /// The term in which a leader appended it.
-    pub term: Term,
-    /// Log time: when the leader appended it, in microseconds since the Unix epoch. The same on every node, and never less than
-    /// that of an earlier entry. Follows the leader's wall clock, but advances by at least half and at most one and a half times
-    /// the elapsed time while a cluster is running: it approaches a clock that was set, or that of a new leader, slowly.
-    pub time_us: u64,
-    /// The node on which it was proposed.
-    pub origin: NodeId,
-    /// Whether this process proposed it, so that a caller in this process may be waiting for the reply. See also
-    /// [`Sessions`](crate::Sessions).
-    pub local: bool,
-    /// The session that the command belongs to, if the state machine runs inside [`Sessions`](crate::Sessions).
-    /// [`StateMachine::session_ended`] tells when it ends.
-    pub session: Option<u64>,
-    /// A random number that the node of [`origin`](Self::origin) has drawn when it opened the group.
-    pub(crate) opening: u32,
-    /// The proposed bytes.
-    pub command: &'a [u8],
-}
-
-impl Entry<'_> {
-    /// What tells this entry from one of another history with the same index.
-    pub fn stamp(&self) -> EntryStamp {
-        EntryStamp {
-            term: self.term,
-            time_us: self.time_us,
-        }
-    }
-}
-
-/// Tells an entry from those with the same index in other histories; see [`StateMachine::opened_entry`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EntryStamp {
-    /// [`Entry::term`].
-    pub term: Term,
-    /// [`Entry::time_us`].
-    pub time_us: u64,
-}
-
-/// Consecutive committed commands, to be taken one by one.
-///
-/// ```
-/// # use ringraft::Batch;
-/// # struct Counter { total: u64 }
-/// # impl Counter {
-/// fn apply(&mut self, batch: &mut Batch<'_>) -> std::io::Result<()> {
-///     while let Some((entry, reply)) = batch.next() {
-///         self.total += entry.command.len() as u64;
-///         reply.extend_from_slice(&self.total.to_le_bytes());
-///     }
-///     Ok(())
-/// }
-/// # }
-/// ```
-pub struct Batch<'a>(Source<'a>);
-
-enum Source<'a> {
-    Log(Records<'a>),
-    /// Entries passed on by a state machine that wraps another.
-    Lent(&'a mut dyn Lend),
-}
-
-/// Committed commands, one at a time. Between two calls of `advance` the current one can be read more than once.
-pub(crate) trait Lend {
-    /// Answers the current command and moves to the next one; false at the end.
-    fn advance(&mut self) -> bool;
-
-    /// The current command, and the buffer for its reply.
-    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>);
-
-    /// Ends the batch after the current command, for a snapshot.
-    fn snapshot_here(&mut self);
-}
-
-/// Records in the log, which were encoded on this node or verified when they were received.
-struct Records<'a> {
-    /// Those after the last command taken.
-    rest: &'a [u8],
-    /// The last command taken.
-    last: Option<Encoded<'a>>,
-    /// That command was proposed by this process, and is not answered yet.
-    owes_answer: bool,
-    reply: &'a mut Vec<u8>,
-    table: &'a Table,
-    own_origin: u64,
-    /// A snapshot was requested at this point.
-    snapshot: bool,
-}
-
-impl std::fmt::Debug for Batch<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.0 {
-            Source::Log(log) => write!(
-                f,
-                "Batch {{ taken to {}, {} bytes left }}",
-                self.taken(),
-                log.rest.len()
-            ),
-            Source::Lent(_) => f.write_str("Batch { lent by a state machine }"),
-        }
-    }
-}
-
-impl<'a> Batch<'a> {
-    pub(crate) fn new(
-        records: &'a [u8],
-        reply: &'a mut Vec<u8>,
-        table: &'a Table,
-        own_origin: u64,
-    ) -> Self {
-        Self(Source::Log(Records {
-            rest: records,
-            last: None,
-            owes_answer: false,
-            reply,
-            table,
-            own_origin,
-            snapshot: false,
-        }))
-    }
-
-    /// A batch for a wrapped state machine.
-    pub(crate) fn lent(by: &'a mut dyn Lend) -> Self {
-        Self(Source::Lent(by))
-    }
-
-    /// Takes the next command, and the buffer for its reply; `None` at the end of the batch. The reply goes to the caller if
-    /// [`Entry::local`] is set, and is dropped otherwise, so it need not be written then.
-    #[allow(clippy::should_implement_trait)] // It lends: an `Iterator` could not.
-    #[inline]
-    pub fn next(&mut self) -> Option<(Entry<'_>, &mut Vec<u8>)> {
-        self.advance().then(|| self.current())
-    }
-
-    /// Requests a snapshot of exactly the state after the last command taken. The batch ends there; the following commands come in
-    /// another one. So every node takes a snapshot at the same index, except one that is still writing an earlier snapshot.
-    pub fn snapshot_here(&mut self) {
-        Lend::snapshot_here(self);
-    }
-
-    /// The index of the last command taken; 0 before the first.
-    pub(crate) fn taken(&self) -> Index {
-        match &self.0 {
-            Source::Log(log) => log.last.map_or(0, |last| last.header().index),
-            Source::Lent(_) => 0,
-        }
-    }
-
-    /// Ends a batch that came from the log.
-    pub(crate) fn finish(self) -> Taken {
-        match self.0 {
-            Source::Log(mut log) => {
-                log.answer();
-                let last = log.last.map(|last| last.header());
-                Taken {
-                    bytes_left: log.rest.len(),
-                    last: last.map_or(0, |last| last.index),
-                    term: last.map_or(0, |last| last.term),
-                    time_us: last.map_or(0, |last| last.time_us),
-                    snapshot: log.snapshot,
-                }
-            }
-            Source::Lent(_) => unreachable!("the wrapping state machine ends its own batch"),
-        }
-    }
-}
-
-impl Lend for Batch<'_> {
-    #[inline]
-    fn advance(&mut self) -> bool {
-        match &mut self.0 {
-            Source::Log(log) => log.advance(),
-            Source::Lent(lender) => lender.advance(),
-        }
-    }
-
-    #[inline]
-    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
-        match &mut self.0 {
-            Source::Log(log) => log.current(),
-            Source::Lent(lender) => lender.current(),
-        }
-    }
-
-    fn snapshot_here(&mut self) {
-        match &mut self.0 {
-            Source::Log(log) => log.snapshot = log.last.is_some(),
-            Source::Lent(lender) => lender.snapshot_here(),
-        }
-    }
-}
-
-impl Records<'_> {
-    #[inline]
-    fn answer(&mut self) {
-        if self.owes_answer {
-            self.answer_caller();
-        }
-        self.reply.clear();
-    }
-
-    fn answer_caller(&mut self) {
-        self.owes_answer = false;
-        let header = self.last.expect("a command was taken").header();
-        self.table
-            .complete(Token(header.token), Ok(header.index), self.reply);
-    }
-
-    #[inline]
-    fn advance(&mut self) -> bool {
-        self.answer();
-        let Some((record, rest)) = Encoded::split(self.rest) else {
-            return false;
-        };
-        let header = record.header();
-        if header.kind != KIND_COMMAND || self.snapshot {
-            return false;
-        }
-        (self.rest, self.last) = (rest, Some(record));
-        self.owes_answer = header.origin == self.own_origin;
-        true
-    }
-
-    #[inline]
-    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
-        let record = self.last.expect("advance found a command");
-        let header = record.header();
-        let entry = Entry {
-            index: header.index,
-            term: header.term,
-            time_us: header.time_us,
-            origin: NodeId((header.origin >> 32) as u32),
-            local: self.owes_answer,
-            session: None,
-            opening: header.origin as u32,
-            command: record.payload,
-        };
-        (entry, self.reply)
-    }
-}
-
-/// The part of a batch that was taken.
-pub(crate) struct Taken {
-    /// Bytes of the records after it.
-    pub(crate) bytes_left: usize,
-    /// Index, term and time of the last command; 0 if none was taken.
-    pub(crate) last: Index,
-    pub(crate) term: Term,
-    pub(crate) time_us: u64,
-    /// A snapshot of exactly this state was requested.
-    pub(crate) snapshot: bool,
-}

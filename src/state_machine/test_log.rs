@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, Entry, Lend, StateMachine};
 use crate::types::{Index, NodeId, Term};
 
@@ -37,6 +38,7 @@ pub struct TestLog {
     pub(crate) term: Term,
     pub(crate) time_us: u64,
     pub(crate) origin: NodeId,
+    timers: Timers,
 }
 
 impl Default for TestLog {
@@ -47,6 +49,7 @@ impl Default for TestLog {
             term: 1,
             time_us: 0,
             origin: NodeId(1),
+            timers: Timers::default(),
         }
     }
 }
@@ -63,6 +66,43 @@ impl TestLog {
         commands: impl IntoIterator<Item = C>,
     ) -> io::Result<Vec<Vec<u8>>> {
         let commands: Vec<C> = commands.into_iter().collect();
+        self.apply_entries(machine, &commands, None)
+    }
+
+    /// Fires the timers that are due ([`Batch::set_timer`]), the earliest first, and returns their keys. Those that they set wait for
+    /// the next call.
+    ///
+    /// # Errors
+    /// As [`apply`](TestLog::apply).
+    pub fn fire_timers(&mut self, machine: &mut impl StateMachine) -> io::Result<Vec<u64>> {
+        let due = self.timers.by_time().take_while(|it| it.0 <= self.time_us);
+        let mut fired = Vec::new();
+        for key in due.map(|(_, key)| key).collect::<Vec<_>>() {
+            if self.fire(machine, key)?.is_some() {
+                fired.push(key);
+            }
+        }
+        Ok(fired)
+    }
+
+    /// Fires a timer, and returns the reply. `None`: it is not pending, or not due.
+    pub(crate) fn fire(
+        &mut self,
+        machine: &mut impl StateMachine,
+        key: u64,
+    ) -> io::Result<Option<Vec<u8>>> {
+        match self.timers.fire(key, self.time_us) {
+            true => Ok(self.apply_entries(machine, &[[]], Some(key))?.pop()),
+            false => Ok(None),
+        }
+    }
+
+    fn apply_entries<C: AsRef<[u8]>>(
+        &mut self,
+        machine: &mut impl StateMachine,
+        commands: &[C],
+        timer: Option<u64>,
+    ) -> io::Result<Vec<Vec<u8>>> {
         let mut replies = Vec::new();
         while replies.len() < commands.len() {
             let mut rest = Commands {
@@ -70,6 +110,7 @@ impl TestLog {
                 commands: &commands[replies.len()..],
                 replies: Vec::new(),
                 ends: false,
+                timer,
             };
             machine.apply(&mut Batch::lent(&mut rest))?;
             let (mut taken, ends) = (rest.replies, rest.ends);
@@ -85,7 +126,7 @@ impl TestLog {
         Ok(replies)
     }
 
-    /// Lets log time pass: later commands have a higher [`Entry::time_us`].
+    /// Lets log time pass: later commands have a higher [`Entry::time_us`], and timers may become [due](TestLog::fire_timers).
     pub fn advance_time(&mut self, by: Duration) {
         self.time_us += by.as_micros() as u64;
     }
@@ -99,6 +140,7 @@ struct Commands<'a, C> {
     replies: Vec<Vec<u8>>,
     /// The batch ends after the current command.
     ends: bool,
+    timer: Option<u64>,
 }
 
 impl<C: AsRef<[u8]>> Lend for Commands<'_, C> {
@@ -120,6 +162,7 @@ impl<C: AsRef<[u8]>> Lend for Commands<'_, C> {
             origin: self.log.origin,
             local: true,
             session: None,
+            timer: self.timer,
             opening: 0,
             command: self.commands[at].as_ref(),
         };
@@ -128,6 +171,10 @@ impl<C: AsRef<[u8]>> Lend for Commands<'_, C> {
 
     fn snapshot_here(&mut self) {
         self.ends = !self.replies.is_empty();
+    }
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        (!self.replies.is_empty()).then_some((&mut self.log.timers, self.log.time_us))
     }
 }
 

@@ -276,6 +276,8 @@ pub struct SnapshotStatus {
     pub taking: Option<u64>,
     /// The snapshot that is being received.
     pub receiving: Option<TransferStatus>,
+    /// The last entry in the received snapshot that is replacing the state. Nothing is applied or read meanwhile.
+    pub installing: Option<Index>,
     /// The snapshots that are being sent.
     pub sending: Vec<TransferStatus>,
     /// The last failure to take a snapshot; cleared by the next success.

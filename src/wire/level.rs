@@ -2,7 +2,7 @@
 //!
 //! A node sends a message only to a peer that has announced the level of its kind. It appends an entry, or writes a snapshot, only
 //! when all members have (`flow/shared/peer_levels.rs`). So nodes of different versions work together while a cluster is upgraded. A release
-//! that adds such a kind adds a level, and a row in `docs/wire_format.md`.
+//! that adds such a kind adds a level, and a row in `docs/wire_format.md`. Timers need none: no program with an earlier release can set one.
 
 /// A set of kinds of entries, messages and snapshots. It includes those of all lower levels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,8 +13,10 @@ impl Level {
     pub(crate) const BASE: Self = Self(0);
     /// The messages about the life cycle of a group.
     pub(crate) const LIFE_CYCLE: Self = Self(1);
+    /// A request to campaign that says that a caller has asked for it.
+    pub(crate) const REQUESTED_LEADERS: Self = Self(2);
     /// What this build reads.
-    pub(crate) const OWN: Self = Self::LIFE_CYCLE;
+    pub(crate) const OWN: Self = Self::REQUESTED_LEADERS;
 
     /// An announcement has room for this many bits.
     const BITS: u32 = 6;

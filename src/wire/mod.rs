@@ -40,6 +40,8 @@ const REST: u8 = 17;
 const RESTING: u8 = 18;
 const LEASE_REQUEST: u8 = 20;
 const LEASE_GRANT: u8 = 21;
+/// From [`level::Level::REQUESTED_LEADERS`] on.
+const TIMEOUT_NOW_BY_REQUEST: u8 = 22;
 /// Set in the request id of a `READ_INDEX` or `READ_INDEX_REPLY` frame that carries a heal request or its reply. The
 /// core's request ids are below it.
 const HEALING: u64 = 1 << 63;
@@ -208,9 +210,14 @@ pub(crate) fn encode(message: &Message, head: &mut Head) -> u8 {
         Message::TimeoutNow {
             term,
             lease_request,
+            by_request,
         } => {
             head.u64s([term, lease_request]);
-            TIMEOUT_NOW
+            if by_request {
+                TIMEOUT_NOW_BY_REQUEST
+            } else {
+                TIMEOUT_NOW
+            }
         }
         Message::Removed {
             term,
@@ -293,7 +300,7 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         }
         READ_INDEX | READ_INDEX_REPLY => read(kind, head),
         LEASE_REQUEST | LEASE_GRANT => lease(kind, head),
-        TIMEOUT_NOW | PAUSE | PAUSED => leadership_transfer(kind, head),
+        TIMEOUT_NOW | TIMEOUT_NOW_BY_REQUEST | PAUSE | PAUSED => leadership_transfer(kind, head),
         REMOVED => {
             let [term, index, index_term] = exactly(kind, head)?;
             Ok(plain(Message::Removed {
@@ -463,9 +470,10 @@ fn leadership_transfer(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
     }
     let [term, value] = exactly(kind, head)?;
     Ok(plain(match kind {
-        TIMEOUT_NOW => Message::TimeoutNow {
+        TIMEOUT_NOW | TIMEOUT_NOW_BY_REQUEST => Message::TimeoutNow {
             term,
             lease_request: value,
+            by_request: kind == TIMEOUT_NOW_BY_REQUEST,
         },
         _ => Message::Pause {
             term,
@@ -607,6 +615,7 @@ mod tests {
             Message::TimeoutNow {
                 term: 7,
                 lease_request: 4,
+                by_request: false,
             },
             Message::Pause {
                 term: 7,

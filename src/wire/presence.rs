@@ -36,6 +36,18 @@ pub(crate) fn service_number(name: &str) -> u32 {
     }
 }
 
+/// The first bit of an announced kind that stands for the generation of the group. There it keeps earlier releases out too.
+const GENERATION_AT: u32 = 4;
+pub(crate) const MAX_GENERATION: u16 = u16::MAX >> GENERATION_AT;
+
+pub(crate) fn with_generation(kind: u16, generation: u16) -> u16 {
+    kind | generation << GENERATION_AT
+}
+
+pub(crate) fn generation_in(kind: impl Into<u64>) -> u64 {
+    kind.into() >> GENERATION_AT
+}
+
 /// A group as its node announces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
@@ -44,7 +56,7 @@ pub(crate) struct Announcement {
     pub(crate) incarnation: u64,
     /// Hash of the ids of the members that founded the group; 0 if it has none yet, because it joins.
     pub(crate) founding: u64,
-    /// Kind of the state machine; 0 if unknown.
+    /// Kind of the state machine, [`with_generation`]; 0 if unknown.
     pub(crate) kind: u16,
     /// Version of the state machine.
     pub(crate) version: u16,
@@ -71,7 +83,7 @@ pub(crate) struct Opening {
 pub(crate) enum GroupRefusal {
     /// The member returned with a different directory than the recorded one.
     Incarnation { ours: u64, theirs: u64 },
-    /// The two sides run different kinds of state machines.
+    /// The two sides run different kinds of state machines, or are of different generations.
     Kind { ours: u64, theirs: u64 },
     /// The two sides run different services.
     Service { ours: u64, theirs: u64 },
@@ -93,6 +105,13 @@ impl fmt::Display for GroupRefusal {
                  consent to that: --rejoin for the counter and Nacos servers, followServerList=true for the ZooKeeper server, \
                  GroupConfig::rejoin_with_empty_dir in the library. If both sides refuse each other, a line of the list leads to \
                  another cluster with the same name: correct it"
+            ),
+            Self::Kind { ours, theirs } if generation_in(*ours) != generation_in(*theirs) => write!(
+                f,
+                "the members are of different generations of this group, {} and {}: delete the replica of the older one \
+                 (`ringraft admin delete-group`), or open a new member with the group's generation (StartOptions::generation)",
+                generation_in(*theirs),
+                generation_in(*ours)
             ),
             Self::Kind { ours, theirs } => write!(
                 f,
@@ -320,7 +339,11 @@ mod tests {
                 GroupRefusal::Incarnation { ours, theirs },
                 "rejoin_with_empty_dir",
             ),
-            (GroupRefusal::Kind { ours, theirs }, "run the same one"),
+            (
+                GroupRefusal::Kind { ours: 1, theirs: 2 },
+                "run the same one",
+            ),
+            (GroupRefusal::Kind { ours, theirs }, "different generations"),
             (
                 GroupRefusal::Founding { ours, theirs },
                 "with the same list",

@@ -88,6 +88,7 @@ pub use env::{Env, SharedDisk};
 pub use error::StorageError;
 pub use files::exclusion::{Exclusion, ExclusionCause};
 pub use files::founders::Founders;
+pub use files::generation::Generation;
 pub use files::host::{HostDirectory, HostIdentity, groups_in};
 pub use files::identity::{Identity, IdentityFile};
 pub use files::known_peers::KnownPeers;
@@ -95,6 +96,7 @@ pub use files::machine_format::{MachineFormat, ServiceName};
 pub use files::meta::Vote;
 pub use files::origin::Origin;
 pub use files::settings::{Settings, SettingsFile};
+pub use files::skipped::{Skipped, SkippedFile};
 pub use files::start_list::StartList;
 pub use log::origin::OriginFiles;
 pub use log::reader::{Extent, Reader, Slice};
@@ -113,6 +115,6 @@ pub use options::Options;
 pub use recovery::recovered::Recovered;
 pub use recovery::skip_command::SkipCommand;
 pub use snapshot::{
-    Incoming, Reclaim, SnapshotFile, SnapshotId, SnapshotMeta, SnapshotReader, SnapshotSource,
-    Snapshots,
+    Incoming, Reclaim, SnapshotFile, SnapshotId, SnapshotMeta, SnapshotPayload, SnapshotReader,
+    SnapshotSource, Snapshots,
 };

@@ -18,6 +18,7 @@ mod corruption;
 mod counter;
 #[cfg(target_os = "linux")]
 mod descriptors;
+mod embeddings;
 mod faults;
 mod handshake;
 mod http;

@@ -1,5 +1,6 @@
 //! `ringraft admin`: asks the hosts of a cluster for their status, and changes members and leaders.
 
+mod groups;
 mod members;
 mod slow;
 mod status;
@@ -135,6 +136,8 @@ enum Command {
     },
     /// Waits until the group is in a certain state
     Wait(WaitFor),
+    #[command(flatten)]
+    Host(groups::HostCommand),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -265,6 +268,7 @@ fn execute(args: &AdminArgs, out: &mut Output) -> Result<ExitCode, Failure> {
         Command::Status => return status::show(&mut hosts, args, out),
         Command::Slow => slow::show(&mut hosts, args, out)?,
         Command::Rebalance => transfer::rebalance(&mut hosts, args, out)?,
+        Command::Host(command) => groups::run(&mut hosts, command, args, out)?,
         Command::Wait(what) => wait::run(&mut hosts, *what, args, out)?,
         _ => execute_for_groups(&mut hosts, args, out)?,
     }

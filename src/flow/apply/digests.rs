@@ -91,8 +91,9 @@ impl Apply {
         let trigger = &mut self.digests;
         match digest {
             // Before the first entry each node has its own settings.
-            Ok(_) if index == 0 => {}
-            Ok(digest) => {
+            Ok(_) if index == 0 || index < self.replays_to => {}
+            Ok(mut digest) => {
+                digest.value ^= self.effects.timers.digest();
                 self.shared.digests.push(index, digest);
                 trigger.network.wake();
             }

@@ -14,6 +14,7 @@ pub(crate) mod history;
 pub(crate) mod settings;
 pub(crate) mod snapshot_trigger;
 mod snapshots;
+pub(crate) mod timers;
 mod waiting;
 
 use std::collections::VecDeque;
@@ -24,12 +25,15 @@ use ringbuf::{Receiver, Take, Waker};
 use storage::record::{self, Header, Record};
 use storage::{Membership, Reader, SnapshotMeta};
 
-use crate::entry::{KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_TERM_START};
+use crate::entry::{
+    KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_TERM_START, KIND_TIMER,
+};
 use crate::error::{ChangeError, Fault, StateMachineError, StateMachineFailure};
 use crate::flow::apply::budget::ApplyBudget;
 use crate::flow::apply::digests::DigestTrigger;
 use crate::flow::apply::settings::{Founding, OwnSettings};
 use crate::flow::apply::snapshot_trigger::SnapshotTrigger;
+use crate::flow::apply::timers::TimerProposer;
 use crate::flow::apply::waiting::WaitingReads;
 use crate::flow::rings::ApplyEvent;
 use crate::flow::shared::slow_calls::MachineCall;
@@ -38,7 +42,9 @@ use crate::flow::shared::{Shared, Stop};
 use crate::request::failure::Failure;
 use crate::request::latency::Stamp;
 use crate::request::token::Token;
-use crate::state_machine::{Batch, EntryStamp, StateMachine, Taken};
+use crate::state_machine::call::attempt;
+use crate::state_machine::timers::Timers;
+use crate::state_machine::{Batch, Effects, EntryStamp, StateMachine, Taken};
 use crate::types::{Index, Term};
 use crate::util::log_limiter::LogLimiter;
 use crate::util::panic::{self, text};
@@ -64,6 +70,10 @@ pub(crate) struct Apply {
     applied: Index,
     /// The last entry of a state that is ahead of the log, until it is compared with the log (`history.rs`).
     unverified: Option<Box<EntryStamp>>,
+    /// The machine's own files have the entries up to here, which are applied again. No snapshot or digest is taken before.
+    replays_to: Index,
+    effects: Effects,
+    timer_proposer: TimerProposer,
     /// Publishes `applied`, but never beyond what is committed and written here.
     watermarks: ApplyWatermarks,
     /// Term and time of the last applied entry; 0 if the log does not hold that entry.
@@ -90,6 +100,11 @@ pub(crate) struct Start {
     pub(crate) machine: Box<dyn StateMachine>,
     /// Which entries the state contains.
     pub(crate) state: SnapshotMeta,
+    /// Its last entry, if the state machine has stored that.
+    pub(crate) stamp: Option<EntryStamp>,
+    pub(crate) replays_to: Index,
+    pub(crate) timers: Timers,
+    pub(crate) timer_proposer: TimerProposer,
     /// That of the state.
     pub(crate) membership: Arc<Membership>,
     pub(crate) trigger: SnapshotTrigger,
@@ -109,6 +124,10 @@ impl Apply {
         let Start {
             machine,
             state,
+            stamp,
+            replays_to,
+            timers,
+            timer_proposer,
             membership,
             trigger,
             settings,
@@ -117,10 +136,13 @@ impl Apply {
         watermarks.set_applied(state.index.min(reader.written()));
         let is_ahead = state.index > reader.written();
         Self {
-            unverified: is_ahead
-                .then(|| machine.opened_entry())
-                .flatten()
-                .map(Box::new),
+            unverified: stamp.filter(|_| is_ahead).map(Box::new),
+            replays_to,
+            effects: Effects {
+                timers,
+                ..Effects::default()
+            },
+            timer_proposer,
             machine: Some(machine),
             reader,
             waiting: WaitingReads::new(events.gauge().capacity()),
@@ -149,7 +171,13 @@ impl Apply {
         let mut work = self.restore(now_us)?;
         if self.machine.is_some() {
             work += self.apply_committed(now_us)?;
+            if work > 0 {
+                self.shared.subscribers.wake();
+            }
             work += self.leadership()? + self.reads();
+            if !self.effects.timers.is_unused() {
+                work += self.propose_timers();
+            }
             work += self.snapshots(now_us)?;
             self.digest_when_idle(now_us)?;
         }
@@ -169,7 +197,9 @@ impl Apply {
     pub(crate) fn deadline_us(&self) -> u64 {
         let due_us = self.snapshot_due_us().min(self.settings.deadline_us());
         match self.machine {
-            Some(_) => due_us.min(self.digests.deadline_us()),
+            Some(_) => {
+                (due_us.min(self.digests.deadline_us())).min(self.timer_proposer.deadline_us())
+            }
             None => due_us,
         }
     }
@@ -275,9 +305,9 @@ impl Apply {
                 self.applied + 1,
                 "entries are applied in order"
             );
-            had_commands |= matches!(header.kind, KIND_COMMAND | KIND_QUERY);
+            had_commands |= matches!(header.kind, KIND_COMMAND | KIND_QUERY | KIND_TIMER);
             let taken = match header.kind {
-                KIND_COMMAND => self.apply_commands(records, now_us)?,
+                KIND_COMMAND | KIND_TIMER => self.apply_commands(records, now_us)?,
                 KIND_TERM_START => {
                     if header.index == 1 {
                         self.apply_founding_settings(&record)?;
@@ -332,6 +362,7 @@ impl Apply {
             &mut self.reply,
             &self.shared.table,
             self.shared.origin,
+            &mut self.effects,
         );
         let outcome = apply_batch(here(&mut self.machine), &mut batch);
         let after = self.applied;
@@ -346,14 +377,21 @@ impl Apply {
             snapshot,
         } = batch.finish();
         let bytes = records.len() - bytes_left;
-        let untaken =
-            record::peek(&records[bytes..]).is_ok_and(|next| next.header.kind == KIND_COMMAND);
+        let next = record::peek(&records[bytes..]);
+        let untaken = next.is_ok_and(|next| matches!(next.header.kind, KIND_COMMAND | KIND_TIMER));
         if untaken && !snapshot {
             let failure = StateMachineFailure::CommandsLeft;
             return Err(machine_fault("apply", last.max(after), failure));
         }
         (self.applied, self.term, self.time_us) = (last, term, time_us);
-        if snapshot && !self.shared.handoff.is_taking() {
+        if !self.effects.timers.is_unused() || self.effects.timer_entries > 0 {
+            self.check_timers()?;
+        }
+        if !self.effects.skipped.is_empty() {
+            let first = self.shared.watermarks.first.get();
+            (self.shared.subscribers).skip(&mut self.effects.skipped, first);
+        }
+        if snapshot && !self.shared.handoff.is_taking() && last >= self.replays_to {
             self.capture(now_us, None)?;
         }
         Ok(bytes)
@@ -365,7 +403,7 @@ impl Apply {
             [] => &self.settings.first,
             list => list,
         };
-        let mut settings = Founding::new(record.header, list);
+        let mut settings = Founding::new(record.header, list, &mut self.effects.timers);
         if settings.is_empty() {
             return Ok(());
         }
@@ -523,6 +561,7 @@ impl Apply {
             }
             ApplyEvent::LeaderStop { term } if self.leading == Some(term) => {
                 self.leading = None;
+                self.timer_proposer.end_leadership();
                 guard("leader_stop", applied, || machine.leader_stop(term))
             }
             // A leadership that ended before its first entry was applied never began for the state machine.
@@ -598,10 +637,7 @@ fn apply_batch(
     machine: &mut dyn StateMachine,
     batch: &mut Batch<'_>,
 ) -> Result<(), StateMachineFailure> {
-    match catch_unwind(AssertUnwindSafe(|| machine.apply(batch))) {
-        Ok(outcome) => outcome.map_err(|error| StateMachineFailure::Error(Arc::new(error))),
-        Err(panic) => Err(StateMachineFailure::Panic(text(&*panic).into())),
-    }
+    attempt(|| machine.apply(batch))
 }
 
 /// Calls the state machine. A panic in it is a fault of the state machine and does not unwind further.

@@ -18,8 +18,8 @@ use crate::flow::rings::{Proposal, ProposalKind};
 use crate::flow::shared::{Shared, Stop};
 use crate::request::pending::Pending;
 use crate::request::table::{Caller, WAITING_CALLER};
+use crate::state_machine::timers::Timers;
 use crate::state_machine::{Entry, Lend, StateMachine};
-use crate::types::NodeId;
 use crate::util::clock::micros;
 
 /// The settings of this node's state machine, encoded.
@@ -211,15 +211,17 @@ pub(super) struct Founding<'a> {
     command: &'a [u8],
     rest: &'a [u8],
     reply: Vec<u8>,
+    timers: &'a mut Timers,
 }
 
 impl<'a> Founding<'a> {
-    pub(super) fn new(header: Header, list: &'a [u8]) -> Self {
+    pub(super) fn new(header: Header, list: &'a [u8], timers: &'a mut Timers) -> Self {
         Self {
             header,
             command: &[],
             rest: list,
             reply: Vec::new(),
+            timers,
         }
     }
 
@@ -237,19 +239,13 @@ impl Lend for Founding<'_> {
     }
 
     fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
-        let entry = Entry {
-            index: self.header.index,
-            term: self.header.term,
-            time_us: self.header.time_us,
-            origin: NodeId((self.header.origin >> 32) as u32),
-            local: false,
-            session: None,
-            opening: self.header.origin as u32,
-            command: self.command,
-        };
-        (entry, &mut self.reply)
+        (Entry::of(&self.header, self.command), &mut self.reply)
     }
 
     /// The entry is not applied to its end before all settings are.
     fn snapshot_here(&mut self) {}
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        Some((self.timers, self.header.time_us))
+    }
 }

@@ -16,6 +16,8 @@ pub(crate) struct SnapshotTrigger {
     due_us: u64,
     /// The state machine does not support snapshots.
     is_disabled: bool,
+    /// The next one is due with the next entry.
+    is_urgent: bool,
 }
 
 impl SnapshotTrigger {
@@ -31,6 +33,7 @@ impl SnapshotTrigger {
             last,
             due_us: now_us + random.checked_rem(every_us).unwrap_or(0),
             is_disabled: false,
+            is_urgent: false,
         }
     }
 
@@ -41,8 +44,13 @@ impl SnapshotTrigger {
     /// The state was captured, or replaced by a snapshot, at `index`.
     pub(crate) fn captured(&mut self, index: Index, now_us: u64) {
         self.last = index;
-        self.bytes = 0;
+        (self.bytes, self.is_urgent) = (0, false);
         self.due_us = now_us.saturating_add(self.every_us);
+    }
+
+    /// The newest snapshot is a copy of a state on disk. Each start would verify all of it, so a checkpoint follows with the next entry.
+    pub(crate) fn supersede_soon(&mut self) {
+        self.is_urgent = true;
     }
 
     /// No snapshot is due any more; callers may still request one. Returns false if it was so before.
@@ -62,7 +70,7 @@ impl SnapshotTrigger {
         let by_bytes = self.every_bytes > 0 && self.bytes >= self.every_bytes;
         let by_entries = self.every_entries > 0 && applied - self.last >= self.every_entries;
         let by_time = self.every_us > 0 && now_us >= self.due_us;
-        by_bytes || by_entries || by_time
+        by_bytes || by_entries || by_time || self.is_urgent
     }
 
     /// When a snapshot is due by time alone.

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use storage::SnapshotMeta;
 
 use crate::error::Fault;
-use crate::flow::apply::{Apply, guard, here};
-use crate::flow::handoff::{Job, Returned};
+use crate::flow::apply::{Apply, guard, here, machine_fault};
+use crate::flow::handoff::{Call, Capture, Job, Returned};
 use crate::flow::rings::ApplyEvent;
 use crate::flow::shared::Stop;
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
+use crate::state_machine::call::attempt;
+use crate::state_machine::{Checkpoint, CheckpointFlush, EntryStamp};
 use crate::types::Index;
 
 impl Apply {
@@ -31,6 +33,7 @@ impl Apply {
         (self.term > 0 || self.applied == 0)
             && !self.membership.members().is_empty()
             && !is_own_list
+            && self.applied >= self.replays_to
     }
 
     /// Hands the machine to the background worker when a snapshot replaces its state, and takes it back.
@@ -51,7 +54,7 @@ impl Apply {
             return Ok(0);
         };
         let (node, group) = self.shared.ids();
-        let state = match outcome {
+        let (state, timers) = match outcome {
             Ok(state) => state,
             Err(why) if self.shared.stop() != Stop::No => {
                 // Expected: a node that stops reads no snapshot to its end. The state is not used any more.
@@ -73,8 +76,13 @@ impl Apply {
         tracing::info!(node, group, index, term, "snapshot restored");
         (self.applied, self.term, self.time_us) = (index, term, state.time_us);
         self.membership = Arc::new(state.membership);
-        self.unverified = None;
+        (self.unverified, self.replays_to) = (None, 0);
+        self.effects.timers = timers;
+        self.shared.subscribers.restored(index);
         self.trigger.captured(index, now_us);
+        if self.is_durable() {
+            self.trigger.supersede_soon();
+        }
         // Requests sent to leaders of these terms may be in the snapshot or not: their replies are lost.
         self.shared.table.leave_to_snapshot(term);
         self.watermarks.set_applied(index);
@@ -87,11 +95,11 @@ impl Apply {
     pub(super) fn snapshots(&mut self, now_us: u64) -> Result<usize, Fault> {
         let shared = self.shared.clone();
         let mut work = 0;
-        while let Some(caller) = shared.handoff.next_call() {
+        while let Some(call) = shared.handoff.next_call() {
             work += 1;
-            if shared.table.is_open(caller) {
-                shared.table.lift_limit(caller);
-                self.snapshot_for(caller, now_us)?;
+            if shared.table.is_open(call.caller) {
+                shared.table.lift_limit(call.caller);
+                self.snapshot_for(call, now_us)?;
             }
         }
         let is_due = self.trigger.is_due(self.applied, now_us) && !shared.handoff.is_taking();
@@ -108,7 +116,8 @@ impl Apply {
     }
 
     /// Captures the state for a caller, or answers with the reason why not.
-    fn snapshot_for(&mut self, caller: Token, now_us: u64) -> Result<(), Fault> {
+    fn snapshot_for(&mut self, call: Call, now_us: u64) -> Result<(), Fault> {
+        let may_lack_state = call.needs_state && self.is_durable();
         let outcome = if self.shared.handoff.is_taking() {
             Err(Failure::SnapshotRunning)
         } else if !self.can_capture() {
@@ -116,37 +125,55 @@ impl Apply {
                 true => "no leader has added this node to the group yet: try again".to_owned(),
                 false => format!(
                     "the log has not reached index {} yet, which the state machine has applied: try again",
-                    self.applied
+                    self.applied.max(self.replays_to)
                 ),
             });
             let mut view = self.shared.report.snapshots();
             view.failed(self.applied, &error);
             Err(Failure::SnapshotFailed(Arc::new(error)))
-        } else if self.trigger.has_new_entries(self.applied) || self.last_snapshot_failed() {
-            return self.capture(now_us, Some(caller));
+        } else if self.trigger.has_new_entries(self.applied)
+            || self.last_snapshot_failed()
+            || may_lack_state
+        {
+            return self.capture(now_us, Some(call));
         } else {
             Ok(self.applied)
         };
-        self.shared.table.complete(caller, outcome, &[]);
+        self.shared.table.complete(call.caller, outcome, &[]);
         Ok(())
     }
 
-    /// Captures the state and hands it to the background worker.
-    pub(super) fn capture(&mut self, now_us: u64, caller: Option<Token>) -> Result<(), Fault> {
-        let machine = here(&mut self.machine);
-        let mut captured = Err(io::ErrorKind::Unsupported.into());
-        let begin_us = self.shared.clock.now_us();
-        guard("snapshot", self.applied, || captured = machine.snapshot())?;
+    fn is_durable(&mut self) -> bool {
+        here(&mut self.machine).durable().is_some()
+    }
+
+    /// Captures the state, or only a checkpoint if that suffices, and hands it to the background worker.
+    pub(super) fn capture(&mut self, now_us: u64, call: Option<Call>) -> Result<(), Fault> {
+        let is_durable = self.is_durable();
+        let is_needed =
+            call.is_some_and(|call| call.needs_state) || self.shared.handoff.wants_state();
+        let (mut caller, begin_us) = (call.map(|call| call.caller), self.shared.clock.now_us());
+        let flush = self.save_checkpoint()?;
+        let mut captured = Ok(None);
+        if is_needed || !is_durable {
+            let machine = here(&mut self.machine);
+            guard("snapshot", self.applied, || {
+                captured = machine.snapshot().map(Some)
+            })?;
+        }
         self.shared
             .call_ended(MachineCall::Snapshot, self.applied, begin_us);
-        let writer = match captured {
-            Ok(writer) => writer,
-            Err(error) => {
-                self.capture_failed(now_us, caller, error);
-                return Ok(());
-            }
-        };
+        let state = captured.unwrap_or_else(|error| {
+            self.capture_failed(now_us, caller.take(), error);
+            None
+        });
+        if state.is_none() && !is_durable {
+            return Ok(());
+        }
         self.trigger.captured(self.applied, now_us);
+        if state.is_some() && is_durable {
+            self.trigger.supersede_soon();
+        }
         let meta = SnapshotMeta {
             index: self.applied,
             term: self.term,
@@ -154,17 +181,41 @@ impl Apply {
             membership: (*self.membership).clone(),
             machine: self.shared.machine,
         };
-        self.shared.handoff.send(Job::Take {
+        let timers = &self.effects.timers;
+        self.shared.handoff.send(Job::Take(Box::new(Capture {
             meta,
-            writer,
+            flush,
+            timers: (state.is_some() && timers.len() > 0).then(|| timers.encode()),
+            state,
             caller,
-        });
+        })));
         Ok(())
     }
 
+    /// Lets a state on disk store a checkpoint. So it is durable at least up to each snapshot of this node.
+    fn save_checkpoint(&mut self) -> Result<Option<CheckpointFlush>, Fault> {
+        let Some(state) = here(&mut self.machine).durable() else {
+            return Ok(None);
+        };
+        let (term, time_us) = (self.term, self.time_us);
+        let stamp = EntryStamp { term, time_us };
+        let checkpoint = Checkpoint::new(self.applied, stamp, &self.effects.timers);
+        let saved = attempt(|| state.save_checkpoint(checkpoint));
+        saved.map_err(|failure| machine_fault("save_checkpoint", self.applied, failure))
+    }
+
     fn capture_failed(&mut self, now_us: u64, caller: Option<Token>, error: io::Error) {
+        let is_durable = self.is_durable();
         let shared = &self.shared;
-        if error.kind() == io::ErrorKind::Unsupported {
+        if is_durable {
+            let (node, group) = shared.ids();
+            tracing::warn!(
+                node,
+                group,
+                index = self.applied,
+                "snapshot failed: {error}"
+            );
+        } else if error.kind() == io::ErrorKind::Unsupported {
             if self.trigger.disable() {
                 let (node, group) = shared.ids();
                 let first = shared.watermarks.first.get();
@@ -188,6 +239,7 @@ impl Apply {
             );
         }
         shared.handoff.unwant();
+        shared.end_want_of_state();
         shared.report.snapshots().failed(self.applied, &error);
         if let Some(caller) = caller {
             let failed = Err(Failure::SnapshotFailed(Arc::new(error)));

@@ -2,15 +2,17 @@
 
 use std::fmt;
 use std::io::{self, Read};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use storage::{Dir, SnapshotId, SnapshotMeta, SnapshotReader, Snapshots, StorageError};
+use storage::{
+    Dir, SnapshotId, SnapshotMeta, SnapshotPayload, SnapshotReader, Snapshots, StorageError,
+};
 
-use crate::error::{Fault, StartError, StateMachineError, StateMachineFailure};
-use crate::state_machine::StateMachine;
+use crate::error::{Fault, StartError, StateMachineError};
+use crate::state_machine::call::attempt;
+use crate::state_machine::timers::Timers;
+use crate::state_machine::{Checkpoint, EntryStamp, StateMachine};
 use crate::types::Index;
-use crate::util::panic::text;
 
 /// Why a snapshot did not become the state.
 pub(crate) enum RestoreError {
@@ -50,8 +52,8 @@ pub(crate) fn open<D: Dir>(
     snapshots: &Snapshots<D>,
     index: Index,
 ) -> Result<(SnapshotId, SnapshotReader<D>), RestoreError> {
-    let list = snapshots.list();
-    let id = list.iter().copied().find(|id| id.index == index);
+    // The mark of a checkpoint may have the same index. It is shorter, so it comes first.
+    let id = snapshots.list().into_iter().rfind(|id| id.index == index);
     let missing = || StorageError::Io {
         op: "find",
         path: format!("the snapshot of index {index}").into(),
@@ -63,28 +65,42 @@ pub(crate) fn open<D: Dir>(
     Ok((id, reader))
 }
 
-/// Replaces the machine's state by a snapshot. The machine reads it through `wrap`.
+/// Replaces the machine's state by a snapshot, which it reads through `wrap`. A state on disk is durable afterwards.
 pub(crate) fn restore<D: Dir, R: Read>(
     (id, reader): (SnapshotId, SnapshotReader<D>),
     machine: &mut dyn StateMachine,
     wrap: impl FnOnce(SnapshotReader<D>) -> R,
-) -> Result<SnapshotMeta, RestoreError> {
-    let meta = reader.meta().clone();
+) -> Result<(SnapshotMeta, Timers), RestoreError> {
+    let (meta, payload) = (reader.meta().clone(), reader.payload());
     let mut reader = wrap(reader);
-    let version = meta.machine.version;
     let mut call = "restore";
-    let read = || match machine.service().version {
-        now if version < now => {
-            call = "migrate";
-            machine.migrate(version, &mut reader)
+    let read = || {
+        let timers = match payload {
+            SnapshotPayload::State => Timers::default(),
+            SnapshotPayload::TimersAndState => Timers::read(&mut reader)?,
+            _ => return Err(io::Error::other("the snapshot has no state")),
+        };
+        match meta.machine.version {
+            version if version < machine.service().version => {
+                call = "migrate";
+                machine.migrate(version, &mut reader)?;
+            }
+            _ => machine.restore(&mut reader)?,
         }
-        _ => machine.restore(&mut reader),
+        if let Some(state) = machine.durable() {
+            call = "save_checkpoint";
+            let (term, time_us) = (meta.term, meta.time_us);
+            let checkpoint = Checkpoint::new(meta.index, EntryStamp { term, time_us }, &timers);
+            state
+                .save_checkpoint(checkpoint)?
+                .map_or(Ok(()), |flush| flush())?;
+        }
+        Ok(timers)
     };
-    let failure = match catch_unwind(AssertUnwindSafe(read)) {
-        Ok(Ok(())) => return Ok(meta),
-        Ok(Err(error)) => StateMachineFailure::Error(Arc::new(error)),
-        Err(panic) => StateMachineFailure::Panic(text(&*panic).into()),
-    };
-    let error = StateMachineError::new(call, id.index, failure);
-    Err(RestoreError::Machine(error))
+    match attempt(read) {
+        Ok(timers) => Ok((meta, timers)),
+        Err(failure) => Err(RestoreError::Machine(StateMachineError::new(
+            call, id.index, failure,
+        ))),
+    }
 }

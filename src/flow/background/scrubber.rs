@@ -22,7 +22,7 @@ use crate::flow::shared::Shared;
 use crate::types::Index;
 use crate::util::clock::micros;
 
-/// How often the scrubber reads on during a pass.
+/// A step of a pass reads what the host's budget allows in this time.
 const STEP_US: u64 = 250_000;
 
 /// Maximum requests for one damaged place. Each but the last brought some of its records.
@@ -70,6 +70,8 @@ pub(super) struct Scrubber<D: Dir> {
     every_us: u64,
     step_bytes: u64,
     due_us: u64,
+    /// The bytes of the next step are booked in the host's budget, and `due_us` is their turn.
+    is_booked: bool,
 }
 
 impl<D: Dir> Scrubber<D> {
@@ -91,11 +93,18 @@ impl<D: Dir> Scrubber<D> {
             every_us,
             step_bytes: (config.host.scrub_bytes_per_second / (1_000_000 / STEP_US)).max(1),
             due_us: now_us.saturating_add(every_us),
+            is_booked: false,
         }
     }
 
     pub(super) fn due_us(&self) -> u64 {
         self.due_us
+    }
+
+    /// Whether the next step is due, and reads a whole snapshot.
+    pub(super) fn reads_snapshot(&self, now_us: u64) -> bool {
+        let has_unread = self.unread.as_ref().is_some_and(|ids| !ids.is_empty());
+        has_unread && self.is_booked && now_us >= self.due_us
     }
 
     /// Whether a peer has answered the request of a repair.
@@ -111,7 +120,14 @@ impl<D: Dir> Scrubber<D> {
         if now_us < self.due_us {
             return None;
         }
-        self.due_us = now_us + STEP_US;
+        if !std::mem::replace(&mut self.is_booked, true) {
+            // A snapshot is read at once, after the pause for its bytes.
+            let unread = self.unread.as_ref();
+            let bytes = unread.map_or(self.step_bytes, |ids| ids.last().map_or(0, |id| id.bytes));
+            self.due_us = now_us.saturating_add(shared.budgets.scrubbing.spend(now_us, bytes));
+            return None;
+        }
+        self.is_booked = false;
         if self.unread.is_some() {
             let damage = self.read_snapshot(now_us)?;
             shared.report.repairs().found += 1;
@@ -224,13 +240,11 @@ impl<D: Dir> Scrubber<D> {
             self.due_us = now_us.saturating_add(self.every_us);
             return None;
         };
-        // A snapshot is read at once, and the pause for its bytes comes afterwards.
-        let pause_us = id.bytes / self.step_bytes * STEP_US;
-        self.due_us = self.due_us.saturating_add(pause_us);
         let error = self.snapshots.verify(id).err()?;
         if error.is_exhausted() {
             // Out of memory or descriptors: that says nothing about the file.
             self.unread.get_or_insert_default().push(id);
+            self.due_us = now_us + STEP_US;
             return None;
         }
         if !self.snapshots.list().contains(&id) {

@@ -8,6 +8,8 @@
 //!
 //! A failure here, such as a full disk or an error of the state machine, shows in the status and costs only this snapshot. To
 //! restore a snapshot, the worker gets the state machine itself, since that may take long.
+//!
+//! A state on disk is not copied: the worker waits until its checkpoint is durable, and writes a snapshot that only marks it.
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,21 +18,22 @@ use std::sync::Arc;
 use ringbuf::Waker;
 use storage::scrub::Scrub;
 use storage::{
-    Dir, Extent, Reclaim, SnapshotFile, SnapshotId, SnapshotMeta, Snapshots, StorageError,
+    Dir, Extent, Reclaim, SnapshotFile, SnapshotId, SnapshotPayload, Snapshots, StorageError,
 };
 
 use crate::config::Config;
-use crate::error::Fault;
+use crate::error::{Fault, StateMachineError};
 use crate::flow::background::restore::{open, restore};
 use crate::flow::background::scrubber::{Damage, ScrubEvent, Scrubber};
 use crate::flow::handoff::repair_request::RepairRequest;
-use crate::flow::handoff::{Job, Returned};
+use crate::flow::handoff::{Capture, Job, Returned};
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::flow::shared::watermarks::BackgroundWatermarks;
 use crate::flow::shared::{Shared, Stop};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
-use crate::state_machine::{CapturedState, StateMachine};
+use crate::state_machine::StateMachine;
+use crate::state_machine::call::attempt;
 use crate::types::Index;
 use crate::util::panic::text;
 use crate::util::rate_limit::Pace;
@@ -52,7 +55,6 @@ pub(crate) struct BackgroundWorker<D: Dir> {
     segment_bytes: u64,
     /// The log has found no room for its next segment, and no snapshot was taken since. Also shows a quota, which free space does not.
     is_disk_full: bool,
-    pace: Pace,
     scrubber: Scrubber<D>,
     /// Pruned snapshots whose space is not freed yet.
     pruned: Reclaim<D>,
@@ -89,7 +91,6 @@ impl<D: Dir> BackgroundWorker<D> {
             extent,
             segment_bytes: config.group.segment_bytes,
             is_disk_full: false,
-            pace: Pace::new(config.host.snapshot_bytes_per_second.unwrap_or(0)),
             has_started: false,
             // A directory in memory cannot disappear.
             check_due_us: if D::BACKGROUND { now_us } else { u64::MAX },
@@ -100,35 +101,35 @@ impl<D: Dir> BackgroundWorker<D> {
     }
 
     /// Does one job, or some maintenance.
+    #[cfg(feature = "sim")]
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
-        let is_first = !std::mem::replace(&mut self.has_started, true);
-        if is_first {
-            self.prune();
+        match self.has_job(now_us) {
+            true => self.run_job(now_us),
+            false => self.maintain(now_us),
         }
+    }
+
+    /// Whether there is work that may take long: a snapshot to write, restore or verify.
+    pub(crate) fn has_job(&self, now_us: u64) -> bool {
+        let handoff = &self.shared.handoff;
+        let is_due = handoff.has_jobs() || handoff.has_doubts();
+        self.has_started && (is_due || self.scrubber.reads_snapshot(now_us))
+    }
+
+    /// Does one such job.
+    pub(crate) fn run_job(&mut self, now_us: u64) -> usize {
         match self.shared.handoff.next_job() {
-            None => {
-                if self.shared.handoff.take_full_disk() {
-                    self.on_full_disk();
-                    return 1;
-                }
-                if let Some(id) = self.shared.handoff.next_doubt() {
-                    self.verify(id);
-                    return 1;
-                }
-                self.check_directory(now_us);
-                return usize::from(is_first) + self.reclaim(now_us) + self.scrub(now_us);
-            }
-            Some(Job::Take {
-                meta,
-                writer,
-                caller,
-            }) => {
-                let index = meta.index;
-                let taken = self.take(&meta, writer);
+            Some(Job::Take(capture)) => {
+                let (index, caller) = (capture.meta.index, capture.caller);
+                let has_state = capture.state.is_some();
+                let taken = self.take(*capture);
                 if taken.is_err() {
                     self.make_room(); // For the next attempt.
                 }
                 self.is_disk_full = false;
+                if has_state {
+                    self.shared.end_want_of_state();
+                }
                 // Before the caller is answered: it may request the next one.
                 self.shared.handoff.taken();
                 self.report_taken(index, taken, caller);
@@ -138,8 +139,34 @@ impl<D: Dir> BackgroundWorker<D> {
                 self.prune();
                 self.shared.handoff.return_machine(returned);
             }
+            None => match self.shared.handoff.next_doubt() {
+                Some(id) => self.verify(id),
+                None => return self.scrub(now_us),
+            },
         }
         1
+    }
+
+    /// Does what is due and takes only moments.
+    pub(crate) fn maintain(&mut self, now_us: u64) -> usize {
+        let is_first = !std::mem::replace(&mut self.has_started, true);
+        if is_first {
+            self.prune();
+        }
+        if self.shared.handoff.take_full_disk() {
+            self.on_full_disk();
+            return 1;
+        }
+        self.check_directory(now_us);
+        let work = usize::from(is_first) + self.reclaim(now_us);
+        match self.scrubber.reads_snapshot(now_us) {
+            true => work,
+            false => work + self.scrub(now_us),
+        }
+    }
+
+    pub(crate) fn now_us(&self) -> u64 {
+        self.shared.clock.now_us()
     }
 
     /// Frees a piece of the pruned snapshots.
@@ -233,21 +260,43 @@ impl<D: Dir> BackgroundWorker<D> {
             || self.scrubber.is_answered()
     }
 
-    fn take(&mut self, meta: &SnapshotMeta, writer: CapturedState) -> io::Result<SnapshotId> {
-        let file = self.snapshots.create(meta).map_err(io::Error::other)?;
+    fn take(&mut self, capture: Capture) -> io::Result<SnapshotId> {
+        let Capture {
+            meta,
+            flush,
+            state,
+            timers,
+            ..
+        } = capture;
+        if let Err(failure) = flush.map_or(Ok(()), attempt) {
+            // A second flush may succeed although the system has dropped the data.
+            let error = StateMachineError::new("save_checkpoint", meta.index, failure);
+            self.shared.fail(Fault::StateMachine(error.clone()));
+            return Err(io::Error::other(error));
+        }
+        self.save_skipped(meta.index);
+        let payload = match (&state, &timers) {
+            (None, _) => SnapshotPayload::Checkpoint,
+            (Some(_), None) => SnapshotPayload::State,
+            (Some(_), Some(_)) => SnapshotPayload::TimersAndState,
+        };
+        let file = self.snapshots.create_with(&meta, payload);
         let mut out = Paced {
-            file,
-            pace: &mut self.pace,
+            file: file.map_err(io::Error::other)?,
+            pace: self.shared.budgets.writing.pace(&self.shared.clock),
             shared: &self.shared,
             written: 0,
         };
-        catch_unwind(AssertUnwindSafe(|| writer(&mut out))).unwrap_or_else(|panic| {
-            let text = text(&*panic);
-            Err(io::Error::other(format!(
-                "the snapshot writer panicked: {text}"
-            )))
-        })?;
-        let Paced { file, .. } = out;
+        if let Some(writer) = state {
+            out.write_all(&timers.unwrap_or_default())?;
+            catch_unwind(AssertUnwindSafe(|| writer(&mut out))).unwrap_or_else(|panic| {
+                let text = text(&*panic);
+                Err(io::Error::other(format!(
+                    "the snapshot writer panicked: {text}"
+                )))
+            })?;
+        }
+        let Paced { file, .. } = { out };
         let id = file.finish().map_err(io::Error::other)?;
         if let Err(error) = self.read_back(id) {
             self.snapshots.reject(id).map_err(io::Error::other)?;
@@ -257,15 +306,27 @@ impl<D: Dir> BackgroundWorker<D> {
         Ok(id)
     }
 
+    /// Lets the subscribers of the next process begin before the snapshot up to `index`.
+    fn save_skipped(&self, index: Index) {
+        let first = || self.shared.watermarks.first.get();
+        if let Some(skipped) = self.shared.subscribers.to_save(first, index)
+            && let Err(error) = self.snapshots.skipped_file().write(&skipped)
+        {
+            let (node, group) = self.shared.ids();
+            tracing::warn!(
+                node,
+                group,
+                "skipped entries not saved, so after a restart subscriptions may begin only after the snapshot: {error}"
+            );
+        }
+    }
+
     /// Verifies a snapshot on the disk, not in the page cache.
-    fn read_back(&mut self, id: SnapshotId) -> Result<(), StorageError> {
-        let (pace, shared) = (&mut self.pace, &self.shared);
-        self.snapshots.verify_at(id, |bytes| {
-            // A node that stops does not keep the pace.
-            if shared.stop() == Stop::No {
-                pace.wait(&shared.clock, bytes);
-            }
-        })
+    fn read_back(&self, id: SnapshotId) -> Result<(), StorageError> {
+        let shared = &self.shared;
+        let mut pace = shared.budgets.writing.pace(&shared.clock);
+        let wait = |bytes| pace.wait(bytes, || shared.is_stopping());
+        self.snapshots.verify_at(id, wait)
     }
 
     /// Verifies a snapshot that may be bad. A bad one is set aside, and another one taken.
@@ -339,6 +400,7 @@ impl<D: Dir> BackgroundWorker<D> {
             let (node, group) = self.shared.ids();
             tracing::info!(node, group, newest, "damage superseded by a snapshot");
             self.damaged_upto = 0;
+            self.compact_now(newest);
             newest
         } else {
             let tail = newest.saturating_sub(self.trailing_entries);
@@ -390,8 +452,15 @@ impl<D: Dir> BackgroundWorker<D> {
             tracing::warn!(node, group, "old snapshots not removed: {error}");
         }
         self.report_snapshots();
-        if newest.index > watermarks.compact.get() {
-            self.watermarks.set_compact(newest.index);
+        self.compact_now(newest.index);
+    }
+
+    /// Has the log compacted up to `index`, also if followers or subscribers still need it.
+    fn compact_now(&mut self, index: Index) {
+        let known = &self.shared.watermarks;
+        if index > known.must_compact.get() {
+            self.watermarks.set_compact(index.max(known.compact.get()));
+            self.watermarks.set_must_compact(index);
             self.consensus.wake();
         }
     }
@@ -436,7 +505,7 @@ impl<R: Read> Read for Interruptible<'_, R> {
 /// A snapshot file that is written at a limited pace, and given up when the node stops.
 struct Paced<'a, D: Dir> {
     file: SnapshotFile<D>,
-    pace: &'a mut Pace,
+    pace: Pace<'a>,
     shared: &'a Shared,
     written: u64,
 }
@@ -449,7 +518,7 @@ impl<D: Dir> Write for Paced<'_, D> {
         let taken = self.file.write(bytes)?;
         self.written += taken as u64;
         self.shared.report.snapshots().taking = Some(self.written);
-        self.pace.wait(&self.shared.clock, taken as u64);
+        self.pace.wait(taken as u64, || self.shared.is_stopping());
         Ok(taken)
     }
 

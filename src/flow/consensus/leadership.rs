@@ -26,7 +26,12 @@ pub(super) struct LeadershipTransfer {
 
 impl Engine {
     /// Takes the request to transfer the leadership, unless other proposals were gathered before it: then it waits for the next turn.
-    pub(super) fn transfer_leadership(&mut self, now_us: u64, slot: &Proposal) -> Take {
+    pub(super) fn transfer_leadership(
+        &mut self,
+        now_us: u64,
+        slot: &Proposal,
+        by_request: bool,
+    ) -> Take {
         if !self.batch.is_empty() || !self.forwards.is_empty() {
             return Take::Stop;
         }
@@ -35,12 +40,17 @@ impl Engine {
         let to = Some(NodeId(to as u32)).filter(|to| to.0 > 0);
         let token = Token(slot.token);
         if self.core.is_leader() && to == Some(self.shared.id) {
-            self.answer_transfer(token, Ok(self.shared.id)); // It leads already.
+            self.core.keep_leadership(); // It leads already.
+            self.publish_role();
+            self.answer_transfer(token, Ok(self.shared.id));
             return Take::Taken;
         }
         self.finish_transfer(); // Of an earlier request.
         match self.core.transfer(now_us, to.map(|to| to.0.into())) {
             Ok(()) => {
+                if by_request {
+                    self.core.mark_transfer_as_requested();
+                }
                 let (node, group) = self.shared.ids();
                 let (term, peer) = (self.core.term(), to.map(|to| to.0));
                 tracing::info!(node, group, term, peer, "transferring leadership");

@@ -1,8 +1,8 @@
 //! Sizes of the entries in the log, so that the core can fill a message to its limit without reading them. Those of entries that are
 //! not committed and written yet are kept here as running sums; the log's reader knows the others.
 
-use storage::Reader;
 use storage::record::encoded_len;
+use storage::{Extent, Reader};
 
 use crate::flow::shared::watermarks::Watermarks;
 use crate::raft;
@@ -35,6 +35,10 @@ impl LogSizes {
             last,
             in_log: 0,
         }
+    }
+
+    pub(crate) fn extent(&self) -> Extent {
+        self.reader.extent()
     }
 
     fn place(&self, index: u64) -> usize {

@@ -10,7 +10,7 @@
 //!
 //! This file has the inputs and [`act`](Engine::act); `proposals.rs` makes batches, `reads.rs` finds the index of each read,
 //! `members.rs` changes the members, `member_list.rs` does so by itself, `reset_members.rs` makes this node leave its group,
-//! `leadership.rs` lets another node lead, `publish.rs` shows the
+//! `leadership.rs` lets another node lead, `retention.rs` compacts the log, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened.
 
 mod events;
@@ -25,6 +25,7 @@ mod proposals;
 mod publish;
 mod reads;
 mod reset_members;
+mod retention;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,11 +49,11 @@ use crate::flow::consensus::members::KnownMembers;
 use crate::flow::consensus::publish::Publisher;
 use crate::flow::consensus::reads::Unconfirmed;
 use crate::flow::consensus::reset_members::Reset;
+use crate::flow::consensus::retention::Retention;
 use crate::flow::rings::trim::{self, Trim};
 use crate::flow::rings::{
     ApplyEvent, BulkMessage, InBulk, InBulkMessage, InSmall, LogOperation, LogWrite, Order,
-    PeerEvent, Proposal, ReadLevel, ReadRequest, SendBulk, SendSmall, SnapshotRequest,
-    TransferEvent, bit,
+    PeerEvent, Proposal, ReadRequest, SendBulk, SendSmall, SnapshotRequest, TransferEvent, bit,
 };
 use crate::flow::shared::Shared;
 use crate::flow::shared::members::{MetNodes, Own};
@@ -111,6 +112,8 @@ pub(crate) struct Start {
     pub(crate) last_time_us: u64,
     /// The first request id of a read. Random per process, so that an answer to an earlier process confirms no read of this one.
     pub(crate) first_read: u64,
+    /// `StartOptions::catch_up_bytes`.
+    pub(crate) catch_up_bytes: u64,
     /// Woken for commits.
     pub(crate) apply: Waker,
     /// Woken when a received snapshot has been passed to the core.
@@ -156,14 +159,13 @@ struct Engine {
     /// Their leader has gone on purpose: they wait until the next leader is known.
     reads_wait: bool,
     /// Reads whose answer depends on the time; empty between two turns.
-    timed: Vec<(ReadLevel, u64)>,
+    timed: Vec<ReadRequest>,
     /// The request id of the next round.
     next_read: u64,
     log_clock: LogClock,
     /// `Watermarks::durable_write` as last reported to the core.
     durable_write: u64,
-    /// The log is compacted up to here.
-    compacted: u64,
+    retention: Retention,
     /// The last entry of a received snapshot, until the log reaches it: installed, or caught up by appends.
     received_snapshot: Option<u64>,
     leadership: LeadershipTransfer,
@@ -240,7 +242,7 @@ impl Consensus {
             next_read: start.first_read,
             log_clock: LogClock::new(config.host.id, config.group.id, start.last_time_us),
             durable_write: 0,
-            compacted: 0,
+            retention: Retention::new(start.catch_up_bytes),
             received_snapshot: None,
             leadership: LeadershipTransfer::default(),
             limits,
@@ -304,6 +306,7 @@ impl Consensus {
         let engine = &self.engine;
         let trim_due_us = engine.trim_entry.due_us().min(engine.trim_bulk.due_us());
         let due_us = engine.lost_forwards_due_us().min(trim_due_us);
+        let due_us = due_us.min(engine.retention_due_us());
         // Nothing is under way in a group that rests, and whatever wakes it leads to a review of the members.
         let review_us = match engine.core.is_resting() {
             true => u64::MAX,
@@ -611,29 +614,13 @@ impl Engine {
                 self.core.snapshot_received(now_us, index, term, ids);
             }
             TransferEvent::Sent { to, index } => {
+                self.retention.hold_for(to, index, now_us);
                 self.core.snapshot_sent(now_us, to, index, &self.sizes);
             }
             TransferEvent::Failed { to } => self.core.snapshot_failed(now_us, to),
         }
         self.act(now_us, None);
         Take::Taken
-    }
-
-    fn can_compact(&self) -> bool {
-        self.shared.watermarks.compact.get() > self.compacted
-    }
-
-    /// Compacts the log as far as the snapshots allow.
-    fn compact(&mut self, now_us: u64) -> usize {
-        if !self.can_compact() || !self.has_room() {
-            return 0;
-        }
-        self.compacted = self.shared.watermarks.compact.get();
-        self.core.compact(now_us, self.compacted, &self.sizes);
-        self.act(now_us, None);
-        let before = self.compacted + 1;
-        self.send_write(0, LogOperation::Purge { before }, |_| {});
-        1
     }
 
     /// Whether a slot without contents can be sent now, to shrink its buffer.
@@ -754,6 +741,7 @@ impl Engine {
                 }
                 Output::SendSnapshot { to } => {
                     let term = self.core.term();
+                    self.retention.hold_for(to, 0, now_us);
                     let request = SnapshotRequest { to, term };
                     let ring = &mut self.outputs.snapshot_request;
                     if ring.try_send(|slot| *slot = request).is_err() {

@@ -4,7 +4,7 @@ use ringbuf::{Receiver, Take};
 use storage::record::{self, Header};
 
 use crate::config::group::MAX_FRAME_BATCH;
-use crate::entry::{KIND_COMMAND, KIND_QUERY};
+use crate::entry::{KIND_COMMAND, KIND_QUERY, KIND_TIMER};
 use crate::flow::consensus::{Engine, TURN};
 use crate::flow::rings::{BulkMessage, Proposal, ProposalKind};
 use crate::request::failure::Failure;
@@ -116,9 +116,12 @@ impl Engine {
             self.begin_reset(now_us, Token(slot.token), founding);
             return Take::Taken;
         }
-        if slot.kind == ProposalKind::Leadership {
+        if let ProposalKind::Leadership { by_request } = slot.kind {
             batch.is_over = true;
-            return self.transfer_leadership(now_us, slot);
+            return self.transfer_leadership(now_us, slot, by_request);
+        }
+        if slot.kind == ProposalKind::Timer {
+            return self.timer(batch, slot.token);
         }
         let mut large = None;
         if slot.is_large
@@ -178,6 +181,30 @@ impl Engine {
         if let Some(buffer) = large {
             self.shared.large_commands.give_back(buffer);
         }
+        Take::Taken
+    }
+
+    /// Adds the entry of a timer to a leader's batch.
+    #[cold]
+    fn timer(&mut self, batch: &mut Batch, key: u64) -> Take {
+        let bytes = record::encoded_len(0);
+        if !batch.leads {
+            return Take::Taken;
+        }
+        if batch.count > 0 && self.batch.len() + bytes > batch.max_bytes {
+            return Take::Stop;
+        }
+        let header = Header {
+            index: batch.first + batch.count,
+            term: batch.term,
+            time_us: batch.time_us,
+            origin: self.shared.origin,
+            token: key,
+            kind: KIND_TIMER,
+        };
+        record::encode_into(&mut self.batch, &header, &[]);
+        self.sizes.push(header.index, bytes as u64);
+        batch.count += 1;
         Take::Taken
     }
 

@@ -168,6 +168,8 @@ impl Engine {
             }
         }
         let now_us = self.shared.clock.now_us();
+        let by_request = self.core.leads_by_request();
+        self.publisher.role.set_leads_by_request(by_request);
         self.publisher.role.publish(term, role, leader, now_us);
         self.list.is_due = true;
         self.record_leadership();

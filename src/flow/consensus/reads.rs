@@ -22,6 +22,8 @@ pub(super) struct Unconfirmed {
     max_lag: u64,
     /// It has a query for the state machine.
     has_query: bool,
+    /// See [`ReadRequest::max_wait`].
+    max_wait: u64,
 }
 
 impl Engine {
@@ -32,9 +34,11 @@ impl Engine {
         }
         let waited = self.unconfirmed.len();
         let taken = ring.drain_while(8 * TURN, |slot| {
+            let committed = self.publisher.committed;
             match slot.level {
-                ReadLevel::Linearizable => self.confirm(slot.token, 0, true),
-                ReadLevel::CaughtUp => self.confirm(slot.token, 0, false),
+                _ if self.refuses_to_wait(slot.token, committed, slot.max_wait) => {}
+                ReadLevel::Linearizable => self.confirm(slot, 0, true),
+                ReadLevel::CaughtUp => self.confirm(slot, 0, false),
                 ReadLevel::Stale if self.core.is_excluded() => self.refuse(Token(slot.token)),
                 ReadLevel::Stale => self.answer_at(0, slot.token),
                 ReadLevel::Applied { index } => self.send_to_apply(
@@ -45,7 +49,7 @@ impl Engine {
                     slot.token,
                 ),
                 ReadLevel::Lease | ReadLevel::BoundedStaleness { .. } => {
-                    self.timed.push((slot.level, slot.token))
+                    self.timed.push(*slot);
                 }
             }
             Take::Taken
@@ -55,8 +59,8 @@ impl Engine {
             // `raft/lease.rs`.
             let now_us = self.shared.clock.now_us();
             let mut timed = std::mem::take(&mut self.timed);
-            for (level, token) in timed.drain(..) {
-                let (known, max_lag) = match level {
+            for read in timed.drain(..) {
+                let (known, max_lag) = match read.level {
                     ReadLevel::BoundedStaleness {
                         max_age_us,
                         max_lag,
@@ -69,9 +73,10 @@ impl Engine {
                         (self.core.lease_index(now_us), 0)
                     }
                 };
-                match known {
-                    Some(index) => self.answer_at(index.saturating_sub(max_lag), token),
-                    None => self.confirm(token, max_lag, true),
+                match known.map(|index| index.saturating_sub(max_lag)) {
+                    Some(index) if self.refuses_to_wait(read.token, index, read.max_wait) => {}
+                    Some(index) => self.answer_at(index, read.token),
+                    None => self.confirm(&read, max_lag, true),
                 }
             }
             self.timed = timed;
@@ -86,8 +91,23 @@ impl Engine {
         taken
     }
 
+    /// Fails a read if this node is more than `max_wait` entries behind `index`, or waits for a snapshot. Returns whether it has.
+    fn refuses_to_wait(&self, token: u64, index: u64, max_wait: u64) -> bool {
+        if max_wait == u64::MAX {
+            return false;
+        }
+        let failure = match index.saturating_sub(self.shared.watermarks.applied.get()) {
+            _ if self.shared.awaits_snapshot() => Failure::Installing,
+            entries if entries > max_wait => Failure::Behind { entries },
+            _ => return false,
+        };
+        self.shared.table.complete(Token(token), Err(failure), &[]);
+        true
+    }
+
     /// Lets the read wait for the next round.
-    fn confirm(&mut self, token: u64, max_lag: u64, has_query: bool) {
+    fn confirm(&mut self, read: &ReadRequest, max_lag: u64, has_query: bool) {
+        let token = read.token;
         if self.is_out() {
             self.refuse(Token(token));
             return;
@@ -102,6 +122,7 @@ impl Engine {
             token,
             max_lag,
             has_query,
+            max_wait: read.max_wait,
         });
     }
 
@@ -110,6 +131,9 @@ impl Engine {
         while let Some(read) = self.next_of(request) {
             let index = index.saturating_sub(read.max_lag);
             let token = read.token;
+            if self.refuses_to_wait(token, index, read.max_wait) {
+                continue;
+            }
             let event = match read.has_query {
                 true => ApplyEvent::Read { index, token },
                 false => ApplyEvent::Applied { index, token },

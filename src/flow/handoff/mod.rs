@@ -15,7 +15,8 @@ use storage::{SnapshotId, SnapshotMeta};
 
 use crate::flow::background::restore::RestoreError;
 use crate::request::token::Token;
-use crate::state_machine::{CapturedState, StateMachine};
+use crate::state_machine::timers::Timers;
+use crate::state_machine::{CapturedState, CheckpointFlush, StateMachine};
 use crate::types::Index;
 use crate::util::lazy_queue::Queue;
 
@@ -27,13 +28,8 @@ const MAX_DOUBTS: usize = 4;
 
 /// Work for the background worker.
 pub(crate) enum Job {
-    /// Write a captured state.
-    Take {
-        meta: SnapshotMeta,
-        writer: CapturedState,
-        /// The request to answer, if there is one.
-        caller: Option<Token>,
-    },
+    /// Write a snapshot.
+    Take(Box<Capture>),
     /// Replace the machine's state by the snapshot of everything up to `index`.
     Restore {
         machine: Box<dyn StateMachine>,
@@ -41,20 +37,43 @@ pub(crate) enum Job {
     },
 }
 
+/// What the apply stage has captured for a snapshot.
+pub(crate) struct Capture {
+    pub(crate) meta: SnapshotMeta,
+    /// Has to end before the snapshot counts.
+    pub(crate) flush: Option<CheckpointFlush>,
+    /// `None`: the snapshot only marks a checkpoint.
+    pub(crate) state: Option<CapturedState>,
+    /// The encoded timers, if any is pending. They precede the state.
+    pub(crate) timers: Option<Vec<u8>>,
+    /// The request to answer, if there is one.
+    pub(crate) caller: Option<Token>,
+}
+
+/// A request for a snapshot.
+#[derive(Clone, Copy)]
+pub(crate) struct Call {
+    pub(crate) caller: Token,
+    /// A checkpoint does not suffice.
+    pub(crate) needs_state: bool,
+}
+
 /// The machine after a restore, and what its state contains now, or why it could not be restored.
 pub(crate) struct Returned {
     pub(crate) machine: Box<dyn StateMachine>,
-    pub(crate) outcome: Result<SnapshotMeta, RestoreError>,
+    pub(crate) outcome: Result<(SnapshotMeta, Timers), RestoreError>,
 }
 
 pub(crate) struct Handoff {
     jobs: Queue<Job>,
     returned: Queue<Returned>,
-    calls: Queue<Token>,
+    calls: Queue<Call>,
     /// Snapshots that may be bad. One that finds no room is reported again at the next offer.
     doubts: Queue<SnapshotId>,
     /// A snapshot is wanted, but no caller waits for it.
     wanted: AtomicBool,
+    /// A follower needs a snapshot with the state. Stays set until one was taken, or has failed.
+    wants_state: AtomicBool,
     /// The log has found no room for its next segment.
     disk_full: AtomicBool,
     /// A snapshot is being taken.
@@ -78,6 +97,7 @@ impl Handoff {
             calls: Queue::new(MAX_CALLS),
             doubts: Queue::new(MAX_DOUBTS),
             wanted: AtomicBool::new(false),
+            wants_state: AtomicBool::new(false),
             disk_full: AtomicBool::new(false),
             taking: AtomicBool::new(false),
             background,
@@ -86,8 +106,8 @@ impl Handoff {
     }
 
     /// Requests a snapshot for a caller. False when too many callers wait already.
-    pub(crate) fn call(&self, caller: Token) -> bool {
-        let called = self.calls.push(caller).is_ok();
+    pub(crate) fn call(&self, call: Call) -> bool {
+        let called = self.calls.push(call).is_ok();
         self.apply.wake();
         called
     }
@@ -96,6 +116,21 @@ impl Handoff {
     pub(crate) fn want(&self) {
         self.wanted.store(true, Ordering::Release);
         self.apply.wake();
+    }
+
+    /// The same, and a checkpoint does not suffice.
+    pub(crate) fn want_state(&self) {
+        self.wants_state.store(true, Ordering::Release);
+        self.apply.wake();
+    }
+
+    pub(crate) fn wants_state(&self) -> bool {
+        self.wants_state.load(Ordering::Acquire)
+    }
+
+    /// Ends that request. Returns whether there was one.
+    pub(crate) fn unwant_state(&self) -> bool {
+        self.wants_state.swap(false, Ordering::AcqRel)
     }
 
     /// Asks the background worker to verify a snapshot.
@@ -131,7 +166,7 @@ impl Handoff {
 impl Handoff {
     /// Whether a snapshot is wanted and can begin.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.wanted.load(Ordering::Acquire) && !self.is_taking()
+        !self.is_taking() && (self.wanted.load(Ordering::Acquire) || self.wants_state())
     }
 
     /// Cancels that request: the state machine could not capture its state.
@@ -143,7 +178,7 @@ impl Handoff {
         !self.calls.is_empty()
     }
 
-    pub(crate) fn next_call(&self) -> Option<Token> {
+    pub(crate) fn next_call(&self) -> Option<Call> {
         self.calls.pop()
     }
 
@@ -153,7 +188,7 @@ impl Handoff {
 
     /// Hands a job to the background worker: at most one of each kind at a time.
     pub(crate) fn send(&self, job: Job) {
-        if let Job::Take { .. } = job {
+        if let Job::Take(_) = job {
             let before = self.taking.swap(true, Ordering::AcqRel);
             assert!(!before, "a snapshot begins while another is being taken");
             self.wanted.store(false, Ordering::Release);

@@ -58,7 +58,8 @@ impl Multiplexer {
 
     /// Whether a frame of the group may pass to and from the peer. A standing also passes between members that refuse each other.
     pub(crate) fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
-        self.presence.is_up(peer, group) || kind == STANDING
+        self.presence.is_up(peer, group)
+            || kind == STANDING && self.presence.shares_generation(peer, group)
     }
 
     /// A node of another cluster has shown a note.

@@ -317,6 +317,18 @@ impl Presence {
         group.is_some_and(|group| group.is_up)
     }
 
+    /// Whether the peer's member may be of this group's generation. Only then does its history mean anything here.
+    pub(crate) fn shares_generation(&self, peer: u64, group: u32) -> bool {
+        let known = self
+            .peers
+            .get(&peer)
+            .and_then(|peer| peer.groups.get(&group));
+        let of = |opening: Option<Opening>| {
+            opening.map_or(0, |it| presence::generation_in(it.announcement.kind))
+        };
+        of(self.open.get(&group).copied()) == of(known.and_then(|known| known.theirs))
+    }
+
     /// The groups of which frames may pass to and from the peer.
     pub(crate) fn groups_up(&self, peer: u64) -> impl Iterator<Item = u32> {
         let groups = self

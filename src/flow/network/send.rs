@@ -57,9 +57,13 @@ impl Outbound {
     pub(super) fn small(&mut self, link: &mut impl Link) -> usize {
         self.shared.ack_metadata.refresh(&mut self.ack_metadata);
         let (group, ack_metadata) = (self.group, &self.ack_metadata);
+        let levels = &self.shared.levels;
         let send = |slot: &SendSmall| {
-            let mut head = wire::Head::default();
-            let kind = wire::encode(&slot.message, &mut head);
+            let (mut message, mut head) = (slot.message, wire::Head::default());
+            if let Message::TimeoutNow { by_request, .. } = &mut message {
+                *by_request &= levels.of(slot.to) >= wire::level::Level::REQUESTED_LEADERS;
+            }
+            let kind = wire::encode(&message, &mut head);
             if slot.message.answers_leader() {
                 head.attach(ack_metadata);
             }

@@ -64,8 +64,11 @@ pub(crate) enum ProposalKind {
     Query,
     /// A message for the leader, which does not append it. A follower forwards it. Has no token: nobody learns what becomes of it.
     Message,
-    /// A `u64`: the node that is to lead; 0 for any voter. A follower refuses it.
-    Leadership,
+    /// A timer is due. Its key stands in place of the token. A follower drops it.
+    Timer,
+    /// A `u64`: the node that is to lead; 0 for any voter. A follower refuses it. `by_request`: the host does not move the new leadership
+    /// by itself.
+    Leadership { by_request: bool },
     /// A `storage::Membership`: the members that the group is to have, and the index of those that the caller has changed. A
     /// follower refuses it.
     Members,
@@ -119,10 +122,12 @@ pub(crate) enum ReadLevel {
 
 /// Ring 2, `read`. The query is in the request's slot of the table. Reads have a ring of their own so that none waits behind
 /// proposals that cannot be taken yet.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadRequest {
     pub(crate) level: ReadLevel,
     pub(crate) token: u64,
+    /// It fails if it would wait for a snapshot, or for more entries. `u64::MAX`: it waits.
+    pub(crate) max_wait: u64,
 }
 
 impl ReadRequest {
@@ -130,6 +135,7 @@ impl ReadRequest {
         Self {
             level: ReadLevel::Stale,
             token: 0,
+            max_wait: u64::MAX,
         }
     }
 }

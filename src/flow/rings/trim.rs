@@ -5,6 +5,8 @@
 //! contents to do so. As long as large contents are sent now and then no buffer shrinks: a steady load of large batches
 //! allocates nothing.
 
+use std::num::NonZeroU64;
+
 /// Capacity that a buffer keeps.
 pub(crate) const KEEP_BYTES: usize = 64 << 10;
 /// How long no larger contents were sent before the buffers shrink.
@@ -15,16 +17,16 @@ const QUIET_US: u64 = 1_000_000;
 pub(crate) struct Trim {
     /// Large contents were sent since the last tick.
     is_large: bool,
-    /// When large contents were sent last, unless the buffers shrink already.
-    large_us: Option<u64>,
+    /// The end of the quiet period after the last large contents, unless the buffers shrink already.
+    quiet_us: Option<NonZeroU64>,
     /// Slots that are to be sent before all buffers are small.
-    left: usize,
+    left: u32,
 }
 
 impl Trim {
     /// Whether a tick would do nothing.
     pub(crate) fn is_idle(&self) -> bool {
-        !self.is_large && self.large_us.is_none() && self.left == 0
+        !self.is_large && self.quiet_us.is_none() && self.left == 0
     }
 
     /// Whether buffers are being shrunk.
@@ -34,25 +36,25 @@ impl Trim {
 
     /// How many slots are to be sent before all buffers are small.
     pub(crate) fn left(&self) -> usize {
-        self.left
+        self.left as usize
     }
 
     /// When a tick begins to shrink the buffers, unless larger contents are sent before.
     pub(crate) fn due_us(&self) -> u64 {
-        self.large_us.map_or(u64::MAX, |at| at + QUIET_US)
+        self.quiet_us.map_or(u64::MAX, |at| at.get())
     }
 
     /// Called once per turn, with the number of slots that the ring has. Returns how many to send without contents, as far as they
     /// are free.
     pub(crate) fn tick(&mut self, now_us: u64, slots: usize) -> usize {
         if std::mem::take(&mut self.is_large) {
-            self.large_us = Some(now_us);
+            self.quiet_us = NonZeroU64::new(now_us + QUIET_US);
         }
         if now_us >= self.due_us() {
-            self.large_us = None;
-            self.left = slots;
+            self.quiet_us = None;
+            self.left = slots as u32;
         }
-        self.left
+        self.left()
     }
 
     /// Called with the buffer of each slot before it is sent. True when the slot's buffers are to shrink; this one did.

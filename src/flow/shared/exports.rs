@@ -1,18 +1,28 @@
-//! The snapshots of a node, for callers that copy the newest one (`Node::export_snapshot`).
+//! The files of a node that its handles read: the newest snapshot for `Node::export_snapshot`, and `skipped` for subscriptions.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use storage::{Dir, SnapshotExport, Snapshots, StorageError};
+use storage::{Dir, Skipped, SnapshotExport, Snapshots, StorageError};
 
-type Newest = Box<dyn Fn() -> Result<Option<SnapshotExport>, StorageError> + Send>;
-
-/// Opens the newest snapshot until the node ends. It holds the lock of the directory, and an export does not.
-pub(crate) struct Exports {
-    newest: Mutex<Option<Newest>>,
-    /// The highest rate at which a snapshot is read; 0: no limit.
-    pub(crate) bytes_per_second: u64,
+/// [`Snapshots`] on any medium.
+trait Files: Send {
+    fn export(&self) -> Result<Option<SnapshotExport>, StorageError>;
+    fn skipped(&self) -> Option<Skipped>;
 }
+
+impl<D: Dir> Files for Snapshots<D> {
+    fn export(&self) -> Result<Option<SnapshotExport>, StorageError> {
+        SnapshotExport::newest(self)
+    }
+
+    fn skipped(&self) -> Option<Skipped> {
+        self.skipped_file().read()
+    }
+}
+
+/// Opens the files until the node ends. It holds the lock of the directory, and an export does not.
+pub(crate) struct Exports(Mutex<Option<Box<dyn Files>>>);
 
 impl fmt::Debug for Exports {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -22,21 +32,23 @@ impl fmt::Debug for Exports {
 }
 
 impl Exports {
-    pub(crate) fn new<D: Dir>(snapshots: Snapshots<D>, bytes_per_second: Option<u64>) -> Self {
-        let newest = Box::new(move || SnapshotExport::newest(&snapshots));
-        Self {
-            newest: Mutex::new(Some(newest)),
-            bytes_per_second: bytes_per_second.unwrap_or(0),
-        }
+    pub(crate) fn new<D: Dir>(snapshots: Snapshots<D>) -> Self {
+        Self(Mutex::new(Some(Box::new(snapshots))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Newest>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<Box<dyn Files>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The newest snapshot; `None` if there is none, or if the node has ended.
+    /// The newest snapshot with a state; `None` if there is none, or if the node has ended.
     pub(crate) fn newest(&self) -> Result<Option<SnapshotExport>, StorageError> {
-        self.lock().as_ref().map_or(Ok(None), |newest| newest())
+        self.lock()
+            .as_ref()
+            .map_or(Ok(None), |files| files.export())
+    }
+
+    pub(crate) fn skipped(&self) -> Option<Skipped> {
+        self.lock().as_ref()?.skipped()
     }
 
     /// The node ends, and its directory has to be free.

@@ -11,6 +11,7 @@ pub(crate) mod report;
 pub(crate) mod role;
 pub(crate) mod slow_calls;
 pub(crate) mod status;
+pub(crate) mod subscribers;
 pub(crate) mod watermarks;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -33,6 +34,7 @@ use crate::flow::shared::peer_levels::PeerLevels;
 use crate::flow::shared::report::Report;
 use crate::flow::shared::role::PublishedRole;
 use crate::flow::shared::slow_calls::MachineCall;
+use crate::flow::shared::subscribers::Subscribers;
 use crate::flow::shared::watermarks::Watermarks;
 use crate::request::large::LargeCommands;
 use crate::request::latency::Hops;
@@ -41,6 +43,7 @@ use crate::status::Role;
 use crate::types::{Index, NodeId, Term};
 use crate::util::clock::Clock;
 use crate::util::panic;
+use crate::util::rate_limit::Budgets;
 
 /// Whether, and how, a node is to stop. A later variant overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,6 +79,8 @@ pub(crate) struct Shared {
     pub(crate) watermarks: Watermarks,
     pub(crate) handoff: Handoff,
     pub(crate) exports: Exports,
+    pub(crate) subscribers: Subscribers,
+    pub(crate) budgets: Arc<Budgets>,
     pub(crate) report: Report,
     pub(crate) ack_metadata: AckMetadata,
     pub(crate) digests: Digests,
@@ -84,7 +89,7 @@ pub(crate) struct Shared {
     /// From the members to this node while it leads.
     pub(crate) messages: Messages,
     /// Every ring of the node, by its number in ARCHITECTURE.md.
-    pub(crate) rings: Vec<Gauge>,
+    pub(crate) rings: Box<[Gauge]>,
     pub(crate) flush_backend: &'static str,
     role: PublishedRole,
     pub(crate) changes: Arc<Changes>,
@@ -93,12 +98,14 @@ pub(crate) struct Shared {
     reader: Mutex<Reader>,
     stop: AtomicU8,
     fault: OnceLock<Box<Fault>>,
+    /// A snapshot is being received.
+    is_receiving: AtomicBool,
     /// The consensus stage is gone.
     consensus_has_ended: AtomicBool,
     /// The last stage on the path of an entry is gone.
     has_ended: AtomicBool,
     /// One per thread: all are woken when the node is to stop.
-    wakers: Vec<Waker>,
+    wakers: Box<[Waker]>,
 }
 
 /// What a node's shared state is made of.
@@ -120,6 +127,8 @@ pub(crate) struct Parts {
     pub(crate) events: Arc<EventLog>,
     pub(crate) handoff: Handoff,
     pub(crate) exports: Exports,
+    pub(crate) subscribers: Subscribers,
+    pub(crate) budgets: Arc<Budgets>,
     pub(crate) report: Report,
     pub(crate) rings: Vec<Gauge>,
     pub(crate) flush_backend: &'static str,
@@ -147,6 +156,8 @@ impl Shared {
             events,
             handoff,
             exports,
+            subscribers,
+            budgets,
             report,
             rings,
             flush_backend,
@@ -169,13 +180,15 @@ impl Shared {
             watermarks,
             handoff,
             exports,
+            subscribers,
+            budgets,
             report,
             ack_metadata: AckMetadata::default(),
             digests: Digests::default(),
             levels: PeerLevels::default(),
             life_cycle: LifeCycle::default(),
             messages: Messages::default(),
-            rings,
+            rings: rings.into(),
             flush_backend,
             role,
             changes,
@@ -183,9 +196,10 @@ impl Shared {
             reader: Mutex::new(reader),
             stop: AtomicU8::new(Stop::No as u8),
             fault: OnceLock::new(),
+            is_receiving: AtomicBool::new(false),
             consensus_has_ended: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
-            wakers,
+            wakers: wakers.into(),
         }
     }
 
@@ -217,7 +231,38 @@ impl Shared {
     pub(crate) fn set_ack_metadata(&self, bytes: &[u8]) {
         self.ack_metadata.set(bytes);
         if self.role.is_resting() {
-            self.wakers.iter().for_each(Waker::wake);
+            self.wake_all();
+        }
+    }
+
+    /// Wakes every stage, for rare news.
+    pub(crate) fn wake_all(&self) {
+        self.wakers.iter().for_each(Waker::wake);
+    }
+
+    pub(crate) fn set_receiving(&self, is_receiving: bool) {
+        self.is_receiving.store(is_receiving, Ordering::Relaxed);
+    }
+
+    /// The last entry of the received snapshot that is replacing the state.
+    pub(crate) fn installing(&self) -> Option<Index> {
+        let index = self.watermarks.restore.get();
+        (index > self.watermarks.applied.get()).then_some(index)
+    }
+
+    /// Whether a snapshot is being received or installed.
+    pub(crate) fn awaits_snapshot(&self) -> bool {
+        self.is_receiving.load(Ordering::Relaxed) || self.installing().is_some()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stop() != Stop::No
+    }
+
+    /// The request for a snapshot with the state has ended, and the followers that wait for it go on.
+    pub(crate) fn end_want_of_state(&self) {
+        if self.handoff.unwant_state() {
+            self.wake_all();
         }
     }
 
@@ -237,9 +282,8 @@ impl Shared {
     /// Asks all threads to end. `Stop::Drain` does not weaken an earlier `Stop::Now`.
     pub(crate) fn request_stop(&self, how: Stop) {
         self.stop.fetch_max(how as u8, Ordering::AcqRel);
-        for waker in &self.wakers {
-            waker.wake();
-        }
+        self.wake_all();
+        self.subscribers.wake();
         self.changes.announce();
     }
 
@@ -285,6 +329,11 @@ impl Shared {
 
     pub(crate) fn term(&self) -> u64 {
         self.role.term()
+    }
+
+    /// Whether this node leads because a caller has transferred the leadership to it.
+    pub(crate) fn leads_by_request(&self) -> bool {
+        self.role.leads_by_request()
     }
 
     /// Whether the node is recovering from data loss.

@@ -19,6 +19,7 @@ struct Published {
     is_healing: AtomicBool,
     is_removed: AtomicBool,
     is_resting: AtomicBool,
+    leads_by_request: AtomicBool,
 }
 
 /// The read side.
@@ -85,6 +86,10 @@ impl PublishedRole {
     pub(crate) fn is_resting(&self) -> bool {
         self.0.is_resting.load(Ordering::Relaxed)
     }
+
+    pub(crate) fn leads_by_request(&self) -> bool {
+        self.0.leads_by_request.load(Ordering::Acquire)
+    }
 }
 
 impl RoleWriter {
@@ -106,6 +111,10 @@ impl RoleWriter {
         published.writes.store(writes + 2, Ordering::Release);
         published.since_us.store(now_us, Ordering::Relaxed);
         changes.announce();
+    }
+
+    pub(crate) fn set_leads_by_request(&mut self, leads: bool) {
+        self.0.leads_by_request.store(leads, Ordering::Release);
     }
 
     pub(crate) fn set_healing(&mut self, is_healing: bool) {

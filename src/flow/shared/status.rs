@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::event::members_of;
 use crate::flow::shared::Shared;
-use crate::status::{ChangeStatus, RingStatus, Role, Status};
+use crate::status::{ChangeStatus, RingStatus, Role, SnapshotStatus, Status};
 use crate::wire::level::Level;
 
 impl Shared {
@@ -76,7 +76,10 @@ impl Shared {
             change,
             peers,
             hops: self.hops.status(),
-            snapshot: self.report.snapshots().clone(),
+            snapshot: SnapshotStatus {
+                installing: self.installing(),
+                ..self.report.snapshots().clone()
+            },
             healing: self.is_healing(),
             removed: self.is_removed(),
             excluded: self.report.exclusion().cloned(),

@@ -40,12 +40,15 @@ pub(crate) struct Numbers {
     pub(crate) restore: Watermark,
     /// background → consensus: the log may be compacted up to this index. Rarely written, so it is where its reader writes.
     pub(crate) compact: Watermark,
+    /// background → consensus: the log has to be compacted up to this index, whoever still needs it. The disk is full, or damaged there.
+    pub(crate) must_compact: Watermark,
     _gap_before_apply: Gap,
     /// apply → all: entries up to this index are applied.
     pub(crate) applied: Watermark,
     /// See [`Numbers::apply_times`]. Made for the first batch.
     apply_times: OnceLock<Box<SharedHistogram>>,
-    _gap_before_append: Gap,
+    /// With `apply_times`, which is written once, as long as a [`Gap`].
+    _gap_before_append: [u64; 5],
     /// append → consensus: every write up to this number is durable.
     pub(crate) durable_write: Watermark,
     /// append → status: the last durable index.
@@ -142,6 +145,10 @@ pub(crate) struct BackgroundWatermarks(Watermarks);
 impl BackgroundWatermarks {
     pub(crate) fn set_compact(&mut self, index: u64) {
         self.0.compact.set(index);
+    }
+
+    pub(crate) fn set_must_compact(&mut self, index: u64) {
+        self.0.must_compact.set(index);
     }
 }
 

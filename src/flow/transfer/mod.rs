@@ -52,7 +52,6 @@ use crate::status::TransferStatus;
 use crate::types::NodeId;
 use crate::util::clock::micros;
 use crate::util::log_limiter::LogLimiter;
-use crate::util::rate_limit::Pace;
 use crate::wire::transfer::TransferMessage;
 
 /// Maximum bytes of a snapshot file in one frame.
@@ -83,7 +82,6 @@ struct Tools<D: Dir> {
     /// Maximum unacknowledged bytes to one follower.
     window: u64,
     chunk: u64,
-    pace: Pace,
     /// No chunk is sent before this time, to keep the pace.
     pause_until_us: u64,
     /// Of transfers that begin, and of those that fail: a follower with a full disk is offered a snapshot again and again.
@@ -131,7 +129,6 @@ impl<D: Dir> Transfer<D> {
             times,
             window: config.group.snapshot_window_bytes as u64,
             chunk: CHUNK_BYTES.min(config.group.snapshot_window_bytes / MIN_CHUNKS) as u64,
-            pace: Pace::new(config.host.snapshot_bytes_per_second.unwrap_or(0)),
             pause_until_us: 0,
             begun_log: LogLimiter::default(),
             failed_log: LogLimiter::default(),
@@ -194,6 +191,7 @@ impl<D: Dir> Transfer<D> {
             let mut view = tools.shared.report.snapshots();
             sending.report(&mut view.sending, now_us);
             view.receiving = receiving.status(now_us);
+            tools.shared.set_receiving(view.receiving.is_some());
         }
         recorded + work
     }

@@ -17,6 +17,8 @@ const BURST: usize = 16;
 /// The snapshots on their way to followers.
 pub(super) struct Sending<D: Dir> {
     uploads: Vec<Upload<D>>,
+    /// Followers whose snapshot is being taken, because the newest one only marks a checkpoint.
+    waiting: Vec<u64>,
     /// The leadership term that requested them; they end with it.
     term: u64,
 }
@@ -41,6 +43,7 @@ impl<D: Dir> Default for Sending<D> {
     fn default() -> Self {
         Self {
             uploads: Vec::new(),
+            waiting: Vec::new(),
             term: 0,
         }
     }
@@ -51,14 +54,25 @@ impl<D: Dir> Sending<D> {
     pub(super) fn begin(&mut self, tools: &mut Tools<D>, now_us: u64, to: u64, term: u64) {
         if term != self.term {
             self.uploads.clear();
+            self.waiting.clear();
             self.term = term;
         }
         if let Some(upload) = self.uploads.iter_mut().find(|upload| upload.to == to) {
             upload.offer(tools, now_us);
             return;
         }
-        let snapshots = &tools.snapshots;
-        let source = snapshots.newest().map(|id| (id, snapshots.source(id)));
+        if self.waiting.contains(&to) {
+            return;
+        }
+        if newest_usable(tools).is_none() && tools.snapshots.newest().is_some() {
+            tools.shared.handoff.want_state();
+            return self.waiting.push(to);
+        }
+        self.offer_newest(tools, now_us, to);
+    }
+
+    fn offer_newest(&mut self, tools: &mut Tools<D>, now_us: u64, to: u64) {
+        let source = newest_usable(tools).map(|id| (id, tools.snapshots.source(id)));
         match source {
             Some((id, Ok(source))) => {
                 let (node, group) = tools.shared.ids();
@@ -85,7 +99,7 @@ impl<D: Dir> Sending<D> {
             }
             // The log begins after the entry that the follower needs, and there is no snapshot yet.
             None => {
-                tools.shared.handoff.want();
+                tools.shared.handoff.want_state();
                 tools.report(TransferEvent::Failed { to });
             }
         }
@@ -148,14 +162,20 @@ impl<D: Dir> Sending<D> {
     }
 
     pub(super) fn turn(&mut self, tools: &mut Tools<D>, now_us: u64) -> usize {
-        if self.uploads.is_empty() {
+        if self.uploads.is_empty() && self.waiting.is_empty() {
             return 0;
         }
         if tools.shared.role() != Role::Leader || tools.shared.term() != self.term {
             self.uploads.clear();
+            self.waiting.clear();
             return 1;
         }
         let mut work = 0;
+        while self.has_waited(tools) && tools.has_room() {
+            let to = self.waiting.remove(0);
+            self.offer_newest(tools, now_us, to);
+            work += 1;
+        }
         let mut at = 0;
         while at < self.uploads.len() && tools.has_room() {
             let upload = &mut self.uploads[at];
@@ -179,8 +199,14 @@ impl<D: Dir> Sending<D> {
         work
     }
 
+    /// Whether the snapshot for the waiting followers was taken, or has failed.
+    fn has_waited(&self, tools: &Tools<D>) -> bool {
+        !self.waiting.is_empty() && !tools.shared.handoff.wants_state()
+    }
+
     pub(super) fn has_work(&self, tools: &Tools<D>, now_us: u64) -> bool {
-        now_us >= tools.pause_until_us && self.uploads.iter().any(|upload| upload.can_send(tools))
+        let can_send = || self.uploads.iter().any(|upload| upload.can_send(tools));
+        self.has_waited(tools) || now_us >= tools.pause_until_us && can_send()
     }
 
     pub(super) fn deadline_us(&self, tools: &Tools<D>) -> u64 {
@@ -202,6 +228,13 @@ impl<D: Dir> Sending<D> {
             status(upload.to, upload.id, span, now_us - upload.began_us)
         }));
     }
+}
+
+/// The newest snapshot with a state, if the log continues from it.
+fn newest_usable<D: Dir>(tools: &Tools<D>) -> Option<SnapshotId> {
+    let id = tools.snapshots.newest_with_state()?;
+    let is_newest = tools.snapshots.newest() == Some(id);
+    (is_newest || id.index >= tools.shared.watermarks.compact.get()).then_some(id)
 }
 
 /// The transfer has ended without success.
@@ -286,7 +319,7 @@ impl<D: Dir> Upload<D> {
             assert!(sent.is_ok(), "room was checked before");
             read?;
             self.sent += len;
-            let pause_us = tools.pace.spend(now_us, len);
+            let pause_us = tools.shared.budgets.sending.spend(now_us, len);
             tools.pause_until_us = now_us + pause_us;
             chunks += 1;
         }

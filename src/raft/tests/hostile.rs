@@ -154,6 +154,7 @@ fn message(rng: &mut Rng, term: u64) -> Message {
             _ => Message::TimeoutNow {
                 term,
                 lease_request: number(rng),
+                by_request: false,
             },
         },
         _ if rng.below(2) == 0 => Message::ReadIndex {

@@ -1,10 +1,11 @@
 //! One group: opens its log, and builds its stages on their rings. `runtime/inboxes.rs` hands them to the threads.
 
+pub(crate) mod generation;
 pub(super) mod migration;
 pub(crate) mod origin;
 pub(crate) mod restore;
 pub(crate) mod rings;
-pub(super) mod service;
+pub(crate) mod service;
 pub(crate) mod shutdown;
 pub(crate) mod stages;
 pub(crate) mod stored;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use ringbuf::{Receiver, Waker};
+use ringbuf::{ManySender, Receiver, Waker};
 use storage::{
     Dir, KnownPeers, Log, MachineFormat, Membership, Options, Reader, Recovered, SharedDisk,
     SnapshotMeta,
@@ -30,6 +31,7 @@ use crate::flow::append::{Append, AppendWakers};
 use crate::flow::apply::digests::DigestTrigger;
 use crate::flow::apply::settings::{self, OwnSettings};
 use crate::flow::apply::snapshot_trigger::SnapshotTrigger;
+use crate::flow::apply::timers::TimerProposer;
 use crate::flow::apply::{self, Apply};
 use crate::flow::background::worker::BackgroundWorker;
 use crate::flow::consensus::log_sizes::LogSizes;
@@ -43,11 +45,12 @@ use crate::flow::network::receive::Inbound;
 use crate::flow::network::standings::{Setup, Standings};
 use crate::flow::network::{self, Network, Profile};
 use crate::flow::reply::ReplyStage;
-use crate::flow::rings::{ApplyEvent, Ingress};
+use crate::flow::rings::{ApplyEvent, Ingress, Proposal};
 use crate::flow::shared::exports::Exports;
 use crate::flow::shared::members::{MetNodes, Own};
 use crate::flow::shared::report::Report;
 use crate::flow::shared::role::{RoleWriter, published_role};
+use crate::flow::shared::subscribers::Subscribers;
 use crate::flow::shared::watermarks::{
     ApplyWatermarks, BackgroundWatermarks, ConsensusWatermarks, watermarks,
 };
@@ -61,6 +64,7 @@ use crate::request::sinks::{Answered, Sinks};
 use crate::request::table::Table;
 use crate::request::time_limits::Limits;
 use crate::runtime::group::origin::{Beginning, HostCluster};
+use crate::runtime::group::restore::StartState;
 use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
@@ -68,6 +72,7 @@ use crate::runtime::group::wakers::Wakers;
 use crate::state_machine::{Kind, StateMachine, format_of};
 use crate::status::Repairs;
 use crate::util::clock::{Clock, micros};
+use crate::util::rate_limit::Budgets;
 use crate::wire::level::Level;
 use crate::wire::presence::{self, Announcement};
 
@@ -82,8 +87,8 @@ pub(crate) struct Parts<D: Dir> {
     /// Set while the node heals in a directory that replaces a lost one; the peers are told.
     pub(crate) replaces: Arc<AtomicBool>,
     pub(crate) machine: Box<dyn StateMachine>,
-    /// Which entries the machine's state contains.
-    pub(crate) state: SnapshotMeta,
+    pub(crate) state: StartState,
+    pub(crate) budgets: Arc<Budgets>,
     pub(crate) clock: Clock,
     /// Connections to the host that were rejected.
     pub(crate) rejected: Arc<AtomicU64>,
@@ -120,6 +125,7 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         replaces,
         machine,
         state,
+        budgets,
         clock,
         rejected,
         nonce,
@@ -142,8 +148,8 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         cluster: recovered.identity.cluster_id,
         group: config.group.id,
         machine: format,
-        unproven_state: match state.index > recovered.last_index {
-            true if machine.opened_entry().is_none() => state.index,
+        unproven_state: match state.meta.index > recovered.last_index {
+            true if state.stamp.is_none() => state.meta.index,
             _ => 0,
         },
         settings: settings::configured(machine.as_ref()).into(),
@@ -162,7 +168,9 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
             memberships.last().expect("one is in force").clone(),
             Repairs::of_a_start(&recovered),
         ),
-        exports: Exports::new(log.snapshots(), config.host.snapshot_bytes_per_second),
+        exports: Exports::new(log.snapshots()),
+        subscribers: Subscribers::new(state.meta.index),
+        budgets,
         rings: ends.gauges(replied.gauge()),
         flush_backend: log.flush_backend(),
         reader: log.reader(),
@@ -186,6 +194,8 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
             true => Duration::MAX,
             false => founding_wait(config),
         },
+        catch_up_bytes: beginning.catch_up_bytes,
+        generation: beginning.generation,
     };
     let peer_files = Arc::new(UpdateRequest::new(
         wakers.network.clone(),
@@ -219,14 +229,14 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         .life_cycle
         .has_history
         .set(recovered.last_index > 0 && has_taken_part);
-    let from = (&state, replaces, met, follower);
+    let from = (&state.meta, replaces, met, follower);
     let consensus = builder.consensus(log.reader(), from, ends.consensus, published);
     let propose = &ends.ingress.propose;
     let settings = OwnSettings::open(&shared.settings, log.settings(), propose, config);
     let apply = builder.apply(
         log.reader(),
         (machine, state, settings),
-        ends.apply,
+        (propose.clone(), ends.apply),
         writers.apply,
     );
     let background = builder.background(&log, peer_files, ends.transfer, writers.background);
@@ -295,6 +305,8 @@ struct Builder<'a> {
     nonce: u64,
     now_us: u64,
     founding_wait: Duration,
+    catch_up_bytes: u64,
+    generation: u16,
 }
 
 impl Builder<'_> {
@@ -345,6 +357,7 @@ impl Builder<'_> {
             replaces,
             last_time_us: self.recovered.last_time_us.max(state.time_us),
             first_read: self.nonce >> 2,
+            catch_up_bytes: self.catch_up_bytes,
             apply: self.wakers.apply.clone(),
             transfer: self.wakers.transfer.clone(),
             network: self.wakers.network.clone(),
@@ -367,7 +380,7 @@ impl Builder<'_> {
             announcement: Announcement {
                 group: self.config.group.id,
                 incarnation: identity.incarnation,
-                kind: machine.kind,
+                kind: presence::with_generation(machine.kind, self.generation),
                 version: machine.version,
                 service: presence::service_number(machine.service.as_str()),
                 level: Level::OWN,
@@ -385,10 +398,11 @@ impl Builder<'_> {
     fn apply(
         &self,
         reader: Reader,
-        (machine, mut state, settings): (Box<dyn StateMachine>, SnapshotMeta, OwnSettings),
-        events: Receiver<ApplyEvent>,
+        (machine, start, settings): (Box<dyn StateMachine>, StartState, OwnSettings),
+        (propose, events): (ManySender<Proposal>, Receiver<ApplyEvent>),
         watermarks: ApplyWatermarks,
     ) -> Apply {
+        let mut state = start.meta;
         let newest = self.recovered.snapshot.as_ref();
         // A state whose last entry has no known term cannot be captured, so it does not count as new.
         let last = match state.term {
@@ -400,6 +414,10 @@ impl Builder<'_> {
             Some(known) => known.clone(),
             None => Arc::new(std::mem::take(&mut state.membership)),
         };
+        let mut trigger = SnapshotTrigger::new(self.config, last, self.now_us, self.nonce >> 1);
+        if start.owes_checkpoint {
+            trigger.supersede_soon();
+        }
         Apply::new(
             apply::Start {
                 digests: DigestTrigger::new(
@@ -410,7 +428,11 @@ impl Builder<'_> {
                 machine,
                 state,
                 membership,
-                trigger: SnapshotTrigger::new(self.config, last, self.now_us, self.nonce >> 1),
+                stamp: start.stamp,
+                replays_to: start.replays_to,
+                timers: start.timers,
+                timer_proposer: TimerProposer::new(propose, start.has_lost_timers),
+                trigger,
                 settings,
             },
             reader,

@@ -19,6 +19,10 @@ pub(crate) struct Beginning {
     pub(crate) asks: bool,
     /// [`StartOptions::found_with_all`]
     pub(crate) founds_with_all: bool,
+    /// [`StartOptions::catch_up_bytes`]
+    pub(crate) catch_up_bytes: u64,
+    /// [`StartOptions::generation`]
+    pub(crate) generation: u16,
     pub(crate) wish: Option<Wish>,
     pub(crate) exclusion_cause: ExclusionCause,
 }
@@ -136,6 +140,10 @@ impl Beginning {
         Ok(Self {
             asks: standing.replaces,
             founds_with_all: options.found_with_all,
+            catch_up_bytes: options
+                .catch_up_bytes
+                .unwrap_or(StartOptions::CATCH_UP_BYTES),
+            generation: options.generation.unwrap_or(0),
             setup: Setup {
                 standing,
                 list_number: list_number(&list),

@@ -9,78 +9,146 @@
 //! An index means nothing without its history: [`foreign_evidence`] refuses a state that has not come from this log. The apply stage
 //! makes the comparison that has to wait for the entry (`flow/apply/history.rs`).
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::io;
 
 use storage::{Dir, Log, Membership, Recovered, SnapshotMeta};
 
 use crate::config::Config;
-use crate::error::{StartError, StateMachineError, StateMachineFailure};
+use crate::error::{StartError, StateMachineError};
 use crate::flow::apply::history::stamp_in;
 use crate::flow::apply::settings;
 use crate::flow::background::restore::{open, restore};
-use crate::state_machine::{EntryStamp, StateMachine, format_of};
+use crate::state_machine::call::attempt;
+use crate::state_machine::timers::Timers;
+use crate::state_machine::{Checkpoint, EntryStamp, Kind, StateMachine, format_of};
 use crate::types::Index;
-use crate::util::panic::text;
 
-/// Brings the machine to a state from which the log continues. Returns what the state contains.
+/// No log has lost so many entries without noticing it.
+const MOST_UNFLUSHED: u64 = 1 << 32;
+/// No log is that long.
+const MOST_ENTRIES: u64 = 1 << 60;
+
+/// The state after which the log is applied.
+pub(crate) struct StartState {
+    pub(crate) meta: SnapshotMeta,
+    /// Its last entry, if the state machine has stored that.
+    pub(crate) stamp: Option<EntryStamp>,
+    pub(crate) timers: Timers,
+    /// The machine's own files have the entries up to here already.
+    pub(crate) replays_to: Index,
+    /// The state is from the machine's own files, and no checkpoint has its timers.
+    pub(crate) has_lost_timers: bool,
+    /// The machine takes checkpoints, and the newest snapshot is a copy of its state.
+    pub(crate) owes_checkpoint: bool,
+}
+
+/// What a state machine has found in its own files.
+struct Opened {
+    /// The last entry in them.
+    last: (Index, Option<EntryStamp>),
+    /// The entry after which the log has to be applied. Sessions and timers are known only as of a checkpoint.
+    resumes: (Index, Option<EntryStamp>),
+    checkpoint: Option<Checkpoint>,
+    is_durable: bool,
+}
+
+fn open_machine(machine: &mut dyn StateMachine) -> Result<Opened, StartError> {
+    fn call<T>(name: &'static str, run: impl FnOnce() -> io::Result<T>) -> Result<T, StartError> {
+        let failed = |failure| StartError::StateMachine(StateMachineError::new(name, 0, failure));
+        attempt(run).map_err(failed)
+    }
+    let own = call("open", || Ok((machine.open()?, machine.opened_entry())))?;
+    let load = || machine.durable().map(|it| it.load_checkpoint()).transpose();
+    let loaded = call("load_checkpoint", load)?;
+    let (is_durable, checkpoint) = (loaded.is_some(), loaded.flatten());
+    let resumes = match &checkpoint {
+        Some(checkpoint) => (checkpoint.index, Some(checkpoint.stamp)),
+        None if is_durable || machine.kind() == Kind::Sessions => (0, None),
+        None => own,
+    };
+    Ok(Opened {
+        last: if own.0 > resumes.0 { own } else { resumes },
+        resumes,
+        checkpoint,
+        is_durable,
+    })
+}
+
+/// Brings the machine to a state from which the log continues.
 pub(crate) fn restore_state<D: Dir>(
     machine: &mut dyn StateMachine,
     log: &Log<D>,
     recovered: &Recovered,
     config: &Config,
-) -> Result<SnapshotMeta, StartError> {
+) -> Result<StartState, StartError> {
     settings::check_length(machine)?;
-    let failed = |failure| StartError::StateMachine(StateMachineError::new("open", 0, failure));
-    let opened = || machine.open().map(|own| (own, machine.opened_entry()));
-    let (own, stamp) = match catch_unwind(AssertUnwindSafe(opened)) {
-        Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => return Err(failed(StateMachineFailure::Error(Arc::new(error)))),
-        Err(panic) => return Err(failed(StateMachineFailure::Panic(text(&*panic).into()))),
-    };
+    let opened = open_machine(machine)?;
+    let (own, stamp) = opened.resumes;
     let (first, last) = (recovered.first_index, recovered.last_index);
     let in_force = recovered.memberships().last();
     let is_alone = in_force.is_some_and(|one| one.is_only_voter(config.host.id.0.into()));
-    let reaches_log = own + 1 >= first;
-    match &recovered.snapshot {
-        Some((id, _)) if own == 0 || !reaches_log => {
-            let snapshot = open(&log.snapshots(), id.index)?;
-            Ok(restore(snapshot, machine, |from| from)?)
+    let reaches_log = |index: Index| index >= first - 1;
+    // Without peers, a node applies only what its own log has made durable.
+    if opened.last.0 > last && is_alone {
+        let applied = opened.last.0;
+        return Err(StartError::StateAheadOfLog { applied, last });
+    }
+    for entry in [opened.last, opened.resumes] {
+        let evidence = foreign_evidence(entry, log, recovered, config);
+        if let Some(evidence) = evidence.filter(|_| reaches_log(entry.0)) {
+            let applied = entry.0;
+            return Err(StartError::ForeignState { applied, evidence });
         }
-        _ if !reaches_log => Err(StartError::StateBehindLog {
+    }
+    let newest = recovered.snapshot.as_ref().map(|(id, _)| *id);
+    let needs_snapshot = own == 0 || !reaches_log(own);
+    let with_state = match opened.is_durable || needs_snapshot {
+        true => log.snapshots().newest_with_state(),
+        false => None,
+    };
+    let owes_checkpoint = opened.is_durable && newest.is_some() && newest == with_state;
+    if let Some(id) = with_state.filter(|id| needs_snapshot && reaches_log(id.index)) {
+        let (meta, timers) = restore(open(&log.snapshots(), id.index)?, machine, |from| from)?;
+        return Ok(StartState {
+            meta,
+            stamp: None,
+            timers,
+            replays_to: 0,
+            has_lost_timers: false,
+            owes_checkpoint,
+        });
+    }
+    if !reaches_log(own) {
+        return Err(StartError::StateBehindLog {
             applied: own,
             first,
             has_peers: !is_alone,
-        }),
-        // Without peers, a node applies only what its own log has made durable.
-        _ if own > last && is_alone => Err(StartError::StateAheadOfLog { applied: own, last }),
-        _ => {
-            if let Some(evidence) = foreign_evidence((own, stamp), log, recovered, config) {
-                return Err(StartError::ForeignState {
-                    applied: own,
-                    evidence,
-                });
-            }
-            if own > last {
-                tracing::warn!(
-                    node = config.host.id.0,
-                    group = config.group.id,
-                    applied = own,
-                    last,
-                    "state machine ahead of the log, which had not flushed the entries in between: fetching them from the peers"
-                );
-            }
-            let in_log = stamp_in(&log.reader(), own);
-            let time_us = in_log.map_or(recovered.last_time_us, |stamp| stamp.time_us);
-            Ok(SnapshotMeta {
-                index: own,
-                term: term_of(recovered, own),
-                time_us,
-                membership: membership_of(recovered, own),
-                machine: format_of(machine),
-            })
-        }
+        });
     }
+    if own > last {
+        tracing::warn!(
+            node = config.host.id.0,
+            group = config.group.id,
+            applied = own,
+            last,
+            "state machine ahead of the log, which had not flushed the entries in between: fetching them from the peers"
+        );
+    }
+    let known = stamp_in(&log.reader(), own).or(stamp.filter(|_| own <= last));
+    Ok(StartState {
+        meta: SnapshotMeta {
+            index: own,
+            term: term_of(recovered, own),
+            time_us: known.map_or(recovered.last_time_us, |stamp| stamp.time_us),
+            membership: membership_of(recovered, own),
+            machine: format_of(machine),
+        },
+        stamp,
+        has_lost_timers: own > 0 && !opened.is_durable,
+        timers: opened.checkpoint.map(|it| it.timers()).unwrap_or_default(),
+        replays_to: opened.last.0,
+        owes_checkpoint,
+    })
 }
 
 /// What shows that a state whose last entry is `own` has not come from this log, if anything does.
@@ -105,6 +173,13 @@ fn foreign_evidence<D: Dir>(
         return Some(
             "the data directory is new, or was restored from a backup, and nothing has been applied from it",
         );
+    }
+    let most = match recovered.data_loss {
+        Some(_) => MOST_ENTRIES,
+        None => recovered.last_index + MOST_UNFLUSHED,
+    };
+    if own > most {
+        return Some("the log has never come near that index");
     }
     // The entry of a reset is applied only with a later one.
     let in_force = recovered.memberships().last();

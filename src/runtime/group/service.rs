@@ -41,7 +41,7 @@ pub(in crate::runtime) fn check(
     check_format(config, given, newest)
 }
 
-fn check_format(
+pub(crate) fn check_format(
     config: &Config,
     given: MachineFormat,
     found: MachineFormat,

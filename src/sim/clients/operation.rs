@@ -139,6 +139,7 @@ pub(crate) fn name(error: &RequestError) -> &'static str {
         Read(ReadError::Unconfirmed) => "answer: unconfirmed",
         Propose(ProposeError::Stopped) | Read(ReadError::Stopped) => "answer: stopped",
         Propose(ProposeError::QueueClosed) | Read(ReadError::QueueClosed) => "answer: no queue",
+        Read(ReadError::Behind { .. } | ReadError::InstallingSnapshot) => "answer: behind",
         Read(ReadError::QueryPanicked) => "answer: query panicked",
         Propose(ProposeError::Unknown | ProposeError::WouldDeadlock)
         | Read(ReadError::TimedOut | ReadError::WouldDeadlock) => "answer: unknown",

@@ -220,8 +220,8 @@ impl Threads {
         ending: &Arc<Ending>,
     ) -> Chosen {
         let chosen = Chosen::default();
-        for (stage, (name, is_background)) in STAGES.into_iter().enumerate() {
-            ending.enter(name, is_background);
+        for (stage, label) in STAGES.iter().enumerate() {
+            ending.enter(label.0, label.1);
             let part = Part {
                 agent: Probe {
                     stage,
@@ -234,8 +234,7 @@ impl Threads {
                 shared: shared.clone(),
                 host: shared.table.host(),
                 ending: ending.clone(),
-                name,
-                is_background,
+                label,
                 drain_limit_us: u64::MAX,
             };
             self.0[stage].groups.add(number, part);

@@ -14,10 +14,15 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::sim::file::File;
 use crate::sim::machine::model::op_of;
 use crate::sim::machine::reference::{Effect, SharedReference};
 use crate::sim::rng::{digest, mix};
-use crate::state_machine::{Batch, CapturedState, Entry, Lend, StateMachine};
+use crate::state_machine::timers::Timers;
+use crate::state_machine::{
+    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, Entry, EntryStamp, Lend,
+    StateMachine,
+};
 use crate::types::{Index, StateDigest, Term};
 
 /// The number of the operation in front of each command.
@@ -33,6 +38,7 @@ pub(crate) struct Surroundings {
     /// Makes the next command panic.
     pub(crate) panics: Arc<AtomicBool>,
     pub(crate) reference: SharedReference,
+    pub(crate) file: File,
 }
 
 pub(crate) struct HostedMachine<M> {
@@ -42,6 +48,8 @@ pub(crate) struct HostedMachine<M> {
     /// Hash of all commands and replies.
     value: u64,
     applied: Index,
+    /// The snapshot that was restored last, until it is compared with the next one.
+    restored: Option<Vec<u8>>,
 }
 
 impl<M: StateMachine> HostedMachine<M> {
@@ -56,6 +64,7 @@ impl<M: StateMachine> HostedMachine<M> {
             surroundings,
             value: 0,
             applied: 0,
+            restored: None,
         }
     }
 
@@ -72,10 +81,29 @@ impl<M: StateMachine> HostedMachine<M> {
         }
     }
 
-    fn captured(&mut self) -> io::Result<Vec<u8>> {
+    /// The state on disk is that after this entry.
+    fn resume(&mut self, index: Index) {
+        self.value = self.surroundings.reference.lock().value_at(index);
+        if index > 0 {
+            self.check(format_args!("it has opened its state at index {index}"));
+        }
+    }
+
+    /// Takes the restored snapshot again: what is missing in one of the two methods would show much later.
+    fn check_restored(&mut self) -> io::Result<()> {
+        let Some(restored) = self.restored.take() else {
+            return Ok(());
+        };
         let mut bytes = Vec::new();
         self.machine.snapshot()?(&mut bytes)?;
-        Ok(bytes)
+        if bytes != restored {
+            let node = self.surroundings.node;
+            self.surroundings.reference.lock().report_as(
+                "a restored snapshot is the whole state",
+                format!("node {node} restores a snapshot, and the next one has other bytes"),
+            );
+        }
+        Ok(())
     }
 }
 
@@ -139,10 +167,33 @@ impl Lend for HostedBatch<'_, '_> {
     fn snapshot_here(&mut self) {
         self.batch.snapshot_here();
     }
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        self.batch.timers()
+    }
+}
+
+impl<M: StateMachine> DurableState for HostedMachine<M> {
+    fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>> {
+        let state = self.machine.durable().ok_or(io::ErrorKind::Unsupported)?;
+        let flush = state.save_checkpoint(checkpoint)?;
+        self.check_restored().map(|()| flush)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        let checkpoint = self
+            .machine
+            .durable()
+            .ok_or(io::ErrorKind::Unsupported)?
+            .load_checkpoint()?;
+        self.resume(checkpoint.as_ref().map_or(0, Checkpoint::index));
+        Ok(checkpoint)
+    }
 }
 
 impl<M: StateMachine> StateMachine for HostedMachine<M> {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        self.restored = None;
         let mut hosted = HostedBatch {
             batch,
             surroundings: &self.surroundings,
@@ -154,6 +205,19 @@ impl<M: StateMachine> StateMachine for HostedMachine<M> {
         hosted.finish_current();
         self.check(format_args!("index {}", self.applied));
         Ok(())
+    }
+
+    fn open(&mut self) -> io::Result<Index> {
+        self.machine.open().inspect(|index| self.resume(*index))
+    }
+
+    fn opened_entry(&self) -> Option<EntryStamp> {
+        self.machine.opened_entry()
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        self.machine.durable()?;
+        Some(self)
     }
 
     fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
@@ -168,7 +232,6 @@ impl<M: StateMachine> StateMachine for HostedMachine<M> {
         }))
     }
 
-    /// Restores the state, and takes the same snapshot again: what is missing in one of the two methods would show much later.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         let mut value = [0; 8];
         from.read_exact(&mut value)?;
@@ -177,12 +240,9 @@ impl<M: StateMachine> StateMachine for HostedMachine<M> {
         from.read_to_end(&mut state)?;
         self.machine.restore(&mut state.as_slice())?;
         self.check("a snapshot was restored");
-        if self.captured()? != state {
-            let node = self.surroundings.node;
-            self.surroundings.reference.lock().report_as(
-                "a restored snapshot is the whole state",
-                format!("node {node} restores a snapshot, and the next one has other bytes"),
-            );
+        self.restored = Some(state);
+        if self.machine.durable().is_none() {
+            self.check_restored()?; // Otherwise a checkpoint comes first.
         }
         self.surroundings.reference.lock().effect = Some(Effect {
             op: None,

@@ -4,3 +4,4 @@ pub(crate) mod hosted;
 pub(crate) mod model;
 pub(crate) mod recorder;
 pub(crate) mod reference;
+pub(crate) mod timers;

@@ -9,15 +9,21 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::session::{Answer, Request, Sessions};
+use crate::sim::file::File;
 use crate::sim::machine::hosted::Surroundings;
 use crate::sim::machine::model::{ModelMachine, op_of};
 use crate::sim::machine::reference::{
-    Applied, NO_REQUEST, SESSION_REQUEST, SharedReference, UNREADABLE,
+    Applied, NO_REQUEST, SESSION_REQUEST, SharedReference, TIMER, UNREADABLE,
 };
+use crate::sim::machine::timers::change_at;
 use crate::sim::plan::{SessionWorkload, Workload};
 use crate::sim::rng::{digest, mix};
 use crate::state_machine::Lend;
-use crate::state_machine::{Batch, CapturedState, Entry, EntryStamp, StateMachine};
+use crate::state_machine::timers::Timers;
+use crate::state_machine::{
+    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, Entry, EntryStamp, Kind,
+    StateMachine,
+};
 use crate::types::{Index, StateDigest, Term};
 
 /// One node's state machine, for one process.
@@ -26,21 +32,28 @@ pub(crate) struct RecordingMachine {
     machine: Box<dyn StateMachine>,
     /// The state machine's own disk, if it has one.
     disk: Option<MachineDisk>,
+    /// It saves its state there only with checkpoints.
+    has_checkpoints: bool,
 }
 
 /// The disk of a state machine. What is saved there is durable at once and survives every crash.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MachineDisk(Arc<Mutex<Option<Saved>>>);
+pub(crate) struct MachineDisk {
+    saved: Arc<Mutex<Option<Saved>>>,
+    /// What an embedder's state machine has instead.
+    pub(crate) file: File,
+}
 
 #[derive(Clone, Debug)]
 struct Saved {
     applied: Index,
     state: Vec<u8>,
+    checkpoint: Option<Checkpoint>,
 }
 
 impl MachineDisk {
     fn lock(&self) -> MutexGuard<'_, Option<Saved>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.saved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The last entry in the saved state.
@@ -55,6 +68,8 @@ struct Recorder {
     leads: Option<Term>,
     reference: SharedReference,
     has_sessions: bool,
+    /// It sets timers, of which the wrapped machine learns nothing.
+    has_timers: bool,
     value: u64,
     applied: Index,
     /// The last entry of the snapshot that was restored.
@@ -78,6 +93,7 @@ impl RecordingMachine {
                 node,
                 panics,
                 reference: reference.clone(),
+                file: disk.file.clone(),
             }),
             (None, None) => Box::new(model(panics)),
             (None, Some(sessions)) => Box::new(Sessions::new(
@@ -91,12 +107,14 @@ impl RecordingMachine {
                 leads: None,
                 reference,
                 has_sessions,
+                has_timers: workload.has_timers,
                 value: 0,
                 applied: 0,
                 restored: 0,
             },
             machine,
-            disk: workload.own_disk.then(|| disk.clone()),
+            disk: (workload.own_disk || workload.has_checkpoints).then(|| disk.clone()),
+            has_checkpoints: workload.has_checkpoints,
         }
     }
 
@@ -106,16 +124,26 @@ impl RecordingMachine {
         let Some(disk) = &self.disk else {
             return Ok(());
         };
-        if !mix(applied).is_multiple_of(4) {
+        if !self.has_checkpoints && !mix(applied).is_multiple_of(4) {
             let mut state = Vec::new();
             self.machine.snapshot()?(&mut state)?;
-            *disk.lock() = Some(Saved { applied, state });
+            *disk.lock() = Some(Saved {
+                applied,
+                state,
+                checkpoint: None,
+            });
         }
         Ok(())
     }
 }
 
 impl Recorder {
+    /// An embedder's state machine continues after this entry.
+    fn resume(&mut self, index: Index) {
+        let reference = self.reference.lock();
+        (self.applied, self.value) = (reference.last_applied(index), reference.value_at(index));
+    }
+
     /// The request that a command belongs to, and the operation that the session table may have an answer for.
     fn identify(&self, command: &[u8]) -> (Option<u64>, Option<u64>) {
         if !self.has_sessions {
@@ -169,7 +197,7 @@ impl Recorder {
         let answer = if is_everywhere { digest(reply) } else { 0 };
         match (applied_op, current.repeats) {
             (Some(op), repeats) if op == repeats.unwrap_or(current.op) => {}
-            (None, None) if current.op == SESSION_REQUEST => {}
+            (None, None) if current.op == SESSION_REQUEST || current.op == TIMER => {}
             (None, Some(op)) => {
                 if let Answer::Applied(_) = Answer::decode(reply) {
                     let mut reference = self.reference.lock();
@@ -200,6 +228,7 @@ impl Recorder {
 }
 
 /// The entry that the wrapped machine is applying.
+#[derive(Clone, Copy)]
 struct CurrentEntry {
     index: Index,
     term: Term,
@@ -225,10 +254,23 @@ impl RecordingBatch<'_, '_> {
             self.recorder.finish_current(current, reply);
         }
     }
-}
 
-impl Lend for RecordingBatch<'_, '_> {
-    fn advance(&mut self) -> bool {
+    fn change_timer(&mut self, index: Index, time_us: u64) {
+        let Some((key, delay_us)) = change_at(index) else {
+            return;
+        };
+        let due_us = delay_us.map(|delay_us| time_us + delay_us);
+        match due_us {
+            Some(due_us) => self.batch.set_timer(key, due_us).expect("it is due soon"),
+            None => _ = self.batch.cancel_timer(key),
+        }
+        let mut reference = self.recorder.reference.lock();
+        reference.has_timers = true;
+        reference.timers.record(index, key, due_us);
+    }
+
+    /// Takes the next entry, also one of the recorder's own timers.
+    fn advance_to_any(&mut self) -> bool {
         self.finish_current();
         if !self.batch.advance() {
             return false;
@@ -243,13 +285,39 @@ impl Lend for RecordingBatch<'_, '_> {
             index: entry.index,
             term: entry.term,
             time_us: entry.time_us,
-            op: op.unwrap_or(UNREADABLE),
+            op: entry.timer.map(|_| TIMER).or(op).unwrap_or(UNREADABLE),
             repeats,
-            digest: digest(entry.command),
+            digest: entry.timer.unwrap_or_else(|| digest(entry.command)),
         });
         // Drops the effect of a command that panicked.
         self.recorder.reference.lock().effect = None;
         true
+    }
+}
+
+impl Lend for RecordingBatch<'_, '_> {
+    fn advance(&mut self) -> bool {
+        while self.advance_to_any() {
+            let Some(CurrentEntry {
+                index,
+                time_us,
+                op,
+                digest,
+                ..
+            }) = self.current.filter(|_| self.recorder.has_timers)
+            else {
+                return true;
+            };
+            if op != TIMER {
+                self.change_timer(index, time_us);
+                return true;
+            }
+            self.recorder
+                .reference
+                .lock()
+                .check_timer(index, digest, time_us);
+        }
+        false
     }
 
     fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
@@ -258,6 +326,15 @@ impl Lend for RecordingBatch<'_, '_> {
 
     fn snapshot_here(&mut self) {
         self.batch.snapshot_here();
+    }
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        self.recorder.reference.lock().has_timers = true;
+        self.batch.timers()
+    }
+
+    fn skip_current(&mut self) {
+        self.batch.skip_current();
     }
 }
 
@@ -270,6 +347,51 @@ fn filler(applied: Index) -> (u64, [u8; 8]) {
     };
     let count = mix(applied) % longest / 8;
     (count, mix(!applied).to_le_bytes())
+}
+
+impl DurableState for RecordingMachine {
+    /// Half of the checkpoints become durable later.
+    fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>> {
+        let Some(disk) = self.disk.clone() else {
+            return self
+                .machine
+                .durable()
+                .expect("an embedder's")
+                .save_checkpoint(checkpoint);
+        };
+        let (applied, mut state) = (self.recorder.applied, Vec::new());
+        self.machine.snapshot()?(&mut state)?;
+        let checkpoint = Some(Checkpoint::from_bytes(&checkpoint.to_bytes())?);
+        let flush = move || {
+            *disk.lock() = Some(Saved {
+                applied,
+                state,
+                checkpoint,
+            });
+            Ok(())
+        };
+        match mix(applied) % 2 {
+            0 => flush().map(|()| None),
+            _ => Ok(Some(Box::new(flush))),
+        }
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        if let Some(disk) = &self.disk {
+            return Ok(disk
+                .lock()
+                .as_ref()
+                .and_then(|saved| saved.checkpoint.clone()));
+        }
+        let checkpoint = self
+            .machine
+            .durable()
+            .expect("an embedder's")
+            .load_checkpoint()?;
+        self.recorder
+            .resume(checkpoint.as_ref().map_or(0, Checkpoint::index));
+        Ok(checkpoint)
+    }
 }
 
 impl StateMachine for RecordingMachine {
@@ -286,7 +408,9 @@ impl StateMachine for RecordingMachine {
 
     fn open(&mut self) -> io::Result<Index> {
         let Some(saved) = self.disk.as_ref().and_then(|disk| disk.lock().clone()) else {
-            return Ok(0);
+            let own = self.machine.open()?;
+            self.recorder.resume(own);
+            return Ok(own);
         };
         self.machine.restore(&mut saved.state.as_slice())?;
         let value = self.recorder.reference.lock().effect.take();
@@ -297,9 +421,20 @@ impl StateMachine for RecordingMachine {
 
     /// Half of the nodes tell only the index.
     fn opened_entry(&self) -> Option<EntryStamp> {
+        if self.disk.is_none() {
+            return self.machine.opened_entry();
+        }
         let Recorder { node, applied, .. } = self.recorder;
         let Applied { term, time_us, .. } = *self.recorder.reference.lock().entry(applied)?;
         (node % 2 == 1).then_some(EntryStamp { term, time_us })
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        (self.has_checkpoints || self.machine.durable().is_some()).then_some(self)
+    }
+
+    fn kind(&self) -> Kind {
+        self.machine.kind()
     }
 
     fn settings(&self) -> Vec<Vec<u8>> {

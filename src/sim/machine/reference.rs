@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::sim::invariants::Violation;
+use crate::sim::machine::timers::TimerHistory;
 use crate::sim::rng::mix;
 use crate::state_machine::Entry;
 use crate::types::{Index, NodeId, Term};
@@ -20,6 +21,9 @@ const SKIPPED: u64 = u64::MAX - 1;
 pub(crate) const SESSION_REQUEST: u64 = u64::MAX - 2;
 /// Stands for a command that no client can have sent.
 pub(crate) const UNREADABLE: u64 = u64::MAX - 3;
+
+/// Stands for a timer that has fired. The digest of its entry is the key.
+pub(crate) const TIMER: u64 = u64::MAX - 4;
 
 /// An applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +78,10 @@ pub(crate) struct ReferenceHistory {
     /// Entries that state machines shall not get (queries sent through the log, and members), and those that they did not get.
     to_skip: u64,
     skipped: u64,
+    /// Timers are in use. State machines do not get the entry of one that was moved or cancelled meanwhile.
+    pub(crate) has_timers: bool,
+    pub(crate) timers: TimerHistory,
+    pub(crate) timers_fired: u64,
     /// Entries that were committed by a reset of the members. Clients may have been told that they never would be.
     rescued: Range<Index>,
     /// The commands of an embedder's clients, as the first node has applied them.
@@ -88,6 +96,7 @@ pub(crate) struct KeptCommand {
     pub(crate) index: Index,
     pub(crate) origin: NodeId,
     pub(crate) command: Vec<u8>,
+    pub(crate) timer: Option<u64>,
 }
 
 impl ReferenceHistory {
@@ -109,6 +118,7 @@ impl ReferenceHistory {
         }
         self.check_snapshot.split_off(&(kept + 1));
         self.session_ends.retain(|_, at| *at <= kept);
+        self.timers.truncate(kept);
         self.rescued = kept + 1..last;
     }
 
@@ -125,6 +135,25 @@ impl ReferenceHistory {
     pub(crate) fn value_at(&self, index: Index) -> u64 {
         let entry = self.entry(index.min(self.last()));
         entry.map_or(0, |entry| entry.value)
+    }
+
+    /// The last entry up to `index` that state machines have got.
+    pub(crate) fn last_applied(&self, index: Index) -> Index {
+        let is_applied =
+            |index: &Index| self.entry(*index).is_some_and(|entry| entry.op != SKIPPED);
+        (1..=index.min(self.last())).rfind(is_applied).unwrap_or(0)
+    }
+
+    /// A timer of the simulator's own state machine fires.
+    pub(crate) fn check_timer(&mut self, index: Index, key: u64, time_us: u64) {
+        let due_us = self.timers.due_before(index, key);
+        if due_us.is_none_or(|due_us| due_us > time_us) {
+            let facts = format!(
+                "timer {key} fires in entry {index} at {time_us}, and is due at {due_us:?}"
+            );
+            self.report_as("timers fire once, and not early", facts);
+        }
+        self.timers.record(index, key, None);
     }
 
     /// The value of a register after `index`.
@@ -210,7 +239,7 @@ impl ReferenceHistory {
             return;
         }
         self.skipped += 1;
-        if index != self.last() + 1 || self.skipped > self.to_skip {
+        if index != self.last() + 1 || self.skipped > self.to_skip && !self.has_timers {
             let (last, to_skip) = (self.last(), self.to_skip);
             self.report(format!(
                 "node {node} skips {index}; the last entry applied by any node is {last}, and {to_skip} entries are not for state machines"
@@ -270,6 +299,7 @@ impl ReferenceHistory {
                 index: entry.index,
                 origin: entry.origin,
                 command: entry.command.to_vec(),
+                timer: entry.timer,
             });
         }
     }
@@ -310,6 +340,7 @@ impl ReferenceHistory {
         }
         match entry.op {
             NO_REQUEST => {}
+            TIMER => self.timers_fired += 1,
             SESSION_REQUEST => {
                 self.session_requests_applied += 1;
                 if self.session_requests_applied > self.session_requests_sent {

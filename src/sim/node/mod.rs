@@ -16,6 +16,7 @@ use crate::error::{Fault, RequestError, StartError};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
 use crate::node::Node;
+use crate::node::subscription::Subscription;
 use crate::request::completion_queue::CompletionQueue;
 use crate::request::own_thread::HostNumber;
 use crate::request::token::Reply;
@@ -80,6 +81,7 @@ pub(crate) struct Process {
     pub(crate) chosen: Chosen,
     pub(crate) events: Subscriber,
     pub(crate) rest: SeenRest,
+    pub(crate) subscription: Option<Subscription>,
 }
 
 /// Why a process did not start.
@@ -165,6 +167,7 @@ impl Process {
                 beginning,
                 state,
                 machine,
+                budgets: config.host.budgets(),
                 clock: Clock::Simulated(clock.clone()),
                 rejected: Arc::default(),
                 nonce,
@@ -181,6 +184,7 @@ impl Process {
         let process = Self {
             events: Subscriber::new(stages.consensus.core()),
             rest: SeenRest::default(),
+            subscription: None,
             stages,
             background,
             node,
@@ -222,6 +226,9 @@ impl Process {
             Task::Transfer => self.background.transfer.poll(now_us),
             Task::TimeLimits => self.background.limits.poll(now_us),
         };
+        if let Some(fault) = self.shared.fault().filter(|_| task == Task::Background) {
+            return Err(fault);
+        }
         if work == 0 && self.shared.is_resting() && !self.has_work() {
             self.stages.release_memory();
             self.background.transfer.release_memory();
@@ -321,6 +328,8 @@ pub(crate) struct SimNode {
     pub(crate) process: Option<Process>,
     /// The disk of its state machine, which survives restarts too.
     pub(crate) machine_disk: MachineDisk,
+    /// See `StartOptions::generation`.
+    pub(crate) generation: u16,
     /// Number of starts so far.
     pub(crate) starts: u64,
     pub(crate) model: LogModel,

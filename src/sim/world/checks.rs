@@ -34,13 +34,18 @@ impl World<'_> {
             Task::Background if work > 0 => self.check_repaired(at),
             Task::Consensus if work > 0 => {
                 self.follow_reset(at)?;
+                self.check_generations(at)?;
                 self.check_known_peers(at)?;
                 self.check_leadership(at, before)?;
                 self.check_events(at)?;
             }
             Task::Transfer if work > 0 => self.note_known_peers(at),
             Task::Send if work > 0 => self.check_promises(at)?,
-            Task::Apply | Task::Reply if work > 0 => self.check_reference(at.group)?,
+            Task::Apply if work > 0 => {
+                self.check_reference(at.group)?;
+                self.follow_subscription(at)?;
+            }
+            Task::Reply if work > 0 => self.check_reference(at.group)?,
             _ => {}
         }
         if task == Task::Consensus {

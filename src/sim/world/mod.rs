@@ -8,6 +8,7 @@
 //! work, time stands still, except for the small cost of some polls.
 
 mod checks;
+mod embedding;
 mod faults;
 mod liveness;
 mod members;
@@ -78,8 +79,9 @@ impl<'a> World<'a> {
         let groups = options.groups.map(|groups| groups.clamp(1, MAX_GROUPS));
         let mut rng = Rng::new(options.seed);
         let mut plan = RunPlan::draw(&mut rng.fork(), groups, options.operator);
-        if let Some(service) = &options.hosted {
-            plan.host(service);
+        match &options.hosted {
+            Some(service) => plan.host(service),
+            None => plan.draw_embedding(&mut Rng::new(!options.seed)),
         }
         Self::of(plan, &mut rng, listener)
     }

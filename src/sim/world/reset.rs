@@ -30,7 +30,8 @@ impl World<'_> {
         let state = &self.groups[group];
         let is_possible = state.workload.sessions.is_none()
             && state.workload.hosted.is_none()
-            && !state.workload.own_disk;
+            && !state.workload.own_disk
+            && !state.workload.has_checkpoints;
         let members = state.members.committed(&state.leadership).1;
         let (all, voters) = (members.members(), members.voters.len());
         let mut left: Vec<Place> = all.map(|id| Place::of(group, id)).collect();
@@ -274,6 +275,9 @@ impl World<'_> {
             Task::FinishFlush | Task::Flush => self.schedule_flush(at),
             Task::Send => self.network.state().sent_promises.clear(),
             _ => {}
+        }
+        if self.plan.deletes_group {
+            return Ok(()); // Late frames of its former leader may still arrive. `check_generations` looks at the other side.
         }
         let node = &mut self.nodes[at];
         let known = node.known_leader();

@@ -142,7 +142,7 @@ impl World<'_> {
         };
         Process::start(ProcessConfig {
             config: &node.config,
-            options: StartOptions::new(),
+            options: StartOptions::new().generation(node.generation),
             cluster: disk::CLUSTER,
             created_us: 0,
             rings: self.plan.rings,
@@ -496,6 +496,8 @@ impl World<'_> {
     fn remove_process(&mut self, at: Place, how: ProcessEnd, restart_us: u64) {
         self.operator_loses_node(at);
         let node = &mut self.nodes[at];
+        let power_cut = matches!(how, ProcessEnd::PowerCut(_)).then_some(self.steps);
+        node.machine_disk.file = node.machine_disk.file.after_end(power_cut);
         if let Some(process) = node.process.take() {
             if node.damaged == Some(Damage::CorruptInUse) {
                 node.damaged = Some(Damage::Corrupt); // The next start has to find the corrupt record.
@@ -590,6 +592,7 @@ impl SimNode {
             disk,
             machine_disk: MachineDisk::default(),
             process: None,
+            generation: 0,
             starts: 0,
             model: LogModel::default(),
             last_durable: None,

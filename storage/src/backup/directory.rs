@@ -182,6 +182,7 @@ fn write_records(
             membership: membership.unwrap_or_default(),
             machine: found.identity.machine,
         },
+        payload: Default::default(),
     };
     let mut part = PartWriter::new(to, &header).map_err(not_written)?;
     let (mut next, mut failed) = (first, None);

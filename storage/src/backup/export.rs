@@ -22,12 +22,12 @@ impl fmt::Debug for SnapshotExport {
 }
 
 impl SnapshotExport {
-    /// The newest snapshot; `None` if there is none.
+    /// The newest snapshot that has the state; `None` if there is none.
     ///
     /// # Errors
     /// Its header is damaged, or the disk failed.
     pub fn newest<D: Dir>(snapshots: &Snapshots<D>) -> Result<Option<Self>, StorageError> {
-        let Some(id) = snapshots.newest() else {
+        let Some(id) = snapshots.newest_with_state() else {
             return Ok(None);
         };
         let from = Box::new(Bytes {

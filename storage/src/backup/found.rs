@@ -125,7 +125,7 @@ fn copy_state(
         membership: members.clone(),
         ..part.header().meta.clone()
     };
-    let mut file = log.snapshots().create(&meta)?;
+    let mut file = log.snapshots().create_with(&meta, part.header().payload)?;
     let mut bytes = vec![0; part.header().chunk_bytes as usize];
     loop {
         let taken = part.read_payload(&mut bytes)?;

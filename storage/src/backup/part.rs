@@ -92,6 +92,10 @@ impl<R: Read> PartReader<R> {
             return Err(bad("the file is truncated"));
         }
         let header = Header::decode(&piece, path)?.map_err(|why| bad(why.0))?;
+        if !header.payload.has_state() {
+            let detail = "it only marks a checkpoint, and the state is in the state machine's own files: back up a running node";
+            return Err(StorageError::backup(path, detail));
+        }
         let crc = header_crc(&piece);
         Ok(Some(Self {
             from,

@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
+use crate::files::generation::Generation;
 use crate::files::identity::{IDENTITY_NAME, IdentityFile, has_changed_cluster};
 use crate::files::old_identity::OldIdentity;
 use crate::files::small_file::{self, COPY_LEN, Copies};
@@ -26,6 +27,8 @@ use crate::record::{u16_at, u64_at};
 pub(crate) const HOST_NAME: &str = "host";
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr host\n");
+/// The extension of the folder of a group that is being deleted.
+const DELETED: &str = "deleted";
 const NAME_AT: usize = 32;
 /// The longest name of a cluster, in bytes.
 const MAX_NAME: usize = 64;
@@ -189,6 +192,7 @@ impl HostDirectory {
         disk.create_folder("").doing("create the folder", &root)?;
         let lock = lock(&disk)?;
         journal::replay(&disk)?;
+        finish_deletions(&root)?;
         let mut groups = groups_in(&root).doing("list", &root)?;
         // Until the migration of a group is committed, a start with the wrong options must leave nothing that binds the next one.
         let is_old = host.owns_only_old_groups(&disk, &groups)?;
@@ -242,9 +246,78 @@ impl HostDirectory {
         groups_in(&self.root).doing("list", &self.root)
     }
 
+    /// The generation of a group, whether or not it has a directory.
+    ///
+    /// # Errors
+    /// The file that records it is damaged, or cannot be read.
+    pub fn generation(&self, group: u32) -> Result<Generation, StorageError> {
+        Generation::read(&Disk::new(&self.root), &generation_name(group))
+    }
+
+    /// Records the generation of a group. Durable when it returns.
+    ///
+    /// # Errors
+    /// The disk failed or is full.
+    pub fn set_generation(&self, group: u32, generation: Generation) -> Result<(), StorageError> {
+        generation.write(&Disk::new(&self.root), &generation_name(group))
+    }
+
+    /// Deletes the directory of a group, which the journal has no entries of. A stop at any step leaves the whole group, or nothing that
+    /// opens: the directory gets another name first, and the next start removes what is left of it.
+    ///
+    /// # Errors
+    /// [`StorageError::Locked`] if its log is open; or the disk failed.
+    pub fn delete_group(&self, group: u32) -> Result<(), StorageError> {
+        let path = self.group_path(group);
+        let _lock = lock(&Disk::new(&path))?;
+        let mut generation = self.generation(group)?;
+        generation.was_deleted = true;
+        self.set_generation(group, generation)?;
+        let deleted = path.with_extension(DELETED);
+        remove_folder(&deleted)?;
+        std::fs::rename(&path, &deleted).doing("rename", &path)?;
+        let flushed = Disk::new(&self.root).sync_dir("");
+        flushed.doing("flush the directory", &self.root)?;
+        remove_folder(&deleted)
+    }
+
     /// The directory of a group, whether or not it exists.
     pub fn group_path(&self, group: u32) -> PathBuf {
         self.root.join(group_name(group))
+    }
+}
+
+fn generation_name(group: u32) -> String {
+    format!("{}.generation", group_name(group))
+}
+
+/// Removes what interrupted deletions of groups have left.
+fn finish_deletions(root: &Path) -> Result<(), StorageError> {
+    for entry in std::fs::read_dir(root).doing("list", root)? {
+        let path = entry.doing("list", root)?.path();
+        let stem = path.file_stem().and_then(|stem| stem.to_str());
+        if path.extension() == Some(DELETED.as_ref()) && stem.and_then(group_of).is_some() {
+            remove_folder(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a folder with its content, if it exists. Of a link to one, it also removes the content.
+fn remove_folder(path: &Path) -> Result<(), StorageError> {
+    let remove = || {
+        for entry in std::fs::read_dir(path)? {
+            let entry = entry?;
+            match entry.file_type()?.is_dir() {
+                true => std::fs::remove_dir_all(entry.path())?,
+                false => std::fs::remove_file(entry.path())?,
+            }
+        }
+        std::fs::remove_dir_all(path)
+    };
+    match remove() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.doing("remove", path),
     }
 }
 
@@ -264,6 +337,12 @@ pub(crate) fn group_name(group: u32) -> String {
     format!("group-{group}")
 }
 
+/// The group whose folder has this name. `group-07` is not a name that we give.
+fn group_of(name: &str) -> Option<u32> {
+    let number = name.strip_prefix("group-")?.parse().ok();
+    number.filter(|group| group_name(*group) == name)
+}
+
 /// The groups that have a directory in the directory of a process, ordered by number.
 ///
 /// # Errors
@@ -273,9 +352,7 @@ pub fn groups_in(path: &Path) -> io::Result<Vec<u32>> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name().into_string().unwrap_or_default();
-        let number = name.strip_prefix("group-").and_then(|n| n.parse().ok());
-        // `group-07` is not a name that we give.
-        if let Some(group) = number.filter(|group| group_name(*group) == name)
+        if let Some(group) = group_of(&name)
             && entry.path().is_dir()
         {
             groups.push(group);
@@ -339,6 +416,33 @@ mod tests {
             matches!(refused, Err(StorageError::Foreign { .. })),
             "{refused:?}"
         );
+    }
+
+    #[test]
+    fn a_stop_during_a_deletion_leaves_the_whole_group_or_nothing() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let open = || HostDirectory::open(Disk::new(dir.path()), &host(), true).expect("it opens");
+        let directory = open();
+        for group in [1, 2, 3] {
+            std::fs::create_dir_all(directory.group_path(group).join("log")).expect("created");
+        }
+        let in_use = lock(&Disk::new(directory.group_path(1))).expect("free");
+        let refused = directory.delete_group(1).expect_err("in use");
+        assert!(matches!(refused, StorageError::Locked { .. }), "{refused}");
+        assert_eq!(
+            directory.generation(1).expect("read"),
+            Generation::default()
+        );
+        drop(in_use);
+        directory.delete_group(2).expect("deleted");
+        assert!(directory.generation(2).expect("read").was_deleted);
+        let renamed = directory.group_path(3).with_extension(DELETED);
+        std::fs::rename(directory.group_path(3), &renamed).expect("renamed");
+        let other = dir.path().join("notes.deleted");
+        std::fs::create_dir(&other).expect("created");
+        drop(directory);
+        assert_eq!(open().groups().expect("listed"), [1]);
+        assert!(!renamed.exists() && other.exists());
     }
 
     #[test]

@@ -11,12 +11,15 @@
 //! | `heal` | `heal` | durable data that was lost and is not refetched yet |
 //! | `excluded` | `exclusion` | why the node takes no part |
 //! | `settings` | `settings` | what the state machine was configured with |
+//! | `skipped` | `skipped` | the entries that the state machine did not get, for subscribers |
+//! | `group-N.generation` | `generation` | beside `host`: how often the number of a group was used before |
 //!
 //! `small_file` has what they share: header, checksum, version, atomic replacement. `machine_format` is also in snapshots.
 //! `patch` repairs bytes of any file in place.
 
 pub(crate) mod exclusion;
 pub(crate) mod founders;
+pub(crate) mod generation;
 pub(crate) mod heal;
 pub(crate) mod host;
 pub(crate) mod identity;
@@ -27,5 +30,6 @@ pub(crate) mod old_identity;
 pub(crate) mod origin;
 pub(crate) mod patch;
 pub(crate) mod settings;
+pub(crate) mod skipped;
 pub(crate) mod small_file;
 pub(crate) mod start_list;

@@ -140,6 +140,11 @@ impl Reader {
         self.published.written.load(Ordering::Acquire)
     }
 
+    /// A handle that measures the same log.
+    pub fn extent(&self) -> Extent {
+        Extent::new(self.published.clone())
+    }
+
     /// Number of truncations begun. If it is the same before and after reading, the bytes were not overwritten in
     /// between.
     pub(crate) fn truncations(&self) -> u64 {

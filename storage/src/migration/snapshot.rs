@@ -72,6 +72,7 @@ pub(super) fn convert<D: Dir>(
             membership: founding.clone(),
             machine: identity.machine,
         },
+        payload: Default::default(),
     };
     // The name of a snapshot has its digest, which is known at the end.
     let unnamed = converted(name);

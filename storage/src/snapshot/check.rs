@@ -12,7 +12,7 @@ use crate::record::u32_at;
 use crate::snapshot::format::{
     CHUNK_HEAD_LEN, FOOTER_LEN, Footer, HEAD_LEN, Header, chunk_crc, digest, header_crc,
 };
-use crate::snapshot::id::{SnapshotId, SnapshotMeta};
+use crate::snapshot::id::{SnapshotId, SnapshotMeta, SnapshotPayload};
 
 /// The cluster and group that a snapshot must belong to.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +40,7 @@ pub(super) struct Checker {
 #[derive(Debug)]
 struct Known {
     meta: SnapshotMeta,
+    payload: SnapshotPayload,
     chunk_bytes: u32,
     len: u64,
     crc: u32,
@@ -79,6 +80,11 @@ impl Checker {
     /// The metadata; `None` before the header is verified.
     pub(super) fn meta(&self) -> Option<&SnapshotMeta> {
         self.header.as_ref().map(|header| &header.meta)
+    }
+
+    /// `None` before the header is verified.
+    pub(super) fn payload(&self) -> Option<SnapshotPayload> {
+        self.header.as_ref().map(|header| header.payload)
     }
 
     /// Payload length of the whole file, in bytes; `None` before the header is verified.
@@ -165,6 +171,7 @@ impl Checker {
         self.digest = digest(0, crc);
         self.header = Some(Known {
             meta: header.meta,
+            payload: header.payload,
             chunk_bytes: header.chunk_bytes,
             len,
             crc,

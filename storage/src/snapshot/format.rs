@@ -5,9 +5,9 @@
 //!  ├ header ┼ chunk ┼ chunk ┼ … ┼ last chunk, may be shorter ┼ footer ┤
 //!
 //!  header, zeros up to a multiple of 512
-//!  0       8        12    14    16        24      28           32      40     48        56     58        60  64
-//!  ├ magic ┼ crc32c ┼ ver ┼ len ┼ cluster ┼ group ┼ chunk size ┼ index ┼ term ┼ time_us ┼ kind ┼ version ┼ name ┼ membership,
-//!                                                                                                               len bytes
+//!  0       8        12    14    16        24      28           32      40     48        56     58        60     62        64
+//!  ├ magic ┼ crc32c ┼ ver ┼ len ┼ cluster ┼ group ┼ chunk size ┼ index ┼ term ┼ time_us ┼ kind ┼ version ┼ name ┼ payload ┼ membership,
+//!                                                                                                                         len bytes
 //!
 //!  chunk                      footer
 //!  0        4        8        0       8        12       16            24              32
@@ -25,7 +25,7 @@ use crate::files::machine_format::{MachineFormat, ServiceName};
 use crate::files::small_file;
 use crate::membership::{self, Membership};
 use crate::record::{u16_at, u32_at, u64_at};
-use crate::snapshot::id::SnapshotMeta;
+use crate::snapshot::id::{SnapshotMeta, SnapshotPayload};
 
 /// Length of the header before the membership, in bytes.
 pub(crate) const HEAD_LEN: usize = 64;
@@ -36,7 +36,9 @@ const BLOCK: usize = 512;
 /// The allowed payload lengths of a chunk, in bytes.
 pub(crate) const CHUNK_SIZES: RangeInclusive<u32> = 256..=1 << 20;
 
-const VERSION: u16 = 1;
+/// The version of a snapshot that has only the state. Earlier releases read no other.
+const PLAIN_VERSION: u16 = 1;
+const VERSION: u16 = 2;
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"rr snap\n");
 /// In a backup: a snapshot after which a part with records follows.
 pub(crate) const BASE_MAGIC: u64 = u64::from_le_bytes(*b"rr base\n");
@@ -52,6 +54,7 @@ pub(crate) struct Header {
     /// Payload length of every chunk but the last, in bytes.
     pub(crate) chunk_bytes: u32,
     pub(crate) meta: SnapshotMeta,
+    pub(crate) payload: SnapshotPayload,
 }
 
 /// Why the file does not begin with a header.
@@ -87,10 +90,15 @@ impl Header {
         out[56..58].copy_from_slice(&machine.kind.to_le_bytes());
         out[58..60].copy_from_slice(&machine.version.to_le_bytes());
         out[60..62].copy_from_slice(&(service.len() as u16).to_le_bytes());
+        out[62..64].copy_from_slice(&(self.payload as u16).to_le_bytes());
         let (members, rest) = out[HEAD_LEN..].split_at_mut(membership.len());
         members.copy_from_slice(&membership);
         rest[..service.len()].copy_from_slice(service);
-        small_file::write_header(&mut out, magic, VERSION);
+        let version = match self.payload {
+            SnapshotPayload::State => PLAIN_VERSION,
+            _ => VERSION,
+        };
+        small_file::write_header(&mut out, magic, version);
         out
     }
 
@@ -120,7 +128,12 @@ impl Header {
         if crc32c::crc32c(&bytes[12..]) != header_crc(bytes) {
             return Ok(Err(NoHeader("the checksum of the header does not match")));
         }
-        small_file::check_version(bytes, VERSION, path)?;
+        if small_file::version(bytes) != PLAIN_VERSION {
+            small_file::check_version(bytes, VERSION, path)?;
+        }
+        let Some(payload) = SnapshotPayload::from_number(u16_at(bytes, 62)) else {
+            return Ok(Err(NoHeader("the header names an unknown payload")));
+        };
         let membership = Membership::read(&bytes[HEAD_LEN..], u16_at(bytes, 14).into())
             .map_err(|error| StorageError::membership(path, error))?;
         let service_at = HEAD_LEN + usize::from(u16_at(bytes, 14));
@@ -141,6 +154,7 @@ impl Header {
             group_id: u32_at(bytes, 24),
             chunk_bytes: u32_at(bytes, 28),
             meta,
+            payload,
         };
         if !CHUNK_SIZES.contains(&header.chunk_bytes) {
             return Ok(Err(NoHeader("the header has an impossible chunk size")));
@@ -234,6 +248,7 @@ mod tests {
                     group_id: 2,
                     chunk_bytes: 512,
                     meta,
+                    payload: SnapshotPayload::from_number(address_len as u16 % 3).expect("known"),
                 };
                 let bytes = header.encode();
                 let len = Header::len(bytes.first_chunk().expect("long enough"));

@@ -32,6 +32,31 @@ pub struct SnapshotMeta {
     pub machine: MachineFormat,
 }
 
+/// What a snapshot has besides its metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SnapshotPayload {
+    /// The state.
+    #[default]
+    State = 0,
+    /// The pending timers, and then the state.
+    TimersAndState = 1,
+    /// Nothing: the snapshot marks a checkpoint, which the state machine has made durable in its own files.
+    Checkpoint = 2,
+}
+
+impl SnapshotPayload {
+    pub(crate) fn from_number(number: u16) -> Option<Self> {
+        let all = [Self::State, Self::TimersAndState, Self::Checkpoint];
+        all.into_iter().find(|one| *one as u16 == number)
+    }
+
+    /// Whether a state can be restored from it.
+    pub fn has_state(self) -> bool {
+        self != Self::Checkpoint
+    }
+}
+
 /// Identifies the content of a snapshot: files with the same id have the same bytes. Ordered by index first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId {

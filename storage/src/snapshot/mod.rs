@@ -30,7 +30,7 @@ mod store;
 mod write;
 
 pub use examine::{Examined, examine};
-pub use id::{SnapshotId, SnapshotMeta};
+pub use id::{SnapshotId, SnapshotMeta, SnapshotPayload};
 pub use read::{SnapshotReader, SnapshotSource};
 pub use receive::Incoming;
 pub use reclaim::Reclaim;

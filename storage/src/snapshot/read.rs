@@ -10,7 +10,7 @@ use crate::medium::{Dir, File};
 use crate::snapshot::blocks::BlockReader;
 use crate::snapshot::check::{Checker, Piece};
 use crate::snapshot::folder::Folder;
-use crate::snapshot::id::{SnapshotId, SnapshotMeta};
+use crate::snapshot::id::{SnapshotId, SnapshotMeta, SnapshotPayload};
 
 /// Reads the state in a snapshot. Each chunk is verified before its bytes are returned, and the end of the state is
 /// reported only after the footer is verified.
@@ -47,6 +47,11 @@ impl<D: Dir> SnapshotReader<D> {
     /// The metadata of the snapshot.
     pub fn meta(&self) -> &SnapshotMeta {
         self.checker.meta().expect("`open` has read the header")
+    }
+
+    /// What the snapshot has besides its metadata.
+    pub fn payload(&self) -> SnapshotPayload {
+        self.checker.payload().expect("`open` has read the header")
     }
 
     /// Length of the state, in bytes.

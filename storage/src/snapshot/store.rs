@@ -8,15 +8,19 @@ use std::sync::{Arc, Mutex};
 
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
+use crate::files::skipped::SkippedFile;
 use crate::medium::{Dir, File};
 use crate::options::Options;
 use crate::snapshot::blocks::{BlockReader, IoMode};
 use crate::snapshot::folder::{Folder, Inventory};
-use crate::snapshot::id::{BAD, FOLDER, PARTIAL, SnapshotId, SnapshotMeta, WHOLE};
+use crate::snapshot::id::{BAD, FOLDER, PARTIAL, SnapshotId, SnapshotMeta, SnapshotPayload, WHOLE};
 use crate::snapshot::read::{SnapshotReader, SnapshotSource};
 use crate::snapshot::receive::Incoming;
 use crate::snapshot::reclaim::Reclaim;
 use crate::snapshot::write::SnapshotFile;
+
+/// No snapshot without a payload is longer, in bytes.
+const LONGEST_MARK: u64 = crate::membership::MAX_BYTES as u64 + 1024;
 
 /// The snapshots of one log. Clones share the folder, and can be used from any thread.
 ///
@@ -85,6 +89,22 @@ impl<D: Dir> Snapshots<D> {
         self.folder.inventory().whole.last().copied()
     }
 
+    /// The newest complete snapshot that is not just the mark of a checkpoint. Reads headers. An unreadable one counts as a state, so that
+    /// its user meets the error.
+    pub fn newest_with_state(&self) -> Option<SnapshotId> {
+        let is_mark = |id: &SnapshotId| {
+            id.bytes <= LONGEST_MARK && self.open(*id).is_ok_and(|it| !it.payload().has_state())
+        };
+        self.list().into_iter().rfind(|id| !is_mark(id))
+    }
+
+    /// The file `skipped` beside the snapshots.
+    pub fn skipped_file(&self) -> SkippedFile<D> {
+        let (dir, sync) = self.dir();
+        let dir = dir.clone();
+        SkippedFile { dir, sync }
+    }
+
     /// All complete snapshots, oldest first.
     pub fn list(&self) -> Vec<SnapshotId> {
         self.folder.inventory().whole.iter().copied().collect()
@@ -100,7 +120,19 @@ impl<D: Dir> Snapshots<D> {
     /// # Errors
     /// The disk failed or is full.
     pub fn create(&self, meta: &SnapshotMeta) -> Result<SnapshotFile<D>, StorageError> {
-        SnapshotFile::create(self.folder.clone(), meta)
+        self.create_with(meta, SnapshotPayload::State)
+    }
+
+    /// Like [`Snapshots::create`], for any payload.
+    ///
+    /// # Errors
+    /// The disk failed or is full.
+    pub fn create_with(
+        &self,
+        meta: &SnapshotMeta,
+        payload: SnapshotPayload,
+    ) -> Result<SnapshotFile<D>, StorageError> {
+        SnapshotFile::create(self.folder.clone(), meta, payload)
     }
 
     /// Opens a snapshot to read the state in it.

@@ -12,7 +12,7 @@ use crate::snapshot::folder::Folder;
 use crate::snapshot::format::{
     FOOTER_LEN, Footer, Header, chunk_crc, chunk_head, digest, header_crc,
 };
-use crate::snapshot::id::{FOLDER, SnapshotId, SnapshotMeta, UNFINISHED};
+use crate::snapshot::id::{FOLDER, SnapshotId, SnapshotMeta, SnapshotPayload, UNFINISHED};
 
 /// A snapshot that is being written. It counts only after [`SnapshotFile::finish`]. If it is dropped before, its file
 /// is removed.
@@ -37,6 +37,7 @@ impl<D: Dir> SnapshotFile<D> {
     pub(super) fn create(
         folder: Arc<Folder<D>>,
         meta: &SnapshotMeta,
+        payload: SnapshotPayload,
     ) -> Result<SnapshotFile<D>, StorageError> {
         let number = {
             let mut inventory = folder.inventory();
@@ -50,6 +51,7 @@ impl<D: Dir> SnapshotFile<D> {
             group_id: folder.owner().group_id,
             chunk_bytes: folder.io_mode.chunk_bytes,
             meta: meta.clone(),
+            payload,
         };
         let header = header.encode();
         let header_crc = header_crc(&header);

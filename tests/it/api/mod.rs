@@ -20,6 +20,7 @@ mod lost_majority;
 mod many;
 mod members;
 mod messages;
+mod on_disk;
 mod panics;
 mod reads;
 mod renumber;
@@ -32,6 +33,9 @@ mod shutdown;
 mod skip_command;
 mod slow;
 mod snapshots;
+mod stored_groups;
+mod subscriptions;
+mod timers;
 mod transfer;
 mod watch;
 

@@ -1,10 +1,14 @@
 //! The handle of a host: what a process has once for all the groups that it runs.
 
+mod admin;
+mod spread;
+mod stored;
+
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::TcpListener;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use crate::admin::server::Nodes;
 use crate::config::Config;
@@ -13,6 +17,7 @@ use crate::config::host::{HostConfig, Threads};
 use crate::config::start::StartOptions;
 use crate::error::{ShutdownError, StartError};
 use crate::flow::shared::Stop;
+use crate::host::spread::Spreader;
 use crate::node::Node;
 use crate::runtime::build::{self, Surroundings};
 use crate::runtime::driver::{self, Driven, Driver};
@@ -23,6 +28,8 @@ use crate::runtime::worker::MAX_GROUPS;
 use crate::start::serve_clients;
 use crate::state_machine::StateMachine;
 use crate::status::Status;
+
+pub use stored::DeleteError;
 
 /// The most connections from nodes that no group has as a member, and from others.
 const STRANGERS: usize = 64;
@@ -80,6 +87,7 @@ struct Inner {
     groups: Mutex<OpenGroups>,
     /// A group has been opened, or could not be.
     opened: Condvar,
+    spreader: Mutex<Option<Spreader>>,
 }
 
 /// The open groups, and those that are being opened.
@@ -175,7 +183,7 @@ impl OpenGroups {
     }
 }
 
-/// A group that is being opened. Dropping it reports how that ended, also after a panic of the state machine.
+/// A group that is being opened, restored or deleted. Dropping it reports how that ended, also after a panic of the state machine.
 struct Opening<'a> {
     host: &'a Inner,
     id: u32,
@@ -269,10 +277,11 @@ impl Host {
             nodes,
             groups: Mutex::default(),
             opened: Condvar::new(),
+            spreader: Mutex::default(),
         };
-        Self {
-            inner: Arc::new(inner),
-        }
+        let inner = Arc::new(inner);
+        inner.nodes.set_host(Arc::<Inner>::downgrade(&inner));
+        Self { inner }
     }
 
     /// Opens a group: its log, its state, its place on the threads. Blocks while log and state are read; several threads can open
@@ -302,12 +311,7 @@ impl Host {
         config.check_group()?;
         let id = config.group.id;
         let limit = ShutdownError::limit(config.group.proposal_timeout);
-        let number = self.inner.groups().reserve(id, limit)?;
-        let mut opening = Opening {
-            host: &self.inner,
-            id,
-            handles: None,
-        };
+        let (number, mut opening) = self.inner.reserve(id, limit)?;
         let handles = build::open_group(
             &self.inner.threads,
             Some(number),
@@ -326,6 +330,18 @@ impl Host {
         let mut groups = self.inner.groups();
         groups.prune();
         groups.by_id.keys().copied().collect()
+    }
+
+    /// Turns on or off that this host gives leaderships to hosts that have fewer. Off at first. Call it on every host.
+    ///
+    /// Among the groups with the same voters, each voter then leads the same number, give or take one. With priorities, only the voters
+    /// with the highest one take part. A node that has got its leadership by [`Node::transfer_leadership`] keeps it. A thread compares
+    /// once per second, and moves one group at a time. It ends with the last `Host` handle.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn spread_leaders(&self, enabled: bool) -> io::Result<()> {
+        self.inner.spread_leaders(enabled)
     }
 
     /// The status of each open group, as from [`Node::status`], by id.
@@ -409,9 +425,26 @@ impl Inner {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps others from opening, restoring or deleting a group. Returns its number on the threads.
+    fn reserve(&self, id: u32, limit: Duration) -> Result<(usize, Opening<'_>), StartError> {
+        let number = self.groups().reserve(id, limit)?;
+        let (host, handles) = (self, None);
+        Ok((number, Opening { host, id, handles }))
+    }
+
+    fn spread_leaders(&self, enabled: bool) -> io::Result<()> {
+        let mut spreader = self.spreader.lock().unwrap_or_else(PoisonError::into_inner);
+        if enabled != spreader.is_some() {
+            let start = || Spreader::start(self.config.id, Arc::downgrade(&self.nodes));
+            *spreader = enabled.then(start).transpose()?;
+        }
+        Ok(())
+    }
+
     /// Opens no further group, and shuts the open ones down. Returns them by id.
     fn close(&self) -> BTreeMap<u32, Handles> {
         self.groups().is_closing = true;
+        let _ = self.spread_leaders(false); // Only a start can fail.
         self.threads.env().begin_close();
         let open = self.open_groups();
         for group in open.values() {

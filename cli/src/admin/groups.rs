@@ -1,0 +1,150 @@
+//! The commands that concern hosts: their stored groups, and the spreading of leaders.
+
+use clap::{Args, Subcommand};
+use ringraft::Member;
+use ringraft::admin::{AdminError, Answer, Command, Hosts, MemberReport};
+use serde_json::json;
+
+use super::{AdminArgs, Failure, parse_member};
+use crate::out::Output;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum HostCommand {
+    /// Lists the groups in each node's directory
+    Groups,
+    /// Deletes --group for good, on each node that answers
+    DeleteGroup {
+        /// Only on this node
+        #[arg(long, value_name = "ID")]
+        node: Option<u32>,
+        /// Shut the group down first where it is open
+        #[arg(long)]
+        close: bool,
+    },
+    /// Creates --group from a backup on running nodes; their program then opens it
+    RestoreGroup(RestoreArgs),
+    /// Lets the nodes spread the leaders by themselves, until their next start
+    Spread {
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct RestoreArgs {
+    /// The backup, as an absolute path on each member
+    path: String,
+    /// The members, as ID=HOST:PORT, and ID=HOST:PORT,learner for those that do not vote
+    #[arg(required = true, value_parser = parse_member)]
+    members: Vec<Member>,
+    /// Higher than that of any deleted group with this number; the first has 0
+    #[arg(long)]
+    generation: Option<u16>,
+    /// Only on this member
+    #[arg(long, value_name = "ID")]
+    node: Option<u32>,
+}
+
+pub(super) fn run(
+    hosts: &mut Hosts,
+    command: &HostCommand,
+    args: &AdminArgs,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let survey = hosts.survey(false)?;
+    for (addr, why) in &survey.silent {
+        eprintln!("ringraft: {addr} does not answer, and is left out: {why}");
+    }
+    let mut nodes: Vec<u32> = survey.hosts.keys().copied().collect();
+    let named = || {
+        args.group.ok_or(AdminError::Unreachable(
+            "name the group with --group".into(),
+        ))
+    };
+    let (group, request, done) = match command {
+        HostCommand::Groups => (0, Command::ListGroups, ""),
+        HostCommand::Spread { state } => {
+            let enabled = state == "on";
+            let done = if enabled {
+                "spreads leaders"
+            } else {
+                "keeps its leaders"
+            };
+            (0, Command::SpreadLeaders { enabled }, done)
+        }
+        HostCommand::DeleteGroup { node, close } => {
+            let group = named()?;
+            nodes = replicas(hosts, group, &node.map_or(nodes, |node| vec![node]), *close)?;
+            (group, Command::DeleteGroup { close: *close }, "deleted")
+        }
+        HostCommand::RestoreGroup(restore) => {
+            let members = restore.members.iter().map(|member| member.id.0);
+            let wanted = restore
+                .node
+                .map_or_else(|| members.collect(), |node| vec![node]);
+            if let Some(node) = wanted.iter().find(|node| !nodes.contains(node)) {
+                return Err(AdminError::Unreachable(format!(
+                    "node {node} does not answer; name it in --peers"
+                ))
+                .into());
+            }
+            nodes = wanted;
+            let request = Command::RestoreGroup {
+                path: restore.path.clone(),
+                members: restore.members.iter().map(MemberReport::from).collect(),
+                generation: restore.generation,
+            };
+            (named()?, request, "restored")
+        }
+    };
+    let mut answers = Vec::new();
+    for node in nodes {
+        let answer = ask(hosts, node, group, request.clone())?;
+        match &answer {
+            _ if args.json => answers.push(json!({ "node": node, "answer": answer })),
+            Answer::Groups { stored, open } => out.line(format_args!(
+                "node {node}: stored {stored:?}, open {open:?}"
+            ))?,
+            _ => out.line(format_args!("node {node}: {done}"))?,
+        }
+    }
+    if args.json {
+        out.json(&answers.into())?;
+    }
+    Ok(())
+}
+
+/// Those of the nodes that store the group. Refuses before anything is deleted if one would refuse.
+fn replicas(
+    hosts: &mut Hosts,
+    group: u32,
+    nodes: &[u32],
+    close: bool,
+) -> Result<Vec<u32>, AdminError> {
+    let mut replicas = Vec::new();
+    for &node in nodes {
+        if let Answer::Groups { stored, open } = ask(hosts, node, group, Command::ListGroups)? {
+            if !close && open.contains(&group) {
+                let why = format!(
+                    "group {group} is open on node {node}; --close shuts it down first. Nothing was deleted"
+                );
+                return Err(AdminError::Refused(why));
+            }
+            replicas.extend(stored.contains(&group).then_some(node));
+        }
+    }
+    match replicas.is_empty() {
+        true => Err(AdminError::Refused(format!(
+            "none of the nodes {nodes:?} has a directory of group {group}"
+        ))),
+        false => Ok(replicas),
+    }
+}
+
+fn ask(hosts: &mut Hosts, node: u32, group: u32, command: Command) -> Result<Answer, AdminError> {
+    match hosts.ask(node, group, command)? {
+        Answer::Refused { why } => Err(AdminError::Refused(format!("node {node}: {why}"))),
+        Answer::Unknown { why } => Err(AdminError::Unknown(format!("node {node}: {why}"))),
+        answer => Ok(answer),
+    }
+}

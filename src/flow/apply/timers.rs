@@ -1,0 +1,144 @@
+//! The leader's apply stage proposes an entry for each timer that is due (`state_machine/timers.rs`).
+//!
+//! It proposes them in rounds, and begins the next one when all entries of the last are applied. A leader that loses its proposals has
+//! lost its leadership too, and the next one begins anew. An entry that comes too early fires nothing, and is proposed again.
+
+use std::io;
+use std::sync::Arc;
+
+use ringbuf::ManySender;
+
+use crate::error::{Fault, StateMachineFailure};
+use crate::flow::apply::{Apply, machine_fault};
+use crate::flow::rings::{Proposal, ProposalKind};
+
+/// The most entries in a round. They take at most a quarter of the propose ring.
+const ROUND: usize = 1024;
+/// The pause after the propose ring was full.
+const RETRY_US: u64 = 1_000;
+/// The longest sleep while a timer is pending: the wall clock may be set meanwhile.
+const LONGEST_SLEEP_US: u64 = 60_000_000;
+
+/// Why a state machine with files of its own cannot have timers.
+const NOT_DURABLE: &str = "the state machine stores its state itself and sets timers, which each start would lose: \
+                                      implement StateMachine::durable";
+
+pub(crate) struct TimerProposer {
+    propose: ManySender<Proposal>,
+    /// The state has continued from the machine's own files, without a checkpoint.
+    has_lost_timers: bool,
+    /// Only on a leader with timers.
+    round: Option<Box<Round>>,
+}
+
+struct Round {
+    /// Entries that were proposed and are not applied yet.
+    in_flight: u32,
+    /// The log time of the last applied entry, and when it was applied.
+    reference: (u64, u64),
+    due_us: u64,
+}
+
+impl TimerProposer {
+    pub(crate) fn new(propose: ManySender<Proposal>, has_lost_timers: bool) -> Self {
+        Self {
+            propose,
+            has_lost_timers,
+            round: None,
+        }
+    }
+
+    pub(super) fn deadline_us(&self) -> u64 {
+        self.round.as_ref().map_or(u64::MAX, |round| round.due_us)
+    }
+
+    pub(super) fn end_leadership(&mut self) {
+        self.round = None;
+    }
+}
+
+/// How long it takes until the leader's log time reaches `due_us`. That time follows the wall clock, but advances by 0.5 to 1.5 times
+/// the time that has elapsed since `log_us` (`consensus/log_clock.rs`).
+fn delay_us(due_us: u64, (log_us, elapsed_us): (u64, u64), wall_us: u64) -> u64 {
+    let ahead = due_us.saturating_sub(log_us);
+    let soonest = (ahead - ahead / 3).saturating_sub(elapsed_us);
+    let latest = ahead.saturating_mul(2).saturating_sub(elapsed_us);
+    due_us.saturating_sub(wall_us).clamp(soonest, latest)
+}
+
+impl Apply {
+    /// Stops a node whose timers are not those of the others.
+    #[cold]
+    pub(super) fn check_timers(&self) -> Result<(), Fault> {
+        if !self.timer_proposer.has_lost_timers {
+            return Ok(());
+        }
+        let failure = StateMachineFailure::Error(Arc::new(io::Error::other(NOT_DURABLE)));
+        Err(machine_fault("apply", self.applied, failure))
+    }
+
+    /// Proposes the timers that are due. Returns their number.
+    #[cold]
+    pub(super) fn propose_timers(&mut self) -> usize {
+        let applied_entries = std::mem::take(&mut self.effects.timer_entries);
+        let TimerProposer { propose, round, .. } = &mut self.timer_proposer;
+        if self.leading.is_none() || self.shared.is_stopping() {
+            *round = None;
+            return 0;
+        }
+        let (now_us, wall_us) = (self.shared.clock.now_us(), self.shared.clock.unix_us());
+        let round = round.get_or_insert_with(|| {
+            Box::new(Round {
+                in_flight: 0,
+                reference: (self.time_us, now_us),
+                due_us: u64::MAX,
+            })
+        });
+        if round.reference.0 != self.time_us {
+            round.reference = (self.time_us, now_us);
+        }
+        round.in_flight = round.in_flight.saturating_sub(applied_entries);
+        round.due_us = u64::MAX;
+        if round.in_flight > 0 {
+            return 0;
+        }
+        let reference = (self.time_us, now_us - round.reference.1);
+        let mut pause_us = u64::MAX;
+        let most = ROUND.min(propose.gauge().capacity() / 4);
+        for (due_us, key) in self.effects.timers.by_time().take(most) {
+            let fill = |slot: &mut Proposal| {
+                (slot.kind, slot.token, slot.is_large) = (ProposalKind::Timer, key, false);
+                slot.inline.clear();
+            };
+            pause_us = match delay_us(due_us, reference, wall_us) {
+                0 if propose.try_send(fill).is_ok() => 0,
+                0 => RETRY_US,
+                delay_us => delay_us.min(LONGEST_SLEEP_US),
+            };
+            if pause_us > 0 {
+                break;
+            }
+            round.in_flight += 1;
+        }
+        if round.in_flight == 0 {
+            round.due_us = now_us.saturating_add(pause_us);
+        }
+        round.in_flight as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_follows_the_wall_clock_within_the_bounds_of_log_time() {
+        let delay = |elapsed_us, wall_us| delay_us(1900, (1000, elapsed_us), wall_us);
+        assert_eq!(
+            [delay(0, 1000), delay(400, 1400), delay(900, 1900)],
+            [900, 500, 0]
+        );
+        assert_eq!([delay(100, 9000), delay(100, 0)], [500, 1700]);
+        assert_eq!(delay_us(900, (1000, 0), 0), 0);
+    }
+}

@@ -1,0 +1,61 @@
+//! The commands of administration clients that concern the host, and not an open group.
+
+use crate::admin::server::HostCommands;
+use crate::admin::{Answer, Command};
+use crate::config::group::GroupConfig;
+use crate::config::start::StartOptions;
+use crate::host::{DeleteError, Inner};
+use crate::types::Member;
+
+impl HostCommands for Inner {
+    fn execute(&self, command: &Command, group: Option<u32>) -> Answer {
+        let done = |index| Answer::Done {
+            leader: None,
+            index,
+        };
+        match (command, group) {
+            (Command::ListGroups, _) => {
+                self.stored_groups()
+                    .map_or_else(Answer::refused, |stored| Answer::Groups {
+                        stored,
+                        open: self.open_groups().into_keys().collect(),
+                    })
+            }
+            (Command::SpreadLeaders { enabled }, _) => self
+                .spread_leaders(*enabled)
+                .map_or_else(Answer::refused, |()| done(None)),
+            (Command::DeleteGroup { close }, Some(group)) => {
+                if *close && let Some(node) = self.nodes.get(group) {
+                    let _ = node.shutdown(); // One that has not ended is refused below.
+                }
+                match self.delete_group(group) {
+                    Ok(()) => done(None),
+                    Err(DeleteError::Failed(error)) => Answer::Unknown {
+                        why: error.to_string(),
+                    },
+                    Err(error) => Answer::refused(error),
+                }
+            }
+            (
+                Command::RestoreGroup {
+                    path,
+                    members,
+                    generation,
+                },
+                Some(group),
+            ) => {
+                let group = GroupConfig::new(group, members.iter().map(Member::from).collect());
+                let mut options = StartOptions::new();
+                options.generation = *generation;
+                let formats: Vec<_> = self
+                    .open_groups()
+                    .values()
+                    .map(|open| open.shared.machine)
+                    .collect();
+                let restored = self.restore_group(path.as_ref(), group, &options, &formats);
+                restored.map_or_else(Answer::refused, |index| done(Some(index)))
+            }
+            _ => Answer::refused("the command needs a group"),
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The groups in a host's directory: listed, deleted, and restored from backups while the others run.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use storage::{Backup, Dir, MachineFormat, StorageError};
+
+use crate::config::Config;
+use crate::config::group::GroupConfig;
+use crate::config::start::StartOptions;
+use crate::error::StartError;
+use crate::host::{Host, Inner};
+use crate::node::{Node, backup};
+use crate::runtime::group::{generation, service};
+use crate::state_machine::{StateMachine, format_of};
+use crate::types::Index;
+
+/// How long a shutdown of the host waits for a deletion or a restore.
+const SHUTDOWN_WAITS: Duration = Duration::from_secs(60);
+
+/// Why [`Host::delete_group`] has not deleted a group.
+#[derive(Clone)]
+#[non_exhaustive]
+pub enum DeleteError {
+    /// The group is open, or is being opened, restored or deleted. Nothing was changed.
+    Open {
+        /// The group.
+        group: u32,
+    },
+    /// The host has no directory of this group. Nothing was changed.
+    Unknown {
+        /// The group.
+        group: u32,
+    },
+    /// The host has been shut down. Nothing was changed.
+    Stopped,
+    /// The disk failed. Either the whole group is still there, or the next start removes what is left of it.
+    Failed(Arc<io::Error>),
+}
+
+impl fmt::Display for DeleteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Open { group } => {
+                write!(f, "group {group} is open on this host: shut it down first")
+            }
+            Self::Unknown { group } => write!(f, "this host has no directory of group {group}"),
+            Self::Stopped => f.write_str("this host has been shut down"),
+            Self::Failed(error) => write!(f, "the deletion failed: {error}"),
+        }
+    }
+}
+
+/// The sentence of `Display`, which a `main` that returns the error shows.
+impl fmt::Debug for DeleteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for DeleteError {}
+
+impl Host {
+    /// The ids of the groups that have a directory here, open or not, in order. A program opens them at its start.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn stored_groups(&self) -> Result<Vec<u32>, StorageError> {
+        self.inner.stored_groups()
+    }
+
+    /// Deletes this host's replica of a group for good: log, vote and snapshots. A crash leaves the whole group or nothing. Blocks
+    /// meanwhile; the other groups go on. The state machine's own files are the caller's to delete, afterwards.
+    ///
+    /// The other members are not asked. To end a group, delete it on each of them. To give up one replica, remove this node from the
+    /// members first.
+    ///
+    /// The host remembers the deletion, and founds a new group with this number only with a higher
+    /// [`generation`](StartOptions::generation).
+    ///
+    /// # Errors
+    /// [`DeleteError`]
+    pub fn delete_group(&self, group: u32) -> Result<(), DeleteError> {
+        self.inner.delete_group(group)
+    }
+
+    /// Creates a group from a backup and opens it, while the other groups run. Blocks until the whole state is copied and restored.
+    ///
+    /// The rules of [`restore`](crate::restore) apply: restore the same backup on each member that `group` lists. To replace a group,
+    /// [delete](Host::delete_group) it first, and give the new one a higher [`generation`](StartOptions::generation).
+    ///
+    /// # Errors
+    /// [`StartError`]: the backup is damaged or of another service, the host has this group already, or the disk is full. Nothing of
+    /// the group was created then. After an error of [`open`](Host::open), the group is stored and can be opened later.
+    pub fn restore_group(
+        &self,
+        backup: impl AsRef<Path>,
+        group: GroupConfig,
+        options: &StartOptions,
+        machine: impl StateMachine,
+    ) -> Result<Node, StartError> {
+        let formats = [format_of(&machine)];
+        self.inner
+            .restore_group(backup.as_ref(), group.clone(), options, &formats)?;
+        self.open_with(group, options, machine)
+    }
+}
+
+impl Inner {
+    pub(super) fn stored_groups(&self) -> Result<Vec<u32>, StorageError> {
+        let path = &self.config.data_dir;
+        storage::groups_in(path).map_err(|source| StorageError::Io {
+            op: "list",
+            path: path.clone(),
+            offset: None,
+            source: Arc::new(source),
+        })
+    }
+
+    pub(super) fn delete_group(&self, group: u32) -> Result<(), DeleteError> {
+        let directory = self.threads.directory().map_err(|_| DeleteError::Stopped)?;
+        let Ok(_reserved) = self.reserve(group, SHUTDOWN_WAITS) else {
+            return Err(match self.groups().is_closing {
+                true => DeleteError::Stopped,
+                false => DeleteError::Open { group },
+            });
+        };
+        if !directory.group_path(group).exists() {
+            return Err(DeleteError::Unknown { group });
+        }
+        // A later start would otherwise write the journal's entries into a new group with this number.
+        let left = self.threads.disk(group).leave_journal();
+        let deleted = left.and_then(|()| directory.delete_group(group).map_err(io::Error::other));
+        deleted.map_err(|error| DeleteError::Failed(Arc::new(error)))?;
+        tracing::info!(node = self.config.id.0, group, "group deleted");
+        Ok(())
+    }
+
+    /// Creates the directory of the group. The backup has to suit one of the `formats`, if there are any.
+    pub(super) fn restore_group(
+        &self,
+        backup: &Path,
+        group: GroupConfig,
+        options: &StartOptions,
+        formats: &[MachineFormat],
+    ) -> Result<Index, StartError> {
+        let host = self.config.clone();
+        let mut config = Config { host, group };
+        backup::check_founders(&config)?;
+        config.check_group()?;
+        let _reserved = self.reserve(config.group.id, SHUTDOWN_WAITS)?;
+        config.host.data_dir = backup.into(); // An error names the file.
+        let backup = Backup::open(backup)?;
+        let checked = formats
+            .iter()
+            .map(|format| service::check_format(&config, *format, backup.last.machine));
+        checked.reduce(Result::or).unwrap_or(Ok(()))?;
+        let (directory, group) = (self.threads.directory()?, &config.group);
+        generation::begin(&directory, group.id, options, true)?;
+        backup.found(&directory, &backup::new_group(group, &backup))?;
+        let index = backup.last.index;
+        tracing::info!(
+            node = self.config.id.0,
+            group = group.id,
+            index,
+            "group restored from a backup"
+        );
+        Ok(index)
+    }
+}

@@ -1,0 +1,47 @@
+//! The generation with which a group opens (`StartOptions::generation`).
+
+use storage::{Generation, HostDirectory};
+
+use crate::config::start::StartOptions;
+use crate::error::StartError;
+use crate::wire::presence::MAX_GENERATION;
+
+/// Checks the generation against the host's record, and records a new one. `founds`: without a directory, the group begins here.
+pub(crate) fn begin(
+    host: &HostDirectory,
+    group: u32,
+    options: &StartOptions,
+    founds: bool,
+) -> Result<u16, StartError> {
+    let recorded = host.generation(group)?;
+    let (wanted, generation) = (
+        options.generation.unwrap_or(recorded.number),
+        recorded.number,
+    );
+    let exists = host.group_path(group).exists();
+    let refuse = |problem| {
+        let option = "generation";
+        Err(StartError::Config { option, problem })
+    };
+    if wanted > MAX_GENERATION {
+        return refuse(format!("{wanted} is above the maximum, {MAX_GENERATION}"));
+    }
+    if wanted != generation && exists {
+        return refuse(format!(
+            "group {group} on this host is of generation {generation}, not {wanted}. If it is an old replica, delete it \
+             (Host::delete_group)"
+        ));
+    }
+    if !exists && recorded.was_deleted && (wanted < generation || wanted == generation && founds) {
+        return Err(StartError::GroupDeleted { group, generation });
+    }
+    if wanted < generation {
+        return refuse(format!(
+            "this host has had generation {generation} of group {group}, so it opens no generation {wanted}"
+        ));
+    }
+    if wanted > generation {
+        host.set_generation(group, Generation::new(wanted))?;
+    }
+    Ok(wanted)
+}

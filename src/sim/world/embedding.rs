@@ -1,0 +1,158 @@
+//! What embedders do beside commands and reads: they subscribe to the log, wait for timers, and use a deleted group's number again.
+
+use crate::node::subscription::{AppliedBatch, SubscribeError};
+use crate::sim::group::SimGroup;
+use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::machine::model::op_of;
+use crate::sim::machine::reference::{ReferenceHistory, TIMER};
+use crate::sim::node::SimNode;
+use crate::sim::nodes::Place;
+use crate::sim::world::{World, trace};
+use crate::types::Index;
+
+/// Without faults, every pending timer fires within this time. Clocks that were set back delay it.
+const TIMERS_FIRE_US: u64 = 120_000_000;
+
+impl World<'_> {
+    /// The subscriber of a node reads on, or falls further behind.
+    pub(super) fn follow_subscription(&mut self, at: Place) -> CheckResult {
+        let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
+        if !group.workload.has_subscribers || self.rng.chance(700_000) {
+            return Ok(());
+        }
+        let process = node.process.as_mut().expect("it runs");
+        let Some(subscription) = &mut process.subscription else {
+            let subscribed = process.node.subscribe(1).or_else(|error| match error {
+                SubscribeError::Compacted { first } => process.node.subscribe(first),
+                error => Err(error),
+            });
+            let held_bytes = self.rng.pick(&[0, 20_000]);
+            process.subscription = subscribed.ok().map(|it| it.hold_log(held_bytes));
+            return Ok(());
+        };
+        let from = subscription.next_index();
+        match subscription.try_next() {
+            Ok(batch) => {
+                self.counts
+                    .add_many("path: subscriber read a batch", u64::from(batch.is_some()));
+                let reference = group.reference.lock();
+                check_delivery(&reference, batch.as_ref(), from..subscription.next_index())
+            }
+            Err(SubscribeError::Compacted { first }) => {
+                self.counts.add("path: subscriber fell behind");
+                process.subscription = process.node.subscribe(first).ok();
+                Ok(())
+            }
+            Err(SubscribeError::Stopped) => Ok(()),
+            Err(SubscribeError::Damaged { .. }) if node.was_damaged || node.damaged.is_some() => {
+                Ok(())
+            }
+            Err(error) => violation(
+                "a subscription goes on",
+                format!("node {}: {error}", at.id()),
+            ),
+        }
+    }
+
+    /// Runs until all timers have fired.
+    pub(crate) fn check_timers_fire(&mut self) -> CheckResult {
+        let last_us = self.now_us + TIMERS_FIRE_US;
+        for group in 0..self.groups.len() {
+            let reference = self.groups[group].reference.clone();
+            let pending = || reference.lock().timers.pending();
+            while let Some(key) = pending() {
+                if self.now_us > last_us {
+                    return violation(
+                        "timers fire",
+                        format!("timer {key} of group {} is still pending", group + 1),
+                    );
+                }
+                self.run(self.now_us + 100_000, u64::MAX)?;
+            }
+            let fired = reference.lock().timers_fired;
+            self.counts.add_many("timers fired", fired);
+        }
+        Ok(())
+    }
+
+    /// Deletes the first group and founds it again with the same members, as the next generation. One host misses that at first, and
+    /// runs its old replica, whose term and log are ahead of the new group's.
+    pub(crate) fn delete_and_found_again(&mut self, until_us: u64) -> CheckResult {
+        let places: Vec<Place> = (0..self.hosts.len())
+            .map(|host| Place { group: 0, host })
+            .collect();
+        places.iter().try_for_each(|at| self.end_node(*at))?;
+        self.check_reference(0)?;
+        self.groups[0].clients.check_history(&mut self.counts)?;
+        self.groups[0] = SimGroup::new(self.rng.fork(), &self.plan, 0);
+        let missed = self.rng.pick(&places);
+        for at in places.into_iter().filter(|at| *at != missed) {
+            self.replace_replica(at);
+        }
+        self.nodes[missed].is_left_behind = true;
+        trace!(self, missed => "keeps its replica of the deleted group");
+        self.counts.add("path: deleted group founded again");
+        self.run(until_us, u64::MAX)?;
+        self.end_node(missed)?;
+        self.replace_replica(missed);
+        Ok(())
+    }
+
+    /// No member hears a replica of an earlier generation.
+    pub(super) fn check_generations(&self, at: Place) -> CheckResult {
+        let node = &self.nodes[at];
+        let mut heard = node
+            .process
+            .as_ref()
+            .expect("it runs")
+            .stages
+            .consensus
+            .core()
+            .connected();
+        match heard.find(|id| self.nodes[Place::of(at.group, *id)].generation < node.generation) {
+            None => Ok(()),
+            Some(old) => violation(
+                "old replicas are refused",
+                format!("node {} hears node {old}", at.id()),
+            ),
+        }
+    }
+
+    fn replace_replica(&mut self, at: Place) {
+        let mut node = SimNode::new(at, &self.plan, &mut self.rng);
+        (node.generation, node.start_us) = (1, self.now_us + 1);
+        self.nodes[at] = node;
+    }
+}
+
+/// A subscriber gets exactly those of the `entries` that took effect.
+fn check_delivery(
+    reference: &ReferenceHistory,
+    batch: Option<&AppliedBatch>,
+    entries: std::ops::Range<Index>,
+) -> CheckResult {
+    let expected = entries.clone().filter_map(|index| {
+        let entry = reference.entry(index)?;
+        Some((
+            index,
+            entry
+                .applied_op
+                .or((entry.op == TIMER).then_some(entry.digest))?,
+        ))
+    });
+    let got = batch.iter().flat_map(|batch| batch.entries());
+    let got = got.map(|entry| {
+        (
+            entry.index,
+            entry.timer.or(op_of(entry.command)).unwrap_or_default(),
+        )
+    });
+    let (got, expected): (Vec<_>, Vec<_>) = (got.collect(), expected.collect());
+    match got == expected {
+        true => Ok(()),
+        false => violation(
+            "subscribers see each applied command once",
+            format!("of {entries:?}: {got:?} in place of {expected:?}"),
+        ),
+    }
+}

@@ -1,0 +1,369 @@
+//! The batches in which a state machine gets committed commands.
+
+use storage::record::{Encoded, Header};
+
+use crate::entry::{KIND_COMMAND, KIND_TIMER};
+use crate::request::table::Table;
+use crate::request::token::Token;
+use crate::state_machine::timers::{TimerError, Timers};
+use crate::types::{Index, NodeId, Term};
+
+/// A committed command, or a timer that fires.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Entry<'a> {
+    /// Its position in the log.
+    pub index: Index,
+    /// The term in which a leader appended it.
+    pub term: Term,
+    /// Log time: when the leader appended it, in microseconds since the Unix epoch. The same on every node, and never less than
+    /// that of an earlier entry. Follows the leader's wall clock, but advances by at least half and at most one and a half times
+    /// the elapsed time while a cluster is running: it approaches a clock that was set, or that of a new leader, slowly.
+    pub time_us: u64,
+    /// The node on which it was proposed.
+    pub origin: NodeId,
+    /// Whether this process proposed it, so that a caller in this process may be waiting for the reply. See also
+    /// [`Sessions`](crate::Sessions).
+    pub local: bool,
+    /// The session that the command belongs to, if the state machine runs inside [`Sessions`](crate::Sessions).
+    /// [`StateMachine::session_ended`](crate::StateMachine::session_ended) tells when it ends.
+    pub session: Option<u64>,
+    /// The key of the timer that fires with this entry ([`Batch::set_timer`]). The command is empty then, and nobody gets the reply.
+    pub timer: Option<u64>,
+    /// A random number that the node of [`origin`](Self::origin) has drawn when it opened the group.
+    pub(crate) opening: u32,
+    /// The proposed bytes.
+    pub command: &'a [u8],
+}
+
+impl<'a> Entry<'a> {
+    /// The entry in a record. No caller waits for it.
+    #[inline]
+    pub(crate) fn of(header: &Header, command: &'a [u8]) -> Self {
+        Self {
+            index: header.index,
+            term: header.term,
+            time_us: header.time_us,
+            origin: NodeId((header.origin >> 32) as u32),
+            local: false,
+            session: None,
+            timer: (header.kind == KIND_TIMER).then_some(header.token),
+            opening: header.origin as u32,
+            command,
+        }
+    }
+
+    /// What tells this entry from one of another history with the same index.
+    pub fn stamp(&self) -> EntryStamp {
+        EntryStamp {
+            term: self.term,
+            time_us: self.time_us,
+        }
+    }
+}
+
+/// Tells an entry from those with the same index in other histories; see [`StateMachine::opened_entry`](crate::StateMachine::opened_entry).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EntryStamp {
+    /// [`Entry::term`].
+    pub term: Term,
+    /// [`Entry::time_us`].
+    pub time_us: u64,
+}
+
+/// Consecutive committed commands, to be taken one by one.
+///
+/// ```
+/// # use ringraft::Batch;
+/// # struct Counter { total: u64 }
+/// # impl Counter {
+/// fn apply(&mut self, batch: &mut Batch<'_>) -> std::io::Result<()> {
+///     while let Some((entry, reply)) = batch.next() {
+///         self.total += entry.command.len() as u64;
+///         reply.extend_from_slice(&self.total.to_le_bytes());
+///     }
+///     Ok(())
+/// }
+/// # }
+/// ```
+pub struct Batch<'a>(Source<'a>);
+
+enum Source<'a> {
+    Log(Records<'a>),
+    /// Entries passed on by a state machine that wraps another.
+    Lent(&'a mut dyn Lend),
+}
+
+/// Committed commands, one at a time. Between two calls of `advance` the current one can be read more than once.
+pub(crate) trait Lend {
+    /// Answers the current command and moves to the next one; false at the end.
+    fn advance(&mut self) -> bool;
+
+    /// The current command, and the buffer for its reply.
+    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>);
+
+    /// Ends the batch after the current command, for a snapshot.
+    fn snapshot_here(&mut self);
+
+    /// The pending timers, and the log time of the last entry taken. `None` before the first one.
+    fn timers(&mut self) -> Option<(&mut Timers, u64)>;
+
+    /// Notes that the current command is not applied: a wrapping state machine answers it.
+    fn skip_current(&mut self) {}
+}
+
+/// What a batch changes besides the state.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    pub(crate) timers: Timers,
+    /// The entries of timers that have not fired, and the commands that a wrapper has skipped.
+    pub(crate) skipped: Vec<Index>,
+    /// The entries of timers, fired or not.
+    pub(crate) timer_entries: u32,
+}
+
+/// Records in the log, which were encoded on this node or verified when they were received.
+struct Records<'a> {
+    /// Those after the last command taken.
+    rest: &'a [u8],
+    /// The last command taken.
+    last: Option<Encoded<'a>>,
+    /// That command was proposed by this process, and is not answered yet.
+    owes_answer: bool,
+    reply: &'a mut Vec<u8>,
+    table: &'a Table,
+    own_origin: u64,
+    effects: &'a mut Effects,
+    /// A snapshot was requested at this point.
+    snapshot: bool,
+}
+
+impl std::fmt::Debug for Batch<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Source::Log(log) => write!(
+                f,
+                "Batch {{ taken to {}, {} bytes left }}",
+                self.taken(),
+                log.rest.len()
+            ),
+            Source::Lent(_) => f.write_str("Batch { lent by a state machine }"),
+        }
+    }
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(
+        records: &'a [u8],
+        reply: &'a mut Vec<u8>,
+        table: &'a Table,
+        own_origin: u64,
+        effects: &'a mut Effects,
+    ) -> Self {
+        Self(Source::Log(Records {
+            rest: records,
+            last: None,
+            owes_answer: false,
+            reply,
+            table,
+            own_origin,
+            effects,
+            snapshot: false,
+        }))
+    }
+
+    /// A batch for a wrapped state machine.
+    pub(crate) fn lent(by: &'a mut dyn Lend) -> Self {
+        Self(Source::Lent(by))
+    }
+
+    /// Takes the next command, and the buffer for its reply; `None` at the end of the batch. The reply goes to the caller if
+    /// [`Entry::local`] is set, and is dropped otherwise, so it need not be written then.
+    #[allow(clippy::should_implement_trait)] // It lends: an `Iterator` could not.
+    #[inline]
+    pub fn next(&mut self) -> Option<(Entry<'_>, &mut Vec<u8>)> {
+        self.advance().then(|| self.current())
+    }
+
+    /// Requests a snapshot of exactly the state after the last command taken. The batch ends there; the following commands come in
+    /// another one. So every node takes a snapshot at the same index, except one that is still writing an earlier snapshot.
+    pub fn snapshot_here(&mut self) {
+        Lend::snapshot_here(self);
+    }
+
+    /// Sets a timer for the entry that was taken last, or moves the pending one with this key. `due_us` is a log time, like
+    /// [`Entry::time_us`].
+    ///
+    /// The timer fires once, as an entry with [`Entry::timer`], at the same index on every node: the leader appends it when the time has
+    /// come, also in a group that rests. Without a leader it fires late, and never early. Pending timers are part of snapshots and
+    /// checkpoints, so a state machine that stores its state itself needs [`StateMachine::durable`](crate::StateMachine::durable).
+    ///
+    /// ```
+    /// # fn apply(batch: &mut ringraft::Batch<'_>) -> std::io::Result<()> {
+    /// while let Some((entry, _reply)) = batch.next() {
+    ///     let (index, now_us) = (entry.index, entry.time_us);
+    ///     match entry.timer {
+    ///         Some(key) => println!("a minute has passed since entry {key}"),
+    ///         None => batch.set_timer(index, now_us + 60_000_000).map_err(std::io::Error::other)?,
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`TimerError`]: the time is in the past, or more than five years ahead. If it came from the command, say so in the reply.
+    pub fn set_timer(&mut self, key: u64, due_us: u64) -> Result<(), TimerError> {
+        let (timers, now_us) = self.timers().ok_or(TimerError::NoEntry)?;
+        timers.set(key, due_us, now_us)
+    }
+
+    /// Cancels a timer, for the entry that was taken last. Returns whether it was pending. It does not fire, even if it is due already.
+    pub fn cancel_timer(&mut self, key: u64) -> bool {
+        self.timers().is_some_and(|(timers, _)| timers.cancel(key))
+    }
+
+    /// The buffer for the reply to the entry that was taken last, as [`next`](Batch::next) has returned it. For a reply that depends on
+    /// the result of [`set_timer`](Batch::set_timer).
+    ///
+    /// # Panics
+    /// Unless the last call of `next` has returned an entry.
+    pub fn reply(&mut self) -> &mut Vec<u8> {
+        self.current().1
+    }
+
+    /// The index of the last command taken; 0 before the first.
+    pub(crate) fn taken(&self) -> Index {
+        match &self.0 {
+            Source::Log(log) => log.last.map_or(0, |last| last.header().index),
+            Source::Lent(_) => 0,
+        }
+    }
+
+    /// Ends a batch that came from the log.
+    pub(crate) fn finish(self) -> Taken {
+        match self.0 {
+            Source::Log(mut log) => {
+                log.answer();
+                let last = log.last.map(|last| last.header());
+                Taken {
+                    bytes_left: log.rest.len(),
+                    last: last.map_or(0, |last| last.index),
+                    term: last.map_or(0, |last| last.term),
+                    time_us: last.map_or(0, |last| last.time_us),
+                    snapshot: log.snapshot,
+                }
+            }
+            Source::Lent(_) => unreachable!("the wrapping state machine ends its own batch"),
+        }
+    }
+}
+
+impl Lend for Batch<'_> {
+    #[inline]
+    fn advance(&mut self) -> bool {
+        match &mut self.0 {
+            Source::Log(log) => log.advance(),
+            Source::Lent(lender) => lender.advance(),
+        }
+    }
+
+    #[inline]
+    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
+        match &mut self.0 {
+            Source::Log(log) => log.current(),
+            Source::Lent(lender) => lender.current(),
+        }
+    }
+
+    fn snapshot_here(&mut self) {
+        match &mut self.0 {
+            Source::Log(log) => log.snapshot = log.last.is_some(),
+            Source::Lent(lender) => lender.snapshot_here(),
+        }
+    }
+
+    fn timers(&mut self) -> Option<(&mut Timers, u64)> {
+        match &mut self.0 {
+            Source::Log(log) => Some((&mut log.effects.timers, log.last?.header().time_us)),
+            Source::Lent(lender) => lender.timers(),
+        }
+    }
+
+    fn skip_current(&mut self) {
+        let index = self.taken();
+        match &mut self.0 {
+            Source::Log(log) => log.effects.skipped.push(index),
+            Source::Lent(lender) => lender.skip_current(),
+        }
+    }
+}
+
+impl Records<'_> {
+    #[inline]
+    fn answer(&mut self) {
+        if self.owes_answer {
+            self.answer_caller();
+        }
+        self.reply.clear();
+    }
+
+    fn answer_caller(&mut self) {
+        self.owes_answer = false;
+        let header = self.last.expect("a command was taken").header();
+        self.table
+            .complete(Token(header.token), Ok(header.index), self.reply);
+    }
+
+    #[inline]
+    fn advance(&mut self) -> bool {
+        self.answer();
+        let Some((record, rest)) = Encoded::split(self.rest) else {
+            return false;
+        };
+        let header = record.header();
+        if header.kind != KIND_COMMAND || self.snapshot {
+            return header.kind == KIND_TIMER && !self.snapshot && self.advance_over_timers();
+        }
+        (self.rest, self.last) = (rest, Some(record));
+        self.owes_answer = header.origin == self.own_origin;
+        true
+    }
+
+    /// Moves to the next timer that fires, or to the command after those that do not.
+    #[cold]
+    fn advance_over_timers(&mut self) -> bool {
+        let is_timer = |(record, _): &(Encoded<'_>, _)| record.header().kind == KIND_TIMER;
+        while let Some((record, rest)) = Encoded::split(self.rest).filter(is_timer) {
+            (self.rest, self.last) = (rest, Some(record));
+            let (header, effects) = (record.header(), &mut *self.effects);
+            effects.timer_entries += 1;
+            if effects.timers.fire(header.token, header.time_us) {
+                return true;
+            }
+            effects.skipped.push(header.index);
+        }
+        self.advance()
+    }
+
+    #[inline]
+    fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
+        let record = self.last.expect("advance found a command");
+        let entry = Entry {
+            local: self.owes_answer,
+            ..Entry::of(&record.header(), record.payload)
+        };
+        (entry, self.reply)
+    }
+}
+
+/// The part of a batch that was taken.
+pub(crate) struct Taken {
+    /// Bytes of the records after it.
+    pub(crate) bytes_left: usize,
+    /// Index, term and time of the last command; 0 if none was taken.
+    pub(crate) last: Index,
+    pub(crate) term: Term,
+    pub(crate) time_us: u64,
+    /// A snapshot of exactly this state was requested.
+    pub(crate) snapshot: bool,
+}

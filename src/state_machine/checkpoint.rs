@@ -1,0 +1,159 @@
+//! Checkpoints of a state machine that keeps its state in files of its own.
+//!
+//! ```text
+//!  0        4         8       16     24        32
+//!  ├ crc32c ┼ version ┼ index ┼ term ┼ time_us ┼─ timers (`timers.rs`) ─┼─ the table of `Sessions`, to the end ─┤
+//! ```
+
+use std::{fmt, io};
+
+use crate::state_machine::batch::EntryStamp;
+use crate::state_machine::timers::Timers;
+use crate::types::Index;
+
+const VERSION: u32 = 1;
+
+/// A state that the state machine keeps on disk, for example in a database: see [`StateMachine::durable`](crate::StateMachine::durable).
+///
+/// The node asks for a checkpoint where it would take a snapshot of a state in memory, and then compacts the log. It takes a
+/// [`snapshot`](crate::StateMachine::snapshot) only when a follower or a backup needs one. A start loads the last checkpoint, and applies
+/// the entries after it.
+///
+/// The simplest state returns to its last checkpoint at each start: one transaction runs from a checkpoint to the next. A state that may
+/// survive with later entries has to store the index of its last entry, and return it from [`open`](crate::StateMachine::open). Those
+/// entries are applied again. Recognise them by [`Entry::index`](crate::Entry::index), and change nothing in the state. Set and cancel
+/// the same timers again, and inside [`Sessions`](crate::Sessions) write the same replies again.
+///
+/// `examples/store.rs` implements it.
+pub trait DurableState {
+    /// Stores the checkpoint in place of the last one, atomically with the state after the last applied entry. Also called right before each
+    /// [`snapshot`](crate::StateMachine::snapshot), with nothing applied in between, and right after
+    /// [`restore`](crate::StateMachine::restore), with the index of the snapshot. If the process ends in between, the next start
+    /// restores the snapshot again.
+    ///
+    /// Nothing is applied during the call. Either make both durable in it and return `None`, or return the slow part, which runs on
+    /// another thread while further commands are applied.
+    ///
+    /// # Errors
+    /// Stops the node, as does an error of the returned flush.
+    fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>>;
+
+    /// The checkpoint that was stored last; `None` if there is none. Called once at the start, after
+    /// [`open`](crate::StateMachine::open).
+    ///
+    /// # Errors
+    /// Prevents the start of the node.
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>>;
+}
+
+/// Makes a saved checkpoint durable, together with its state. Called once.
+pub type CheckpointFlush = Box<dyn FnOnce() -> io::Result<()> + Send>;
+
+/// A position in the log, and what the library needs to continue from there: the pending timers, and the table of
+/// [`Sessions`](crate::Sessions). The state machine stores its bytes.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Checkpoint {
+    pub(crate) index: Index,
+    pub(crate) stamp: EntryStamp,
+    timers: Vec<u8>,
+    pub(crate) sessions: Vec<u8>,
+}
+
+impl fmt::Debug for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "Checkpoint at {} of term {}",
+            self.index, self.stamp.term
+        )
+    }
+}
+
+impl Checkpoint {
+    pub(crate) fn new(index: Index, stamp: EntryStamp, timers: &Timers) -> Self {
+        Self {
+            index,
+            stamp,
+            timers: timers.encode(),
+            sessions: Vec::new(),
+        }
+    }
+
+    pub(crate) fn timers(&self) -> Timers {
+        Timers::read(&mut &self.timers[..]).expect("they were encoded here, or read before")
+    }
+
+    /// The last entry in the state. It need not be a command.
+    pub fn index(&self) -> Index {
+        self.index
+    }
+
+    /// The bytes to store. Every later release reads them.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut out = [[0; 4], VERSION.to_le_bytes()].concat();
+        let numbers = [self.index, self.stamp.term, self.stamp.time_us];
+        out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+        out.extend_from_slice(&self.timers);
+        out.extend_from_slice(&self.sessions);
+        let crc = crc32c::crc32c(&out[4..]);
+        out[..4].copy_from_slice(&crc.to_le_bytes());
+        out
+    }
+
+    /// Reads the result of [`to_bytes`](Checkpoint::to_bytes).
+    ///
+    /// # Errors
+    /// [`InvalidData`](io::ErrorKind::InvalidData): the bytes are damaged, or those of a later release.
+    pub fn from_bytes(bytes: &[u8]) -> io::Result<Self> {
+        let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text);
+        let damaged =
+            || invalid("the stored checkpoint is damaged: move the state machine's files away");
+        let is_intact =
+            |(crc, rest): &(&[u8; 4], &[u8])| **crc == crc32c::crc32c(rest).to_le_bytes();
+        let (_, rest) = bytes
+            .split_first_chunk()
+            .filter(is_intact)
+            .ok_or_else(damaged)?;
+        let rest = rest.strip_prefix(&VERSION.to_le_bytes());
+        let rest = rest
+            .ok_or_else(|| invalid("the stored checkpoint is of a later release: run that one"))?;
+        Self::decode(rest).ok_or_else(damaged)
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (numbers, _) = bytes.as_chunks();
+        let [index, term, time_us, timer_count] = numbers.first_chunk()?.map(u64::from_le_bytes);
+        let timers_len = usize::try_from(timer_count.checked_mul(16)?.checked_add(8)?).ok()?;
+        let (timers, sessions) = bytes[24..].split_at_checked(timers_len)?;
+        Some(Self {
+            index,
+            stamp: EntryStamp { term, time_us },
+            timers: timers.into(),
+            sessions: sessions.into(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_keeps_its_bytes_and_notices_damage() {
+        let mut timers = Timers::default();
+        timers.set(5, 6, 0).expect("in range");
+        let (term, time_us) = (2, 3);
+        let mut checkpoint = Checkpoint::new(7, EntryStamp { term, time_us }, &timers);
+        checkpoint.sessions = b"table".into();
+        let bytes = checkpoint.to_bytes();
+        let numbers = [7_u64, 2, 3, 1, 5, 6].map(u64::to_le_bytes).concat();
+        assert_eq!(bytes[4..], [&[1, 0, 0, 0], &numbers[..], b"table"].concat());
+        assert_eq!(Checkpoint::from_bytes(&bytes).expect("intact"), checkpoint);
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            Checkpoint::from_bytes(&damaged).expect_err("damaged");
+            Checkpoint::from_bytes(&bytes[..at]).expect_err("cut off");
+        }
+    }
+}

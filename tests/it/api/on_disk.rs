@@ -1,0 +1,407 @@
+//! State machines that store their state themselves, by checkpoints; and snapshots that are slow or limited.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use ringraft::session::SessionLimits;
+use ringraft::sim::TestCluster;
+use ringraft::{
+    Batch, CapturedState, Checkpoint, CheckpointFlush, Consistency, DurableState, GroupConfig,
+    Host, Index, Node, NodeId, ReadError, Session, Sessions, StartError, StateMachine,
+};
+
+use super::hosts::{group_config, host_config};
+use super::{DEADLINE, Journal, Places, alone, answer, commit, lead, read, until};
+
+/// What outlasts the processes of a [`Tally`].
+#[derive(Default)]
+pub(super) struct Disk {
+    saved: Mutex<Option<(u64, Vec<u8>)>>,
+    snapshots: AtomicU64,
+    restores: AtomicU64,
+    /// What `open` claims.
+    claims: AtomicU64,
+}
+
+/// Counts commands and timers. The command `timer KEY MILLISECONDS` sets a timer.
+#[derive(Default)]
+pub(super) struct Tally {
+    count: u64,
+    /// `None`: the state is in memory.
+    disk: Option<Arc<Disk>>,
+    /// Zeros at the end of each snapshot.
+    padding: usize,
+    /// Its snapshots are written only while this is open.
+    gate: Journal,
+}
+
+impl Tally {
+    pub(super) fn on(disk: &Arc<Disk>) -> Self {
+        Self {
+            disk: Some(disk.clone()),
+            ..Self::default()
+        }
+    }
+}
+
+impl StateMachine for Tally {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, reply)) = batch.next() {
+            self.count += 1;
+            reply.extend(self.count.to_le_bytes());
+            let Some(timer) = entry.command.strip_prefix(b"timer ") else {
+                continue;
+            };
+            let (key, millis) = str::from_utf8(timer)
+                .expect("text")
+                .split_once(' ')
+                .expect("two words");
+            let (key, due_us) = (
+                key.parse().expect("a key"),
+                millis
+                    .parse()
+                    .map(|millis: i64| entry.time_us.wrapping_add_signed(1000 * millis)),
+            );
+            match due_us {
+                Ok(due_us) => {
+                    if let Err(error) = batch.set_timer(key, due_us) {
+                        *batch.reply() = error.to_string().into();
+                    }
+                }
+                Err(_) => _ = batch.cancel_timer(key),
+            }
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend(self.count.to_le_bytes());
+    }
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        self.disk
+            .iter()
+            .for_each(|disk| _ = disk.snapshots.fetch_add(1, Relaxed));
+        let (bytes, gate) = (
+            [&self.count.to_le_bytes()[..], &vec![0; self.padding]].concat(),
+            self.gate.0.clone(),
+        );
+        Ok(Box::new(move |out| {
+            let shut = gate.shut.lock().expect("no panic");
+            gate.is_blocked.store(*shut, Relaxed);
+            drop(gate.opened.wait_while(shut, |shut| *shut));
+            out.write_all(&bytes)
+        }))
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.disk
+            .iter()
+            .for_each(|disk| _ = disk.restores.fetch_add(1, Relaxed));
+        let mut bytes = Vec::new();
+        from.read_to_end(&mut bytes)?;
+        self.count = u64::from_le_bytes(*bytes.first_chunk().expect("a count"));
+        Ok(())
+    }
+
+    fn open(&mut self) -> io::Result<Index> {
+        Ok(self
+            .disk
+            .as_ref()
+            .map_or(0, |disk| disk.claims.load(Relaxed)))
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        self.disk.is_some().then_some(self)
+    }
+}
+
+impl DurableState for Tally {
+    fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>> {
+        let (disk, count) = (self.disk.clone().expect("durable"), self.count);
+        Ok(Some(Box::new(move || {
+            *disk.saved.lock().expect("no panic") = Some((count, checkpoint.to_bytes()));
+            Ok(())
+        })))
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        let saved = self
+            .disk
+            .as_ref()
+            .expect("durable")
+            .saved
+            .lock()
+            .expect("no panic")
+            .clone();
+        self.count = saved.as_ref().map_or(0, |saved| saved.0);
+        saved
+            .map(|saved| Checkpoint::from_bytes(&saved.1))
+            .transpose()
+    }
+}
+
+/// Each snapshot compacts the log by whole segments of 64 KiB.
+pub(super) fn short_log(group: &mut GroupConfig) {
+    (
+        group.trailing_entries,
+        group.max_entry_bytes,
+        group.segment_bytes,
+    ) = (0, 8192, 65536);
+}
+
+/// The only member of a group with a short log.
+pub(super) fn start_single(
+    places: &Places,
+    machine: impl StateMachine,
+) -> Result<Node, StartError> {
+    let mut config = places.config(0);
+    config.group.members.truncate(1);
+    short_log(&mut config.group);
+    Node::start(config, machine)
+}
+
+/// Fills three segments with 24 commands, and takes two snapshots: the log is compacted up to the older one.
+pub(super) fn fill_and_snapshot(node: &Node) {
+    for commands in [23, 1] {
+        (0..commands).for_each(|_| _ = commit(node, &[0; 8000]));
+        node.snapshot().and_then(answer).expect("taken");
+    }
+}
+
+#[test]
+fn the_state_is_copied_only_for_a_follower_or_a_backup() {
+    let (places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
+    let start = |at: usize| {
+        let mut config = places.config(at);
+        short_log(&mut config.group);
+        Node::start(config, Tally::on(&disks[at])).expect("it starts")
+    };
+    let copies = || {
+        disks
+            .iter()
+            .map(|disk| disk.snapshots.load(Relaxed))
+            .sum::<u64>()
+    };
+    let nodes = [0, 1, 2].map(start);
+    lead(&nodes, 1);
+    let behind = commit(&nodes[2], b"x").index;
+    nodes[2].shutdown().expect("it ends");
+    fill_and_snapshot(&nodes[0]);
+    until("the log is compacted", || {
+        nodes[0].status().first > behind + 1
+    });
+    assert_eq!(copies(), 0);
+
+    for _ in 0..3 {
+        let follower = start(2);
+        assert_eq!(read(&follower, Consistency::Linearizable), 25);
+        until("it has a checkpoint", || {
+            disks[2].saved.lock().expect("no panic").is_some()
+        });
+        follower.shutdown().expect("it ends");
+    }
+    assert_eq!((copies(), disks[2].restores.load(Relaxed)), (1, 1));
+
+    commit(&nodes[0], b"x");
+    let backup = places.dir.path().join("backup");
+    let mut file = std::fs::File::create(&backup).expect("created");
+    nodes[0].export_snapshot(&mut file).expect("exported");
+    let elsewhere = Places::new();
+    let mut config = elsewhere.config(0);
+    config.group.members.truncate(1);
+    ringraft::restore(&backup, &config).expect("restored");
+    let restored = Node::start(config, Tally::on(&Arc::default())).expect("it starts");
+    assert_eq!(read(&restored, Consistency::Linearizable), 26);
+}
+
+#[test]
+fn sessions_and_timers_continue_from_a_checkpoint() {
+    let (places, disk) = (Places::new(), Arc::<Disk>::default());
+    let start = || {
+        start_single(
+            &places,
+            Sessions::new(Tally::on(&disk), SessionLimits::default()),
+        )
+        .expect("it starts")
+    };
+    let node = start();
+    let mut session = Session::open([node.clone()], DEADLINE).expect("opened");
+    (0..24).for_each(|_| _ = session.propose(&[0; 8000]).expect("applied"));
+    session.propose(b"timer 1 1500").expect("applied");
+    let from = node.snapshot().and_then(answer).expect("taken").index + 1;
+    node.abort();
+    let node = start();
+    *session.nodes() = vec![node.clone()];
+    // On a slow machine, the timer has fired before the checkpoint.
+    until("the timer has fired", || {
+        let saved = disk
+            .saved
+            .lock()
+            .expect("no panic")
+            .as_ref()
+            .expect("saved")
+            .0;
+        saved == 26
+            || node
+                .subscribe(from)
+                .is_ok_and(|mut feed| feed.try_next().is_ok_and(|it| it.is_some()))
+    });
+    assert_eq!(
+        session.propose(b"x").expect("it is still open"),
+        27_u64.to_le_bytes()
+    );
+    assert_eq!(
+        disk.snapshots.load(Relaxed) + disk.restores.load(Relaxed),
+        0
+    );
+}
+
+#[test]
+fn a_state_that_does_not_fit_its_log_is_refused_and_nothing_changes() {
+    let (places, disk) = (Places::new(), Arc::<Disk>::default());
+    let node = start_single(&places, Tally::on(&disk)).expect("it starts");
+    fill_and_snapshot(&node);
+    until("the log is compacted", || node.status().first > 1);
+    node.shutdown().expect("it ends");
+    let lost = start_single(&places, Tally::on(&Arc::default()));
+    assert!(
+        matches!(lost, Err(StartError::StateBehindLog { .. })),
+        "{lost:?}"
+    );
+    disk.claims.store(u64::MAX, Relaxed);
+    let ahead = start_single(&places, Tally::on(&disk));
+    assert!(
+        matches!(ahead, Err(StartError::StateAheadOfLog { .. })),
+        "{ahead:?}"
+    );
+    disk.claims.store(0, Relaxed);
+    let node = start_single(&places, Tally::on(&disk)).expect("it starts");
+    assert_eq!(read(&node, Consistency::Linearizable), 24);
+}
+
+fn single_host(places: &Places, bytes_per_second: Option<u64>) -> Host {
+    let mut config = host_config(&places.members[0], places.dir.path().into());
+    config.snapshot_bytes_per_second = bytes_per_second;
+    Host::start(config).expect("it starts")
+}
+
+#[test]
+fn a_snapshot_that_hangs_delays_no_other_group() {
+    let places = Places::new();
+    let (host, gate) = (single_host(&places, None), Journal::default());
+    let open = |id, machine| {
+        host.open(group_config(id, &places.members[..1]), machine)
+            .expect("it opens")
+    };
+    let (slow, other) = (
+        open(
+            1,
+            Tally {
+                gate: gate.clone(),
+                ..Tally::default()
+            },
+        ),
+        open(2, Tally::default()),
+    );
+    let gate = gate.shut();
+    commit(&slow, b"x");
+    let hanging = slow.snapshot().expect("it begins");
+    gate.until_apply_blocks();
+    commit(&other, b"x");
+    other.snapshot().and_then(answer).expect("taken");
+    other.shutdown().expect("it ends");
+    gate.open();
+    answer(hanging).expect("taken");
+}
+
+#[test]
+fn the_limit_of_snapshots_bounds_the_sum_of_all_groups() {
+    let places = Places::new();
+    let host = single_host(&places, Some(1 << 20));
+    let open = |id| {
+        let machine = Tally {
+            padding: 256 << 10,
+            ..Tally::default()
+        };
+        host.open(group_config(id, &places.members[..1]), machine)
+            .expect("it opens")
+    };
+    let nodes = [1, 2, 3, 4].map(open);
+    nodes.iter().for_each(|node| _ = commit(node, b"x"));
+    let begin = Instant::now();
+    for pending in nodes.each_ref().map(Node::snapshot) {
+        pending.and_then(answer).expect("taken");
+    }
+    assert!(
+        begin.elapsed() > Duration::from_millis(800),
+        "{:?}",
+        begin.elapsed()
+    );
+}
+
+/// The leader takes several snapshots in the time that one transfer needs.
+#[test]
+fn a_follower_catches_up_by_one_snapshot_under_load() {
+    let machine = || Tally {
+        padding: 300 << 10,
+        ..Tally::default()
+    };
+    let mut cluster = TestCluster::configured(1, 3, machine, |group| {
+        short_log(group);
+        (group.snapshot_every_entries, group.snapshot_window_bytes) = (Some(16), 2 << 10);
+    });
+    let leader = cluster.leader();
+    let propose = |cluster: &mut TestCluster| {
+        let pending = cluster.node(leader).propose(&[0; 8000]).expect("it leads");
+        cluster.block_on(pending).expect("applied").index
+    };
+    let follower = NodeId(leader.0 % 3 + 1);
+    cluster.disconnect(follower);
+    (0..50).for_each(|_| _ = propose(&mut cluster));
+    cluster.run_for(Duration::from_secs(1));
+    cluster.reconnect(follower);
+    while cluster.node(follower).status().snapshot.receiving.is_none() {
+        cluster.run_for(Duration::from_millis(1));
+    }
+    let refused = cluster
+        .node(follower)
+        .with_max_lag(1000)
+        .read(b"", Consistency::Stale);
+    let refused = cluster.block_on(refused.expect("it takes queries"));
+    assert!(
+        matches!(refused, Err(ReadError::InstallingSnapshot)),
+        "{refused:?}"
+    );
+    let caught_up =
+        (0..1000).position(|_| propose(&mut cluster) < cluster.node(follower).status().applied + 4);
+    assert!(
+        caught_up.is_some_and(|entries| entries > 32),
+        "{caught_up:?}"
+    );
+    assert_eq!(cluster.node(follower).status().snapshot.restored, 1);
+}
+
+#[test]
+fn a_read_on_a_node_that_lags_fails_at_once_if_asked_to() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (node, journal) = alone(dir.path(), |_| ());
+    let last = commit(&node, b"x").index + 10;
+    let gate = journal.shut();
+    let pending: Vec<_> = (0..10)
+        .map(|_| node.propose(b"x").expect("taken"))
+        .collect();
+    until("they are committed", || node.status().committed == last);
+    for how in [Consistency::Linearizable, Consistency::Stale] {
+        let refused = node.with_max_lag(9).read(b"", how).and_then(answer);
+        assert!(
+            matches!(refused, Err(ReadError::Behind { entries: 10 })),
+            "{refused:?}"
+        );
+    }
+    gate.open();
+    assert_eq!(read(&node.with_max_lag(10), Consistency::Linearizable), 11);
+    drop(pending);
+}

@@ -1,0 +1,165 @@
+//! The life of a group on running hosts: listed, deleted, restored, and its leader moved.
+
+use std::process::Command;
+
+use ringraft::{Consistency, DeleteError, Election, Node, NodeId, Role, StartError, StartOptions};
+
+use super::hosts::{Hosts, commit, group_config};
+use super::on_disk::Tally;
+use super::{answer, lead, read, until};
+use crate::cluster::ringraft;
+
+fn open(hosts: &Hosts, at: usize, id: u32, options: &StartOptions) -> Result<Node, StartError> {
+    hosts.hosts[at].open_with(group_config(id, &hosts.members), options, Tally::default())
+}
+
+fn open_all(hosts: &Hosts, id: u32) -> [Node; 3] {
+    [0, 1, 2].map(|at| open(hosts, at, id, &StartOptions::new()).expect("it opens"))
+}
+
+/// A group with one command, and its backup.
+fn backed_up(hosts: &Hosts, id: u32) -> ([Node; 3], tempfile::NamedTempFile) {
+    let (nodes, mut backup) = (
+        open_all(hosts, id),
+        tempfile::NamedTempFile::new().expect("a file"),
+    );
+    commit(&nodes[0], b"x");
+    nodes[0].export_snapshot(&mut backup).expect("exported");
+    (nodes, backup)
+}
+
+#[test]
+fn an_old_replica_cannot_harm_a_group_with_its_number() {
+    let hosts = Hosts::start();
+    let (steady, old) = (open_all(&hosts, 1), open_all(&hosts, 2));
+    (1..=20).for_each(|n| assert_eq!(commit(&old[2], b"x"), n));
+    let host = &hosts.hosts[0];
+    assert!(matches!(
+        host.delete_group(2),
+        Err(DeleteError::Open { group: 2 })
+    ));
+    assert!(matches!(
+        host.delete_group(3),
+        Err(DeleteError::Unknown { group: 3 })
+    ));
+    assert_eq!(host.stored_groups().expect("listed"), [1, 2]);
+    let new = [0, 1].map(|at| {
+        old[at].shutdown().expect("it ends");
+        hosts.hosts[at].delete_group(2).expect("deleted");
+        assert_eq!(hosts.hosts[at].stored_groups().expect("listed"), [1]);
+        let same = open(&hosts, at, 2, &StartOptions::new());
+        assert!(
+            matches!(same, Err(StartError::GroupDeleted { .. })),
+            "{same:?}"
+        );
+        open(&hosts, at, 2, &StartOptions::new().generation(1)).expect("it opens")
+    });
+    assert_eq!(commit(&new[0], b"x"), 1);
+    until("the old replica is refused", || {
+        !old[2].status().refusals.is_empty() && old[2].leader().is_none()
+    });
+    old[2].abort();
+    let mixed =
+        open(&hosts, 2, 2, &StartOptions::new().generation(1)).expect_err("it has the old one");
+    assert!(mixed.to_string().contains("delete it"), "{mixed}");
+    hosts.hosts[2].delete_group(2).expect("deleted");
+    let late = open(&hosts, 2, 2, &StartOptions::new().generation(1)).expect("it opens");
+    assert_eq!(read(&late, Consistency::Linearizable), 1);
+    assert_eq!(commit(&steady[0], b"x"), 1);
+}
+
+#[test]
+fn a_group_is_restored_while_the_others_run() {
+    let hosts = Hosts::start();
+    let (source, backup) = backed_up(&hosts, 1);
+    let (group, options) = (|id| group_config(id, &hosts.members), StartOptions::new());
+    let host = &hosts.hosts[0];
+    let other = host.restore_group(&backup, group(2), &options, Election::new(|_| (), |_| ()));
+    assert!(
+        matches!(other, Err(StartError::StateMachineKind { .. })),
+        "{other:?}"
+    );
+    host.restore_group(&backup, group(1), &options, Tally::default())
+        .expect_err("it is open");
+    assert_eq!(host.stored_groups().expect("listed"), [1]);
+    let restore =
+        |at: usize| hosts.hosts[at].restore_group(&backup, group(2), &options, Tally::default());
+    let restored = [0, 1, 2].map(|at| restore(at).expect("restored"));
+    assert_eq!(
+        (commit(&restored[1], b"x"), commit(&source[1], b"x")),
+        (2, 2)
+    );
+}
+
+#[test]
+fn leaders_spread_except_one_that_was_transferred() {
+    let hosts = Hosts::start();
+    // Only the first host can win the first elections.
+    let group = |id, at: usize| {
+        let mut group = group_config(id, &hosts.members);
+        group.election_timeout *= if at == 0 { 1 } else { 3 };
+        hosts.hosts[at]
+            .open(group, Tally::default())
+            .expect("it opens")
+    };
+    let groups: Vec<[Node; 3]> = (0..9).map(|id| [0, 1, 2].map(|at| group(id, at))).collect();
+    groups.iter().for_each(|nodes| _ = commit(&nodes[0], b"x"));
+    for pinned in &groups[..5] {
+        lead(pinned, 2);
+        pinned[1]
+            .transfer_leadership(Some(NodeId(2)))
+            .and_then(answer)
+            .expect("it leads already");
+    }
+    hosts
+        .hosts
+        .iter()
+        .for_each(|host| host.spread_leaders(true).expect("a thread"));
+    let leads = |at: usize| {
+        groups
+            .iter()
+            .filter(|nodes| nodes[at].status().role == Role::Leader)
+            .count()
+    };
+    until("the other leaders are spread", || {
+        [0, 1, 2].map(leads) == [2, 5, 2]
+    });
+}
+
+#[test]
+fn the_admin_tool_lists_deletes_and_restores_groups() {
+    let hosts = Hosts::start();
+    let (_steady, (_old, backup)) = (open_all(&hosts, 1), backed_up(&hosts, 2));
+    let admin = |line: &str, code: i32, says: &str| {
+        let mut command = Command::new(ringraft());
+        command
+            .args(["admin", "--peers", &hosts.members[0].addr])
+            .args(line.split(' '));
+        let output = command.output().expect("it runs");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert!(
+            output.status.code() == Some(code) && text.contains(says),
+            "{line}: {}: {text}",
+            output.status
+        );
+    };
+    admin("groups", 0, "node 3: stored [1, 2], open [1, 2]");
+    admin("delete-group", 2, "--group");
+    admin("delete-group --group 2", 1, "--close");
+    admin("delete-group --group 7", 1, "has a directory of group 7");
+    admin("delete-group --group 2 --close", 0, "node 3: deleted");
+    let members = hosts
+        .members
+        .iter()
+        .map(|member| format!("{}={}", member.id, member.addr));
+    let restore = format!(
+        "restore-group --group 2 {} {}",
+        backup.path().display(),
+        members.collect::<Vec<_>>().join(" ")
+    );
+    admin(&restore, 1, "generation");
+    admin(&format!("{restore} --generation 1"), 0, "node 3: restored");
+    admin("--json groups", 0, "\"stored\"");
+    admin("spread on", 0, "node 2: spreads leaders");
+    assert_eq!(commit(&open_all(&hosts, 2)[0], b"x"), 2);
+}

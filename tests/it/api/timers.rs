@@ -1,0 +1,93 @@
+//! Timers, in simulated time.
+
+use std::time::Duration;
+
+use ringraft::sim::TestCluster;
+use ringraft::{Index, NodeId, Reply, Subscription};
+
+use super::on_disk::{Tally, short_log};
+
+fn commit(cluster: &mut TestCluster, command: impl AsRef<[u8]>) -> Reply {
+    let leader = cluster.leader();
+    let pending = cluster
+        .node(leader)
+        .propose(command.as_ref())
+        .expect("it leads");
+    cluster.block_on(pending).expect("applied")
+}
+
+/// Index and key of the timers that have fired.
+fn fired(feed: &mut Subscription) -> Vec<(Index, u64)> {
+    let mut fired = Vec::new();
+    while let Some(batch) = feed.try_next().expect("it runs") {
+        fired.extend(
+            batch
+                .entries()
+                .filter_map(|entry| Some((entry.index, entry.timer?))),
+        );
+    }
+    fired
+}
+
+#[test]
+fn timers_survive_snapshots_and_leaders_and_wake_a_group_that_rests() {
+    let mut cluster = TestCluster::configured(1, 3, Tally::default, |group| {
+        short_log(group);
+        group.rest_after = Some(Duration::from_secs(2));
+    });
+    for command in [
+        "timer 1 70000",
+        "timer 2 9000",
+        "timer 3 9000",
+        "timer 2 60000",
+        "timer 3 cancel",
+    ] {
+        commit(&mut cluster, command);
+    }
+    for commands in [24, 1] {
+        (0..commands).for_each(|_| _ = commit(&mut cluster, [0; 8000]));
+        let leader = cluster.leader();
+        let taken = cluster.node(leader).snapshot().expect("it runs");
+        cluster.block_on(taken).expect("taken");
+    }
+    // No node that has applied the commands is left.
+    for old in 1..=3 {
+        cluster.add_node();
+        cluster.remove_node(NodeId(old));
+    }
+    let from = commit(&mut cluster, "x").index;
+    cluster.run_for(Duration::from_secs(50) - cluster.elapsed());
+    let nodes = [4, 5, 6].map(|id| cluster.node(NodeId(id)));
+    let mut feeds = nodes
+        .each_ref()
+        .map(|node| node.subscribe(from).expect("it is in the log"));
+    assert!(nodes.iter().all(|node| node.status().resting));
+    assert!(
+        nodes
+            .iter()
+            .all(|node| node.status().snapshot.restored == 1)
+    );
+    assert_eq!(fired(&mut feeds[0]), []);
+    cluster.run_for(Duration::from_secs(100));
+    assert_eq!(
+        feeds.each_mut().map(fired),
+        [[(from + 1, 2), (from + 2, 1)]; 3]
+    );
+    assert!(nodes.iter().all(|node| node.status().resting));
+}
+
+#[test]
+fn a_timer_in_the_past_or_ten_years_ahead_is_refused_and_the_pending_one_stays() {
+    let mut cluster = TestCluster::new(1, 1, Tally::default);
+    let mut feed = cluster.node(NodeId(1)).subscribe(1).expect("it runs");
+    commit(&mut cluster, "timer 1 1000");
+    for (command, says) in [
+        ("timer 1 -1", "in the past"),
+        ("timer 1 315360000000", "five years"),
+    ] {
+        let reply = String::from_utf8(commit(&mut cluster, command).bytes).expect("text");
+        assert!(reply.contains(says), "{reply}");
+    }
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(fired(&mut feed), [(5, 1)]);
+}
