@@ -8,6 +8,9 @@
 //!
 //! One transaction of the database runs from a checkpoint to the next. So a start finds the state of the last checkpoint, and the node
 //! applies the log after it. The state is copied only for a follower that has fallen behind the log, or for a backup.
+//!
+//! To restore a shard: `ringraft admin delete-group --close`, then `restore-group --generation 1`; then stop each node, remove
+//! `shard-N.redb`, and start it.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -53,6 +56,9 @@ struct Args {
     /// A shard saves a checkpoint after so many KiB of log. A start applies about as much.
     #[arg(long, default_value_t = 32 << 10)]
     checkpoint_kib: u32,
+    /// This node has lost its directory, and gets all shards from the others.
+    #[arg(long)]
+    rejoin: bool,
 }
 
 /// The state machine of one shard.
@@ -224,7 +230,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let mut group = GroupConfig::one_of_many(shard, members.clone());
         group.own_apply_thread = true; // A commit of one database delays no other shard.
         group.snapshot_every_bytes = Some(u64::from(args.checkpoint_kib) << 10);
-        group.trailing_entries = 100;
+        (group.trailing_entries, group.rejoin_with_empty_dir) = (100, args.rejoin);
         let database = open_database(
             &args.dir.join(format!("shard-{shard}.redb")),
             args.cache_mib,

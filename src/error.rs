@@ -595,7 +595,7 @@ impl fmt::Display for StartError {
             Self::GroupDeleted { group, generation } => write!(
                 f,
                 "generation {generation} of group {group} was deleted on this host. To use its number again, give the new group a \
-                 higher generation on all its hosts (StartOptions::generation). To return to the group that still runs elsewhere, \
+                 higher generation on all its hosts (StartOptions::generation, or --generation of the tool). To return to the group that still runs elsewhere, \
                  open it without members, and add this host there"
             ),
         }
@@ -736,7 +736,7 @@ impl fmt::Display for Fault {
             Self::ForeignState { applied } => foreign_state(
                 f,
                 *applied,
-                "the group has another entry with that index, or is not the one that the list of members founds",
+                "the group has another entry with that index or none, or is not the one that the list of members founds",
             ),
             Self::UnknownEntry { index, kind } => write!(
                 f,

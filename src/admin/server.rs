@@ -50,6 +50,11 @@ impl Nodes {
         nodes.insert(group, node.downgrade());
     }
 
+    /// Forgets a deleted group, whose handles the program may still have.
+    pub(crate) fn remove(&self, group: u32) {
+        self.lock().remove(&group);
+    }
+
     pub(crate) fn get(&self, group: u32) -> Option<Node> {
         self.lock().get(&group)?.upgrade()
     }

@@ -134,6 +134,7 @@ impl Inner {
         let left = self.threads.disk(group).leave_journal();
         let deleted = left.and_then(|()| directory.delete_group(group).map_err(io::Error::other));
         deleted.map_err(|error| DeleteError::Failed(Arc::new(error)))?;
+        self.nodes.remove(group);
         tracing::info!(node = self.config.id.0, group, "group deleted");
         Ok(())
     }

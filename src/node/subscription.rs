@@ -84,7 +84,7 @@ impl fmt::Debug for SubscribeError {
 impl std::error::Error for SubscribeError {}
 
 impl Node {
-    /// Subscribes to the commands that this node has applied or will apply, from the entry `from` on. Works in any role.
+    /// Subscribes to the commands that this node has applied or will apply, from the entry `from` on; 0 counts as 1. Works in any role.
     ///
     /// The subscriber gets what [`StateMachine::apply`](crate::StateMachine::apply) got, in the same order: commands and fired timers.
     /// Inside [`Sessions`](crate::Sessions), it gets what the wrapped machine got, so a repeated command appears once.

@@ -381,7 +381,11 @@ impl TestCluster {
     }
 
     /// Blocks what one node sends to another.
+    ///
+    /// # Panics
+    /// If both are the same.
     pub fn cut_one_way(&mut self, from: NodeId, to: NodeId) {
+        assert_ne!(from, to, "a link has two nodes");
         self.cut_links
             .insert((self.place(from).id(), self.place(to).id()));
         self.apply_cuts();

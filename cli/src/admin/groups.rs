@@ -33,6 +33,7 @@ pub(super) enum HostCommand {
 #[derive(Clone, Debug, Args)]
 pub(super) struct RestoreArgs {
     /// The backup, as an absolute path on each member
+    #[arg(value_parser = absolute)]
     path: String,
     /// The members, as ID=HOST:PORT, and ID=HOST:PORT,learner for those that do not vote
     #[arg(required = true, value_parser = parse_member)]
@@ -74,7 +75,12 @@ pub(super) fn run(
         }
         HostCommand::DeleteGroup { node, close } => {
             let group = named()?;
-            nodes = replicas(hosts, group, &node.map_or(nodes, |node| vec![node]), *close)?;
+            nodes = replicas(
+                hosts,
+                group,
+                &answering(node.map(|node| vec![node]), nodes)?,
+                *close,
+            )?;
             (group, Command::DeleteGroup { close: *close }, "deleted")
         }
         HostCommand::RestoreGroup(restore) => {
@@ -82,13 +88,8 @@ pub(super) fn run(
             let wanted = restore
                 .node
                 .map_or_else(|| members.collect(), |node| vec![node]);
-            if let Some(node) = wanted.iter().find(|node| !nodes.contains(node)) {
-                return Err(AdminError::Unreachable(format!(
-                    "node {node} does not answer; name it in --peers"
-                ))
-                .into());
-            }
-            nodes = wanted;
+            nodes = answering(Some(wanted), nodes)?;
+            check_absent(hosts, named()?, &nodes)?;
             let request = Command::RestoreGroup {
                 path: restore.path.clone(),
                 members: restore.members.iter().map(MemberReport::from).collect(),
@@ -111,7 +112,43 @@ pub(super) fn run(
     if args.json {
         out.json(&answers.into())?;
     }
+    if matches!(command, HostCommand::DeleteGroup { node: None, .. }) && !survey.silent.is_empty() {
+        let why = format!(
+            "a node that does not answer may still have group {group}; repeat the command when it does"
+        );
+        return Err(AdminError::TimedOut(why).into());
+    }
     Ok(())
+}
+
+/// The `wanted` nodes, or all that answer.
+fn answering(wanted: Option<Vec<u32>>, all: Vec<u32>) -> Result<Vec<u32>, AdminError> {
+    match wanted.iter().flatten().find(|node| !all.contains(node)) {
+        Some(node) => Err(AdminError::Unreachable(format!(
+            "node {node} is unknown or does not answer; name it in --peers"
+        ))),
+        None => Ok(wanted.unwrap_or(all)),
+    }
+}
+
+/// Refuses before anything is restored if one of the nodes has the group.
+fn check_absent(hosts: &mut Hosts, group: u32, nodes: &[u32]) -> Result<(), AdminError> {
+    for &node in nodes {
+        if let Answer::Groups { stored, .. } = ask(hosts, node, group, Command::ListGroups)?
+            && stored.contains(&group)
+        {
+            return Err(AdminError::Refused(format!(
+                "node {node} has group {group}, so nothing was restored. Delete it there; or, if it was restored there already, name \
+                 each other member with --node"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn absolute(path: &str) -> Result<String, &'static str> {
+    let checked = path.starts_with('/').then(|| path.into());
+    checked.ok_or("the nodes open it, so it has to be absolute")
 }
 
 /// Those of the nodes that store the group. Refuses before anything is deleted if one would refuse.

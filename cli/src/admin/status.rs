@@ -125,7 +125,7 @@ fn problems(survey: &Survey) -> Vec<String> {
             let nodes: Vec<&Vec<u32>> = foundings.values().collect();
             lines.push(format!(
                 "group {group} EXISTS {} TIMES, on nodes {nodes:?}: its members were reset, and the old ones went on, or they began \
-                 with different backups. Stop those that you have given up",
+                 with different backups, or are of different generations. Stop those that you have given up",
                 nodes.len()
             ));
         }

@@ -114,6 +114,8 @@ pub(crate) struct Start {
     pub(crate) first_read: u64,
     /// `StartOptions::catch_up_bytes`.
     pub(crate) catch_up_bytes: u64,
+    /// The last entry in the state machine's own files, if the log ends before it.
+    pub(crate) state_ahead: Option<u64>,
     /// Woken for commits.
     pub(crate) apply: Waker,
     /// Woken when a received snapshot has been passed to the core.
@@ -166,6 +168,7 @@ struct Engine {
     /// `Watermarks::durable_write` as last reported to the core.
     durable_write: u64,
     retention: Retention,
+    state_ahead: Option<Box<reads::StateAhead>>,
     /// The last entry of a received snapshot, until the log reaches it: installed, or caught up by appends.
     received_snapshot: Option<u64>,
     leadership: LeadershipTransfer,
@@ -243,6 +246,7 @@ impl Consensus {
             log_clock: LogClock::new(config.host.id, config.group.id, start.last_time_us),
             durable_write: 0,
             retention: Retention::new(start.catch_up_bytes),
+            state_ahead: start.state_ahead.map(reads::StateAhead::new),
             received_snapshot: None,
             leadership: LeadershipTransfer::default(),
             limits,
@@ -271,6 +275,9 @@ impl Consensus {
         work += rings.visit(bit::IN_SMALL, &mut inputs.small, |ring| {
             ring.drain_while(TURN, |slot| engine.small(now_us, slot))
         });
+        if engine.state_ahead.is_some() {
+            work += engine.ask_for_commit_index(now_us);
+        }
         work += match engine.can_repeat_reads() {
             true => engine.reads(now_us, &mut inputs.read),
             false => rings.visit(bit::READ, &mut inputs.read, |ring| {

@@ -4,6 +4,7 @@
 
 use ringbuf::{Receiver, Take};
 
+use crate::error::Fault;
 use crate::flow::consensus::{Engine, TURN};
 use crate::flow::rings::{ApplyEvent, ReadLevel, ReadRequest};
 use crate::request::failure::Failure;
@@ -26,7 +27,49 @@ pub(super) struct Unconfirmed {
     max_wait: u64,
 }
 
+/// The state machine's own files end with an entry that the log lacks. If they come from this group, it was committed before the start.
+pub(super) struct StateAhead {
+    applied: u64,
+    /// The term whose leader was asked for its commit index.
+    asked_in: u64,
+}
+
+impl StateAhead {
+    pub(super) fn new(applied: u64) -> Box<Self> {
+        Box::new(Self {
+            applied,
+            asked_in: 0,
+        })
+    }
+}
+
 impl Engine {
+    /// Begins a round without a read, so that a state that is ahead of the whole group is noticed even if nobody reads.
+    #[cold]
+    pub(super) fn ask_for_commit_index(&mut self, now_us: u64) -> usize {
+        let (term, can_ask) = (
+            self.core.term(),
+            self.core.leader().is_some() && self.has_room(),
+        );
+        let Some(state) = self
+            .state_ahead
+            .as_mut()
+            .filter(|state| can_ask && state.asked_in < term)
+        else {
+            return 0;
+        };
+        state.asked_in = term;
+        self.begin_round(now_us);
+        1
+    }
+
+    fn begin_round(&mut self, now_us: u64) {
+        let request = self.next_read;
+        self.next_read += 1;
+        self.core.read(now_us, request);
+        self.act(now_us, None);
+    }
+
     /// Takes reads. Those that need a round share one; the others are sent on at once.
     pub(super) fn reads(&mut self, now_us: u64, ring: &mut Receiver<ReadRequest>) -> usize {
         if !self.has_room() || ring.is_empty() && !self.can_repeat_reads() {
@@ -83,10 +126,7 @@ impl Engine {
         }
         if self.unconfirmed.len() > waited || self.can_repeat_reads() {
             self.reads_wait = false;
-            let request = self.next_read;
-            self.next_read += 1;
-            self.core.read(now_us, request);
-            self.act(now_us, None);
+            self.begin_round(now_us);
         }
         taken
     }
@@ -128,6 +168,12 @@ impl Engine {
 
     /// The round `request`, and every earlier one, is confirmed at `index`.
     pub(super) fn reads_ready(&mut self, request: u64, index: u64) {
+        if let Some(applied) = self.state_ahead.as_ref().map(|state| state.applied) {
+            if applied > index {
+                return self.shared.fail(Fault::ForeignState { applied });
+            }
+            self.state_ahead = None;
+        }
         while let Some(read) = self.next_of(request) {
             let index = index.saturating_sub(read.max_lag);
             let token = read.token;

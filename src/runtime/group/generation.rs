@@ -28,8 +28,8 @@ pub(crate) fn begin(
     }
     if wanted != generation && exists {
         return refuse(format!(
-            "group {group} on this host is of generation {generation}, not {wanted}. If it is an old replica, delete it \
-             (Host::delete_group)"
+            "group {group} on this host is of generation {generation}, not {wanted}. Open it with that one; or, if the \
+             group has a later generation elsewhere, delete it here (Host::delete_group)"
         ));
     }
     if !exists && recorded.was_deleted && (wanted < generation || wanted == generation && founds) {

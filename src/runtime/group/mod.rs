@@ -195,6 +195,7 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
             false => founding_wait(config),
         },
         catch_up_bytes: beginning.catch_up_bytes,
+        state_ahead: Some(state.replays_to).filter(|index| *index > recovered.last_index),
         generation: beginning.generation,
     };
     let peer_files = Arc::new(UpdateRequest::new(
@@ -306,6 +307,7 @@ struct Builder<'a> {
     now_us: u64,
     founding_wait: Duration,
     catch_up_bytes: u64,
+    state_ahead: Option<u64>,
     generation: u16,
 }
 
@@ -358,6 +360,7 @@ impl Builder<'_> {
             last_time_us: self.recovered.last_time_us.max(state.time_us),
             first_read: self.nonce >> 2,
             catch_up_bytes: self.catch_up_bytes,
+            state_ahead: self.state_ahead,
             apply: self.wakers.apply.clone(),
             transfer: self.wakers.transfer.clone(),
             network: self.wakers.network.clone(),

@@ -149,6 +149,22 @@ fn a_state_whose_last_entry_is_not_that_of_the_log_is_refused() {
 }
 
 #[test]
+fn a_state_that_is_ahead_of_the_whole_group_stops_its_node() {
+    let places = Places::new();
+    let (machines, nodes) = running(&places, false);
+    lead(&nodes, 1);
+    nodes[2].shutdown().expect("an orderly end");
+    machines[2].saved().index = 1000;
+    let node = places.start(2, machines[2].clone());
+    let fault = until_some("it stops, although nobody reads", || node.status().error);
+    assert!(
+        matches!(fault, Fault::ForeignState { applied: 1000 }),
+        "{fault}"
+    );
+    assert_eq!(read(&nodes[0], Consistency::Linearizable), 2);
+}
+
+#[test]
 fn a_state_ahead_of_the_log_answers_only_after_its_last_entry_was_compared() {
     let places = Places::new();
     let (machines, nodes) = running(&places, true);

@@ -135,7 +135,7 @@ fn a_panic_in_a_stage_stops_the_node_and_answers_all_requests() {
     // For all tests of this process; it does nothing on the threads of other nodes.
     let trap = Trap {
         text: "taken",
-        threads: "rr77-background",
+        threads: "rr77-snap",
         armed: armed.clone(),
     };
     tracing::subscriber::set_global_default(trap).expect("there is no other");

@@ -148,6 +148,8 @@ fn the_admin_tool_lists_deletes_and_restores_groups() {
     admin("delete-group --group 2", 1, "--close");
     admin("delete-group --group 7", 1, "has a directory of group 7");
     admin("delete-group --group 2 --close", 0, "node 3: deleted");
+    admin("status --group 2", 2, "group 2");
+    admin("delete-group --group 1 --node 9", 2, "node 9 is unknown");
     let members = hosts
         .members
         .iter()
@@ -159,6 +161,7 @@ fn the_admin_tool_lists_deletes_and_restores_groups() {
     );
     admin(&restore, 1, "generation");
     admin(&format!("{restore} --generation 1"), 0, "node 3: restored");
+    admin(&restore, 1, "nothing was restored");
     admin("--json groups", 0, "\"stored\"");
     admin("spread on", 0, "node 2: spreads leaders");
     assert_eq!(commit(&open_all(&hosts, 2)[0], b"x"), 2);
