@@ -678,20 +678,18 @@ mod tests {
             cluster.block_on(taken).expect("taken");
         }
         let sum = add(&mut cluster, leader, 1);
-        cluster.run_for(Duration::from_secs(1));
+        // The connections close, with the appends in them that would truncate the old log.
+        cluster.run_for(Duration::from_secs(10));
         cluster.reconnect(former);
-        let (at, term) = (cluster.place(former), cluster.node(leader).status().term);
-        cluster.until("the new term is durable", |world| {
-            (world.nodes[at].process.as_ref()?.durable_state().vote.term == term).then_some(())
-        });
+        let at = cluster.place(former);
         let until_us = cluster.world.now_us + 3_000_000;
         cluster.world.hosts[at.host].stalled =
             Some((crate::sim::node::task::Task::Write.bit(), until_us));
         cluster.run_for(Duration::from_secs(2));
         let status = cluster.node(former).status();
         assert_eq!(
-            (status.snapshot.restored, status.first),
-            (1, 1),
+            (status.snapshot.restored, status.durable),
+            (1, 101),
             "{status:?}"
         );
         cluster.run_for(Duration::from_secs(5));
