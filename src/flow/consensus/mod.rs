@@ -275,8 +275,9 @@ impl Consensus {
         work += rings.visit(bit::IN_SMALL, &mut inputs.small, |ring| {
             ring.drain_while(TURN, |slot| engine.small(now_us, slot))
         });
-        if engine.state_ahead.is_some() {
-            work += engine.ask_for_commit_index(now_us);
+        if engine.can_ask_for_commit_index() && engine.has_room() {
+            engine.ask_for_commit_index(now_us);
+            work += 1;
         }
         work += match engine.can_repeat_reads() {
             true => engine.reads(now_us, &mut inputs.read),
@@ -330,6 +331,7 @@ impl Consensus {
                 && (rings.has_slots(bit::IN_SMALL, &inputs.small)
                     || rings.has_slots(bit::READ, &inputs.read)
                     || engine.can_repeat_reads()
+                    || engine.can_ask_for_commit_index()
                     || engine.disk_moved()
                     || rings.has_slots(bit::TRANSFER_EVENT, &inputs.transfer)
                     || engine.can_compact()

@@ -44,23 +44,19 @@ impl StateAhead {
 }
 
 impl Engine {
+    pub(super) fn can_ask_for_commit_index(&self) -> bool {
+        let is_due =
+            |state: &StateAhead| state.asked_in < self.core.term() && self.core.leader().is_some();
+        self.state_ahead.as_deref().is_some_and(is_due)
+    }
+
     /// Begins a round without a read, so that a state that is ahead of the whole group is noticed even if nobody reads.
     #[cold]
-    pub(super) fn ask_for_commit_index(&mut self, now_us: u64) -> usize {
-        let (term, can_ask) = (
-            self.core.term(),
-            self.core.leader().is_some() && self.has_room(),
-        );
-        let Some(state) = self
-            .state_ahead
-            .as_mut()
-            .filter(|state| can_ask && state.asked_in < term)
-        else {
-            return 0;
-        };
-        state.asked_in = term;
+    pub(super) fn ask_for_commit_index(&mut self, now_us: u64) {
+        if let Some(state) = &mut self.state_ahead {
+            state.asked_in = self.core.term();
+        }
         self.begin_round(now_us);
-        1
     }
 
     fn begin_round(&mut self, now_us: u64) {
