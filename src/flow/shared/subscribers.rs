@@ -3,7 +3,6 @@
 //! Invariant: the apply stage records a skipped entry before it publishes that entry as applied.
 
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};
 
@@ -11,6 +10,7 @@ use atomic_waker::AtomicWaker;
 use storage::Skipped;
 
 use crate::types::Index;
+use crate::util::panic;
 use crate::util::sparse::Sparse;
 
 #[derive(Debug)]
@@ -132,8 +132,7 @@ impl Subscribers {
         let waiting = std::mem::take(&mut inner.waiting);
         drop(inner);
         for waker in waiting.iter().filter_map(Weak::upgrade) {
-            // The panic hook has reported a subscriber's panic, which must not stop the node.
-            let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
+            panic::contain("the waker of a subscription", || waker.wake());
         }
     }
 
