@@ -47,8 +47,10 @@ fn a_waiting_subscriber_on_any_node_gets_each_command_in_order() {
         let readers: Vec<_> = readers.collect();
         let sent = (0..100).map(|n| (commit(&three.nodes[0], &[n]).index, vec![n]));
         let sent: Vec<_> = sent.collect();
-        for (node, reader) in three.nodes.iter().zip(readers) {
-            let (got, mut feed) = reader.join().expect("no panic");
+        // A follower learns of the last commit from the leader, so no node stops before all have read.
+        let read = readers.into_iter().map(|reader| reader.join());
+        let read: Vec<_> = read.map(|read| read.expect("no panic")).collect();
+        for (node, (got, mut feed)) in three.nodes.iter().zip(read) {
             assert_eq!(got, sent);
             assert!(matches!(feed.wait(Duration::from_millis(1)), Ok(None)));
             let waiting = std::thread::spawn(move || feed.wait(DEADLINE).map(drop));
