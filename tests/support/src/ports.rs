@@ -2,7 +2,8 @@
 //! free when it restarts.
 //!
 //! Invariant: on this machine, a block of ports has one holder at a time, which listens on the block's first port
-//! while it uses the others.
+//! while it uses the others. Blocks lie only in odd thousands, so the ports that are 1,000 higher are the holder's too:
+//! a Nacos server takes one for gRPC.
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -22,14 +23,17 @@ pub struct Ports {
 impl Ports {
     /// Claims a free block.
     pub fn claim() -> Self {
-        let blocks = (LAST - FIRST) / BLOCK;
+        let is_odd =
+            |first: &u16| [*first, first + BLOCK - 1].map(|port| port / 1_000 % 2) == [1, 1];
+        let firsts: Vec<u16> = (FIRST..LAST).step_by(BLOCK.into()).filter(is_odd).collect();
+        let blocks = firsts.len() as u16;
         // Processes start searching at different places; only the claim guarantees exclusion.
         // So does each claim: a node of an earlier test may still be ending, and dial its peers' ports.
         static CLAIMS: AtomicU16 = AtomicU16::new(0);
         let start = (std::process::id() as u16).wrapping_mul(31);
         let start = start.wrapping_add(CLAIMS.fetch_add(1, Ordering::Relaxed)) % blocks;
         (0..blocks)
-            .map(|at| FIRST + (start + at) % blocks * BLOCK)
+            .map(|at| firsts[usize::from((start + at) % blocks)])
             .find_map(|first| {
                 let claim = TcpListener::bind(("127.0.0.1", first)).ok()?;
                 Some(Self {
