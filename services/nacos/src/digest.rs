@@ -6,7 +6,7 @@ use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Raise it with everything that gives the same changes another result, or the same state another digest.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 
 /// The hash of a value as a snapshot has it.
 pub(crate) fn hash(value: &impl Serialize) -> u64 {

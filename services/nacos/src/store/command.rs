@@ -3,7 +3,9 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{access, config, naming, raftcore, servers};
+use super::conditional::PublishIf;
+use super::version::Version;
+use super::{access, config, locks, naming, raftcore, servers};
 
 /// A change of the state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -13,6 +15,20 @@ pub(crate) enum Change {
     Datum(raftcore::Change),
     Access(access::Change),
     Server(servers::Change),
+    Version(Version),
+    PublishIf(PublishIf),
+    Lock(locks::Change),
+}
+
+impl Change {
+    /// The version that the cluster must have before this change is proposed.
+    pub(crate) fn version(&self) -> Version {
+        match self {
+            Self::Naming(change) if change.is_of_connections() => Version::GRPC,
+            Self::PublishIf(_) | Self::Lock(_) => Version::GRPC,
+            _ => Version::BASE,
+        }
+    }
 }
 
 /// A change of one part of the state, with an answer of its own type.
@@ -68,4 +84,30 @@ impl From<servers::Change> for Change {
 
 impl Proposal for servers::Change {
     type Answer = raftcore::Done;
+}
+
+impl From<Version> for Change {
+    fn from(version: Version) -> Self {
+        Self::Version(version)
+    }
+}
+
+impl From<PublishIf> for Change {
+    fn from(change: PublishIf) -> Self {
+        Self::PublishIf(change)
+    }
+}
+
+impl Proposal for PublishIf {
+    type Answer = config::Answer;
+}
+
+impl From<locks::Change> for Change {
+    fn from(change: locks::Change) -> Self {
+        Self::Lock(change)
+    }
+}
+
+impl Proposal for locks::Change {
+    type Answer = locks::Answer;
 }

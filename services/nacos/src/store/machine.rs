@@ -4,10 +4,14 @@ use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use ringraft::{Batch, CapturedState, Entry, Service, StateDigest, StateMachine};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::command::Change;
-use super::{access, config, naming, raftcore, servers};
+use super::conditional::DataKeys;
+use super::feed::Feed;
+use super::version::Version;
+use super::{access, config, locks, naming, raftcore, servers};
 use crate::digest;
 
 /// All that the servers have in common. A clone costs nothing.
@@ -18,6 +22,19 @@ pub(crate) struct State {
     pub(crate) data: raftcore::State,
     pub(crate) access: access::State,
     pub(crate) servers: servers::State,
+    pub(crate) version: Version,
+    pub(crate) data_keys: DataKeys,
+    pub(crate) locks: locks::State,
+}
+
+/// The state in a snapshot of version 1.
+#[derive(Deserialize)]
+struct Version1 {
+    config: config::State,
+    naming: naming::state::Version1,
+    data: raftcore::State,
+    access: access::State,
+    servers: servers::State,
 }
 
 impl State {
@@ -29,8 +46,19 @@ impl State {
             data,
             access,
             servers,
+            version,
+            data_keys,
+            locks,
         } = self;
-        digest::hash(&(config.digest(), naming.digest(), data.sum, access, servers))
+        let sums = (data.sum, data_keys.sum, locks.sum);
+        digest::hash(&(
+            config.digest(),
+            naming.digest(),
+            sums,
+            access,
+            servers,
+            version,
+        ))
     }
 }
 
@@ -39,6 +67,7 @@ impl State {
 pub(crate) struct Shared {
     state: RwLock<State>,
     pub(crate) listeners: config::Listeners,
+    pub(crate) feed: Feed,
 }
 
 impl Shared {
@@ -79,13 +108,25 @@ impl Machine {
         match change {
             Change::Config(change) => {
                 let (answer, news) = state.config.apply(change, time_ms);
+                state.data_keys.follow(&news);
                 drop(state);
-                self.shared.listeners.tell(&news);
+                self.tell(&news);
+                write(&answer, reply)
+            }
+            Change::PublishIf(change) => {
+                let State {
+                    config, data_keys, ..
+                } = &mut *state;
+                let (answer, news) = change.apply(config, data_keys, time_ms);
+                data_keys.follow(&news);
+                drop(state);
+                self.tell(&news);
                 write(&answer, reply)
             }
             Change::Naming(change) => {
-                let answer = state.naming.apply(change, time_ms);
+                let (answer, services) = state.naming.apply_and_list(change, time_ms);
                 drop(state);
+                self.shared.feed.add(|all| all.services.extend(services));
                 write(&answer, reply)
             }
             Change::Datum(change) => {
@@ -97,8 +138,32 @@ impl Machine {
                 state.servers.apply(change);
                 write(&raftcore::Done::Done, reply)
             }
+            Change::Version(version) => {
+                state.version = state.version.max(version);
+                Ok(())
+            }
+            Change::Lock(change) => write(&state.locks.apply(change, time_ms), reply),
         }
     }
+
+    fn tell(&self, news: &config::state::News) {
+        self.shared.listeners.tell(news);
+        let keys = news.iter().map(|(key, _)| key.clone());
+        self.shared.feed.add(|all| all.configs.extend(keys));
+    }
+
+    fn replace(&self, state: State) {
+        let shared = &self.shared;
+        *shared.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        shared.listeners.compare_all(&shared.state().config);
+        shared.feed.add(|all| all.is_everything = true);
+    }
+}
+
+fn read<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
+    let mut bytes = Vec::new();
+    from.read_to_end(&mut bytes)?;
+    postcard::from_bytes(&bytes).map_err(io::Error::other)
 }
 
 fn write(answer: &impl Serialize, reply: &mut Vec<u8>) -> io::Result<()> {
@@ -128,17 +193,20 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        from.read_to_end(&mut bytes)?;
-        let state: State = postcard::from_bytes(&bytes).map_err(io::Error::other)?;
-        *self
-            .shared
-            .state
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = state;
-        self.shared
-            .listeners
-            .compare_all(&self.shared.state().config);
+        self.replace(read(from)?);
+        Ok(())
+    }
+
+    fn migrate(&mut self, _: u16, from: &mut dyn io::Read) -> io::Result<()> {
+        let old: Version1 = read(from)?;
+        self.replace(State {
+            config: old.config,
+            naming: old.naming.into(),
+            data: old.data,
+            access: old.access,
+            servers: old.servers,
+            ..State::default()
+        });
         Ok(())
     }
 
@@ -152,7 +220,7 @@ impl StateMachine for Machine {
     fn service(&self) -> Service {
         Service {
             name: "nacos",
-            version: 1,
+            version: 2,
         }
     }
 }

@@ -2,8 +2,13 @@
 
 pub(crate) mod access;
 pub(crate) mod command;
+#[allow(dead_code)]
+pub(crate) mod conditional;
 pub(crate) mod config;
+#[allow(dead_code)]
+pub(crate) mod feed;
 pub(crate) mod indexed_map;
+pub(crate) mod locks;
 pub(crate) mod machine;
 pub(crate) mod naming;
 pub(crate) mod pattern;
@@ -11,3 +16,4 @@ pub(crate) mod raftcore;
 pub(crate) mod servers;
 #[cfg(test)]
 mod simulation;
+pub(crate) mod version;

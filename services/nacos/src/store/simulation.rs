@@ -5,8 +5,9 @@ use std::sync::Arc;
 use ringraft::sim::{Cluster, Rng};
 
 use super::command::Change;
+use super::conditional::PublishIf;
 use super::machine::{Machine, Shared, State};
-use super::{config, naming, raftcore};
+use super::{config, locks, naming, raftcore};
 
 fn datum(random: &mut Rng) -> raftcore::Change {
     let key = random.below(3).to_string().into();
@@ -19,8 +20,29 @@ fn datum(random: &mut Rng) -> raftcore::Change {
     }
 }
 
+fn lock(random: &mut Rng) -> locks::Change {
+    let (key, duration_ms) = (random.below(3).to_string().into(), random.below(1_000));
+    match random.below(3) {
+        0 => locks::Change::Release { key },
+        _ => locks::Change::Acquire { key, duration_ms },
+    }
+}
+
+fn conditional(random: &mut Rng) -> Change {
+    match config::simulation::change(random) {
+        config::Change::Publish(publish) => Change::PublishIf(PublishIf {
+            md5: (random.below(2) == 0).then(|| publish.content.md5.to_string()),
+            data_key: (random.below(2) == 0).then(|| "key".into()),
+            publish,
+        }),
+        other => other.into(),
+    }
+}
+
 fn command(random: &mut Rng) -> Vec<u8> {
-    let change: Change = match random.below(7) {
+    let change: Change = match random.below(10) {
+        8 => lock(random).into(),
+        9 => conditional(random),
         0 => datum(random).into(),
         1..4 => config::simulation::change(random).into(),
         _ => naming::simulation::change(random).into(),

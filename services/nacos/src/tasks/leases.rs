@@ -87,6 +87,8 @@ impl Leases {
         // Passes over the parts that both maps share.
         for change in self.known.diff(&state.ephemeral) {
             match change {
+                // The lease of its server's run covers it. The first hold gives an instance another registration.
+                DiffItem::Add(_, place) if state.holds.is_held(place) => {}
                 DiffItem::Add(registration, place) => {
                     let lease = state.instance(place).map(|instance| Lease {
                         heard: now,
@@ -141,8 +143,8 @@ pub(crate) async fn keep(app: Arc<App>) {
 }
 
 /// Puts a decision of the leader into the log. If that fails, the next check decides again.
-pub(super) async fn decide(node: &Node, change: Change) {
-    let Ok(command) = postcard::to_stdvec(&command::Change::from(change)) else {
+pub(super) async fn decide(node: &Node, change: impl Into<command::Change>) {
+    let Ok(command) = postcard::to_stdvec(&change.into()) else {
         return;
     };
     if let Ok(pending) = node.propose_as_leader(&command) {

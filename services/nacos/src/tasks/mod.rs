@@ -6,6 +6,7 @@ mod health;
 mod leases;
 mod push;
 pub(crate) mod readiness;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use crate::app::App;
 
 /// Does all that clients do not ask for. Runs as long as the server.
 pub(crate) async fn run(app: Arc<App>) {
+    tokio::spawn(upgrade::run(app.clone()));
     tokio::spawn(push::run(app.clone()));
     tokio::spawn(health::keep(app.clone()));
     tokio::spawn(empty_services::keep(app.clone()));

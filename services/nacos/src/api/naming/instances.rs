@@ -290,7 +290,7 @@ async fn change_metadata(
     let changed = match app.propose(change).await? {
         Answer::Changed(changed) => changed,
         Answer::Rejected(rejection) => return Err(rejection.into()),
-        Answer::Done | Answer::Found(_) => Vec::new(),
+        Answer::Done | Answer::Found(_) | Answer::Overtaken => Vec::new(),
     };
     let updated = changed.iter().map(|key| {
         let kind = if key.is_ephemeral {

@@ -1,6 +1,7 @@
 //! Services and their instances.
 
 pub(crate) mod clock;
+pub(crate) mod holds;
 pub(crate) mod names;
 pub(crate) mod service;
 #[cfg(test)]

@@ -37,6 +37,19 @@ pub(crate) struct InstanceKey {
     pub(crate) is_ephemeral: bool,
 }
 
+/// Where an instance is.
+pub(crate) type Place = (ServiceKey, InstanceKey);
+
+/// What is known of an instance before it is registered.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) weight: f64,
+    pub(crate) is_healthy: bool,
+    pub(crate) is_enabled: bool,
+    pub(crate) metadata: BTreeMap<String, String>,
+    pub(crate) app: String,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Instance {
     /// Another one for each registration and change by a client, so that what was decided about an earlier one has no effect on this one.

@@ -1,7 +1,11 @@
 //! Random changes of services and instances.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use ringraft::sim::Rng;
 
+use super::holds::{Claim, Hold, Holder};
 use super::service::{Cluster, InstanceKey, ServiceKey};
 use super::state::{Change, Description, Selection, Settings};
 
@@ -17,10 +21,33 @@ pub(crate) fn change(random: &mut Rng) -> Change {
         port: pick(random, &[1, 2, 3]),
         is_ephemeral: random.below(3) > 0,
     };
-    let metadata = [(pick(random, &["a", "b"]).to_owned(), "1".to_owned())].into();
+    let metadata: BTreeMap<_, _> = [(pick(random, &["a", "b"]).to_owned(), "1".to_owned())].into();
     // As many as there are soon, and then those that are gone.
     let registrations = vec![random.below(100), random.below(100)];
-    match random.below(20) {
+    let holder = Holder {
+        run: random.below(2),
+        connection: random.below(2),
+    };
+    match random.below(28) {
+        20..=25 => {
+            let claims = (0..random.below(3)).map(|_| {
+                let key = InstanceKey {
+                    port: pick(random, &[1, 2, 3]),
+                    is_ephemeral: true,
+                    ..instance.clone()
+                };
+                let (description, id) = (description(metadata.clone()), None);
+                (key, Claim { description, id })
+            });
+            Change::Hold(Hold {
+                holder,
+                claims: Arc::new(claims.collect()),
+                sequence: random.below(100),
+                service,
+            })
+        }
+        26 => Change::Release(vec![holder]),
+        27 => Change::ExpireRun(holder.run),
         0 => Change::Deregister { service, instance },
         1 => Change::Patch {
             service,
@@ -71,19 +98,23 @@ pub(crate) fn change(random: &mut Rng) -> Change {
         _ => Change::Register {
             service,
             instance,
-            description: Description {
-                weight: 1.0,
-                is_healthy: true,
-                is_enabled: true,
-                metadata,
-                app: "DEFAULT".into(),
-            },
+            description: description(metadata),
             must_exist: random.below(5) == 0,
         },
     }
 }
 
-fn settings(metadata: std::collections::BTreeMap<String, String>) -> Settings {
+fn description(metadata: BTreeMap<String, String>) -> Description {
+    Description {
+        weight: 1.0,
+        is_healthy: true,
+        is_enabled: true,
+        metadata,
+        app: "DEFAULT".into(),
+    }
+}
+
+fn settings(metadata: BTreeMap<String, String>) -> Settings {
     Settings {
         protect_threshold: 0.5,
         metadata,

@@ -1,6 +1,7 @@
 //! The replicated services with their instances, and what a change does to them.
 //!
-//! Invariant: `ephemeral` and `persistent` name exactly the instances of `services`, by their registration.
+//! Invariant: `ephemeral` and `persistent` name exactly the instances of `services`, by their registration. Each instance that a
+//! connection holds exists, and only the end of its last hold removes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,21 +9,13 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::holds::{Claim, Hold, Holder, Holds, Order, Run};
 use super::names::{Rejection, usable_weight};
 use super::service::{Cluster, Instance, InstanceKey, Metadata, Service, ServiceKey};
+pub(crate) use super::service::{Description, Place};
 use super::switches::Switches;
 use crate::digest::{Sum, hash};
 use crate::store::indexed_map::Named;
-
-/// What is known of an instance before it is registered.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Description {
-    pub(crate) weight: f64,
-    pub(crate) is_healthy: bool,
-    pub(crate) is_enabled: bool,
-    pub(crate) metadata: BTreeMap<String, String>,
-    pub(crate) app: String,
-}
 
 /// The fields of a service that its owner sets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -97,6 +90,17 @@ pub(crate) enum Change {
         entry: String,
         value: String,
     },
+    Hold(Hold),
+    /// These connections have closed.
+    Release(Vec<Holder>),
+    /// A server has not reported its run for too long: all its connections count as closed.
+    ExpireRun(Run),
+}
+
+impl Change {
+    pub(crate) fn is_of_connections(&self) -> bool {
+        matches!(self, Self::Hold(_) | Self::Release(_) | Self::ExpireRun(_))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -107,10 +111,9 @@ pub(crate) enum Answer {
     /// How many of the named instances were there.
     Found(u32),
     Rejected(Rejection),
+    /// The `Hold` had no effect, and has to be proposed with a higher sequence number.
+    Overtaken,
 }
-
-/// Where an instance is.
-pub(crate) type Place = (ServiceKey, InstanceKey);
 
 /// A clone costs nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -120,6 +123,7 @@ pub(crate) struct State {
     pub(crate) switches: Arc<Switches>,
     /// The last registration or revision that was given out.
     last: u64,
+    pub(crate) holds: Holds,
     #[serde(skip)]
     pub(crate) ephemeral: OrdMap<u64, Place>,
     #[serde(skip)]
@@ -127,18 +131,31 @@ pub(crate) struct State {
     /// Of the heads of all services, and of all instances.
     #[serde(skip)]
     sum: Sum,
+    /// The services that the current change has changed. Empty between two changes.
+    #[serde(skip)]
+    changed: Vec<ServiceKey>,
 }
 
 /// What a snapshot has of the state.
 #[derive(Deserialize)]
-struct Stored {
+struct Stored(Version1, Holds);
+
+/// What a snapshot of version 1 has of it.
+#[derive(Deserialize)]
+pub(crate) struct Version1 {
     services: Named<ServiceKey, Arc<Service>>,
     switches: Arc<Switches>,
     last: u64,
 }
 
+impl From<Version1> for State {
+    fn from(stored: Version1) -> Self {
+        Stored(stored, Holds::default()).into()
+    }
+}
+
 impl From<Stored> for State {
-    fn from(stored: Stored) -> Self {
+    fn from(Stored(stored, holds): Stored) -> Self {
         let (mut ephemeral, mut persistent) = (OrdMap::new(), OrdMap::new());
         let mut sum = Sum::default();
         for (service, of_service) in stored.services.iter() {
@@ -160,6 +177,8 @@ impl From<Stored> for State {
             ephemeral,
             persistent,
             sum,
+            holds,
+            changed: Vec::new(),
         }
     }
 }
@@ -175,13 +194,24 @@ impl State {
 
     /// Differs if the state does.
     pub(crate) fn digest(&self) -> u64 {
-        hash(&(self.sum, &self.switches, self.last))
+        hash(&(self.sum, &self.switches, self.last, self.holds.sum))
     }
 
-    /// Makes a change of the time `time_ms`. The same changes in the same order have the same effect on every server.
+    /// Makes a change of the time `time_ms`, and lists the services that it has changed. The same changes in the same order have the same
+    /// effect on every server.
+    pub(crate) fn apply_and_list(
+        &mut self,
+        change: Change,
+        time_ms: u64,
+    ) -> (Answer, Vec<ServiceKey>) {
+        let answer = self.change(change, time_ms);
+        let changed = std::mem::take(&mut self.changed);
+        (answer.unwrap_or_else(Answer::Rejected), changed)
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn apply(&mut self, change: Change, time_ms: u64) -> Answer {
-        self.change(change, time_ms)
-            .unwrap_or_else(Answer::Rejected)
+        self.apply_and_list(change, time_ms).0
     }
 
     fn change(&mut self, change: Change, time_ms: u64) -> Result<Answer, Rejection> {
@@ -263,6 +293,18 @@ impl State {
                         service.name
                     )));
                 }
+                let mut keys = self
+                    .services
+                    .get(&service)
+                    .into_iter()
+                    .flat_map(|of| of.instances.keys());
+                if keys.any(|key| self.holds.is_held(&(service.clone(), key.clone()))) {
+                    return Err(Rejection::invalid(format_args!(
+                        "Service {} is not empty, can't be delete. Please unregister instance first",
+                        service.name
+                    )));
+                }
+                drop(keys);
                 self.remove_service(&service);
             }
             Change::RemoveEmpty(services) => {
@@ -292,8 +334,71 @@ impl State {
                 switches.set(&entry, &value)?;
                 self.switches = Arc::new(switches);
             }
+            Change::Hold(hold) => match self.holds.order(&hold) {
+                Order::Latest => self.hold(hold, time_ms),
+                Order::Superseded => {}
+                Order::Unknown => return Ok(Answer::Overtaken),
+            },
+            Change::Release(holders) => holders.into_iter().for_each(|holder| self.release(holder)),
+            Change::ExpireRun(run) => {
+                let connections = self.holds.runs.get(&run).cloned().unwrap_or_default();
+                for &connection in connections.keys() {
+                    self.release(Holder { run, connection });
+                }
+            }
         }
         Ok(Answer::Done)
+    }
+
+    fn hold(&mut self, hold: Hold, time_ms: u64) {
+        let service = hold.service.clone();
+        let held = self.holds.of(hold.holder);
+        let own = held.and_then(|held| Some(held.services.get(&service)?.1.clone()));
+        for (key, claim) in hold.claims.iter() {
+            let place = (service.clone(), key.clone());
+            let own = own.as_ref().and_then(|own| own.get(key));
+            // A client that moves repeats its claim, also if an earlier process has left another one at its address.
+            let same = || self.holds.claims(&place).find(|other| *other == claim);
+            let before = own
+                .or_else(same)
+                .or_else(|| self.holds.claims(&place).next());
+            let (before, instance) = (before.cloned(), self.instance(&place).cloned());
+            match before.zip(instance) {
+                Some((before, _)) if before == *claim => {}
+                Some((before, old)) => self.put(place.0, place.1, updated(&old, &before, claim)),
+                None => {
+                    // It may be there by HTTP, and unhealthy.
+                    self.remove(&place);
+                    self.register(place.0, place.1, claim.description.clone(), time_ms);
+                }
+            }
+        }
+        let claims = hold.claims.clone();
+        for (key, claim) in self.holds.replace(hold).iter() {
+            if !claims.contains_key(key) {
+                self.withdraw((service.clone(), key.clone()), claim);
+            }
+        }
+    }
+
+    fn release(&mut self, holder: Holder) {
+        for (service, (_, claims)) in &self.holds.release(holder).services {
+            for (key, claim) in claims.iter() {
+                self.withdraw((service.clone(), key.clone()), claim);
+            }
+        }
+    }
+
+    /// After the end of a hold, the instance is as a remaining holder describes it, or goes.
+    fn withdraw(&mut self, place: Place, claim: &Claim) {
+        if self.holds.claims(&place).any(|other| other == claim) {
+            return;
+        }
+        let remaining = self.holds.claims(&place).next().zip(self.instance(&place));
+        match remaining.map(|(other, old)| updated(old, claim, other)) {
+            Some(instance) => self.put(place.0, place.1, instance),
+            None => self.remove(&place),
+        }
     }
 
     fn check_exists(&self, service: &ServiceKey, instance: &InstanceKey) -> Result<(), Rejection> {
@@ -432,8 +537,9 @@ impl State {
         }
     }
 
-    fn remove(&mut self, (service, key): &Place) {
-        if self.instance(&(service.clone(), key.clone())).is_none() {
+    /// Removes an instance, unless a connection holds it.
+    fn remove(&mut self, place @ (service, key): &Place) {
+        if self.instance(place).is_none() || self.holds.is_held(place) {
             return;
         }
         let mut old = None;
@@ -448,6 +554,7 @@ impl State {
         let Some(removed) = self.services.remove(service) else {
             return;
         };
+        self.changed.push(service.clone());
         self.sum.remove(&(service, removed.head()));
         for (key, instance) in &removed.instances {
             self.sum.remove(&(service, key, instance));
@@ -467,6 +574,9 @@ impl State {
         edit(of_service);
         of_service.revision = self.last;
         self.sum.add(&(&service, of_service.head()));
+        if self.changed.last() != Some(&service) {
+            self.changed.push(service);
+        }
     }
 
     fn places(&mut self, key: &InstanceKey) -> &mut OrdMap<u64, Place> {
@@ -479,11 +589,15 @@ impl State {
     /// What is wrong with the state, if anything is.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn check(&self) -> Result<(), String> {
-        let rebuilt = Self::from(Stored {
+        let rebuilt = Version1 {
             services: self.services.clone(),
             switches: self.switches.clone(),
             last: self.last,
-        });
+        };
+        let rebuilt = Self::from(Stored(rebuilt, self.holds.runs.clone().into()));
+        if let Some(place) = self.holds.places().find(|it| self.instance(it).is_none()) {
+            return Err(format!("{place:?} is held, and missing"));
+        }
         if rebuilt != *self {
             return Err(format!("an index differs from the services: {self:?}"));
         }
@@ -507,6 +621,23 @@ impl Settings {
         service.metadata = Metadata::new(self.metadata);
         service.selector = self.selector.map(Arc::from);
     }
+}
+
+/// An instance with the fields that its client has changed between two claims. The others stay as an operator may have set them.
+fn updated(old: &Instance, before: &Claim, now: &Claim) -> Instance {
+    let (before, now, mut instance) = (&before.description, &now.description, old.renewed());
+    if now.weight != before.weight {
+        instance.weight = usable_weight(now.weight);
+    }
+    if now.is_enabled != before.is_enabled {
+        instance.is_enabled = now.is_enabled;
+    }
+    if now.metadata != before.metadata {
+        instance.metadata = Arc::new(now.metadata.clone());
+    }
+    instance.is_healthy = now.is_healthy;
+    instance.app = now.app.as_str().into();
+    instance
 }
 
 /// The least number that no instance has.
@@ -653,9 +784,105 @@ mod tests {
         assert_eq!(state.services.len(), 0);
     }
 
+    fn holder(run: Run) -> Holder {
+        Holder { run, connection: 1 }
+    }
+
+    fn hold(run: Run, sequence: u64, ports: &[i32], weight: f64) -> Change {
+        let Change::Register { description, .. } = register(0, true) else {
+            unreachable!()
+        };
+        let claim = Claim {
+            description: Description {
+                weight,
+                ..description
+            },
+            id: None,
+        };
+        let claims = ports.iter().map(|port| (key(*port, true), claim.clone()));
+        Change::Hold(Hold {
+            holder: holder(run),
+            sequence,
+            service: service("g@@s"),
+            claims: Arc::new(claims.collect()),
+        })
+    }
+
+    fn ports(state: &State) -> Vec<i32> {
+        let instances = &state.service("public", "g@@s").unwrap().instances;
+        instances.keys().map(|key| key.port).collect()
+    }
+
+    #[test]
+    fn a_client_that_moves_changes_nothing_for_subscribers() {
+        let mut state = State::default();
+        apply(&mut state, hold(1, 1, &[1, 2], 1.0));
+        let before = state.services.clone();
+        apply(&mut state, hold(2, 1, &[1, 2], 1.0));
+        apply(&mut state, Change::ExpireRun(1));
+        assert_eq!(state.services, before);
+        apply(&mut state, hold(2, 2, &[2, 3], 1.0));
+        assert_eq!(ports(&state), [2, 3]);
+        apply(&mut state, Change::Release(vec![holder(2)]));
+        assert!(ports(&state).is_empty());
+        assert_eq!(state.holds, Holds::default());
+    }
+
+    #[test]
+    fn an_instance_is_as_its_remaining_holder_describes_it() {
+        let mut state = State::default();
+        let place = (service("g@@s"), key(1, true));
+        apply(&mut state, hold(1, 1, &[1], 1.0));
+        apply(&mut state, hold(2, 1, &[1], 2.0));
+        assert_eq!(state.instance(&place).unwrap().weight, 2.0);
+        apply(&mut state, Change::Release(vec![holder(2)]));
+        assert_eq!(state.instance(&place).unwrap().weight, 1.0);
+    }
+
+    #[test]
+    fn a_late_hold_does_not_undo_a_later_one() {
+        let mut state = State::default();
+        apply(&mut state, hold(1, 2, &[1], 1.0));
+        assert_eq!(apply(&mut state, hold(1, 1, &[], 1.0)), Answer::Done);
+        assert_eq!(ports(&state), [1]);
+        apply(&mut state, hold(1, 4, &[], 1.0));
+        assert_eq!(apply(&mut state, hold(1, 3, &[1], 1.0)), Answer::Overtaken);
+        assert!(ports(&state).is_empty());
+    }
+
+    #[test]
+    fn an_instance_that_an_operator_has_disabled_stays_disabled() {
+        let mut state = State::default();
+        apply(&mut state, hold(1, 1, &[1], 1.0));
+        let mut update = register(1, true);
+        let Change::Register { description, .. } = &mut update else {
+            unreachable!()
+        };
+        description.is_enabled = false;
+        apply(&mut state, update);
+        apply(&mut state, hold(2, 1, &[1], 1.0));
+        apply(&mut state, hold(2, 2, &[1], 3.0));
+        let instance = state.instance(&(service("g@@s"), key(1, true))).unwrap();
+        assert_eq!((instance.is_enabled, instance.weight), (false, 3.0));
+    }
+
+    #[test]
+    fn only_its_connection_removes_a_held_instance() {
+        let mut state = State::default();
+        apply(&mut state, hold(1, 1, &[1], 1.0));
+        let (service, instance) = (service("g@@s"), key(1, true));
+        let refused = apply(&mut state, Change::RemoveService(service.clone()));
+        assert!(matches!(refused, Answer::Rejected(_)));
+        apply(&mut state, Change::Deregister { service, instance });
+        let expiry = Change::Expire(vec![registration(&state, 1)]);
+        apply(&mut state, expiry);
+        assert_eq!(ports(&state), [1]);
+    }
+
     #[test]
     fn a_snapshot_has_the_whole_state() {
         let mut state = State::default();
+        apply(&mut state, hold(1, 1, &[7], 1.0));
         for port in 0..3 {
             apply(&mut state, register(port, port != 1));
         }

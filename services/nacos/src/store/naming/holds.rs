@@ -1,0 +1,195 @@
+//! Which connections hold which ephemeral instances. An instance exists as long as one connection holds it: a client that moves to
+//! another server holds it twice for a while.
+//!
+//! Invariant: `holders` and `sum` follow from `runs`.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use super::service::{Description, InstanceKey, Place, ServiceKey};
+use crate::digest::Sum;
+
+/// A server from one start to its end: a random number.
+pub(crate) type Run = u64;
+
+/// A connection of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    pub(crate) run: Run,
+    pub(crate) connection: u64,
+}
+
+/// An instance as its client describes it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) description: Description,
+    /// The client's own id of the instance.
+    pub(crate) id: Option<String>,
+}
+
+/// The instances of one connection in one service.
+pub(crate) type Claims = Arc<std::collections::BTreeMap<InstanceKey, Claim>>;
+
+/// Replaces the instances that a connection holds in a service.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    pub(crate) holder: Holder,
+    /// Grows with each proposal for the connection. A proposal with an unknown outcome may be applied after a later one.
+    pub(crate) sequence: u64,
+    pub(crate) service: ServiceKey,
+    pub(crate) claims: Claims,
+}
+
+/// All that a connection holds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Held {
+    /// With the sequence number of the last [`Hold`] of each service. No list is empty.
+    pub(crate) services: OrdMap<ServiceKey, (u64, Claims)>,
+    /// The highest sequence number of a `Hold` without instances. It stands in for those of all services that are not listed.
+    floor: u64,
+}
+
+/// The connections of a run, by their numbers.
+pub(crate) type Connections = OrdMap<u64, Held>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "OrdMap<Run, Connections>", into = "OrdMap<Run, Connections>")]
+pub(crate) struct Holds {
+    /// No run is without connections.
+    pub(crate) runs: OrdMap<Run, Connections>,
+    holders: OrdMap<Place, OrdSet<Holder>>,
+    pub(super) sum: Sum,
+}
+
+/// How a [`Hold`] relates to those that were applied before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    Latest,
+    /// A later one for the same service was applied.
+    Superseded,
+    /// A later one has emptied a service, which may be this one.
+    Unknown,
+}
+
+impl From<OrdMap<Run, Connections>> for Holds {
+    fn from(runs: OrdMap<Run, Connections>) -> Self {
+        let mut holds = Self::default();
+        for (&run, connections) in &runs {
+            for (&connection, held) in connections {
+                let holder = Holder { run, connection };
+                holds.sum.add(&(holder, held.floor));
+                for (service, entry) in &held.services {
+                    holds.index(holder, service, entry);
+                }
+            }
+        }
+        Self { runs, ..holds }
+    }
+}
+
+impl From<Holds> for OrdMap<Run, Connections> {
+    fn from(holds: Holds) -> Self {
+        holds.runs
+    }
+}
+
+impl Holds {
+    pub(crate) fn of(&self, holder: Holder) -> Option<&Held> {
+        self.runs.get(&holder.run)?.get(&holder.connection)
+    }
+
+    pub(crate) fn is_held(&self, place: &Place) -> bool {
+        self.holders.contains_key(place)
+    }
+
+    /// The claims of all holders of an instance.
+    pub(crate) fn claims<'a>(&'a self, place: &'a Place) -> impl Iterator<Item = &'a Claim> {
+        let holders = self.holders.get(place).into_iter().flatten();
+        holders.filter_map(|holder| self.of(*holder)?.services.get(&place.0)?.1.get(&place.1))
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
+        self.holders.keys()
+    }
+
+    pub(super) fn order(&self, hold: &Hold) -> Order {
+        let Some(held) = self.of(hold.holder) else {
+            return Order::Latest;
+        };
+        match held.services.get(&hold.service) {
+            Some((sequence, _)) if hold.sequence <= *sequence => Order::Superseded,
+            None if hold.sequence <= held.floor => Order::Unknown,
+            _ => Order::Latest,
+        }
+    }
+
+    /// Records a hold, and returns the claims that it replaces.
+    pub(super) fn replace(&mut self, hold: Hold) -> Claims {
+        let Hold {
+            holder,
+            sequence,
+            service,
+            claims,
+        } = hold;
+        let mut held = self.take(holder).unwrap_or_default();
+        let old = held.services.remove(&service);
+        if let Some(old) = &old {
+            self.unindex(holder, &service, old);
+        }
+        if claims.is_empty() {
+            held.floor = held.floor.max(sequence);
+        } else {
+            let entry = (sequence, claims);
+            self.index(holder, &service, &entry);
+            held.services.insert(service, entry);
+        }
+        self.sum.add(&(holder, held.floor));
+        let connections = self.runs.entry(holder.run).or_default();
+        connections.insert(holder.connection, held);
+        old.unwrap_or_default().1
+    }
+
+    /// Forgets a connection, and returns what it held.
+    pub(super) fn release(&mut self, holder: Holder) -> Held {
+        let held = self.take(holder).unwrap_or_default();
+        for (service, entry) in &held.services {
+            self.unindex(holder, service, entry);
+        }
+        held
+    }
+
+    /// Takes a connection out of `runs`. Its services stay in the index.
+    fn take(&mut self, holder: Holder) -> Option<Held> {
+        let connections = self.runs.get_mut(&holder.run)?;
+        let held = connections.remove(&holder.connection)?;
+        if connections.is_empty() {
+            self.runs.remove(&holder.run);
+        }
+        self.sum.remove(&(holder, held.floor));
+        Some(held)
+    }
+
+    fn index(&mut self, holder: Holder, service: &ServiceKey, entry: &(u64, Claims)) {
+        self.sum.add(&(holder, service, entry));
+        for key in entry.1.keys() {
+            let holders = self.holders.entry((service.clone(), key.clone()));
+            holders.or_default().insert(holder);
+        }
+    }
+
+    fn unindex(&mut self, holder: Holder, service: &ServiceKey, entry: &(u64, Claims)) {
+        self.sum.remove(&(holder, service, entry));
+        for key in entry.1.keys() {
+            let place = (service.clone(), key.clone());
+            if let Some(holders) = self.holders.get_mut(&place) {
+                holders.remove(&holder);
+                if holders.is_empty() {
+                    self.holders.remove(&place);
+                }
+            }
+        }
+    }
+}
