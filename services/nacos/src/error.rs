@@ -26,6 +26,13 @@ impl Refusal {
         }
     }
 
+    /// The text without Nacos's frame around it.
+    pub(crate) fn reason(&self) -> &str {
+        let text = self.text.trim();
+        let framed = text.strip_prefix("caused: ");
+        framed.map_or(text, |text| text.trim_end_matches(';').trim_end())
+    }
+
     /// Nacos's answer to a user without the permission.
     pub(crate) fn denied() -> Self {
         Self {

@@ -74,7 +74,7 @@ fn main() -> ExitCode {
 fn setup(args: Args) -> Result<Setup, String> {
     let mut setup = match &args.config {
         Some(file) => Setup::read(file)?,
-        None => Options::default().into(),
+        None => Options::from_variables()?.into(),
     };
     let options = &mut setup.options;
     if let Some(data) = args.data {

@@ -11,7 +11,7 @@ use common::monitor::{self, Endpoint, Monitor};
 use common::pod::{Pod, PodOptions};
 use common::secrets::Secrets;
 use common::start::open_endpoint;
-use common::{clients, process, properties};
+use common::{clients, process};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use net::TlsServer;
@@ -22,11 +22,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::api::{access, config, monitoring, naming, raftcore};
+use crate::api::{access, config, enveloped, monitoring, naming, raftcore};
 use crate::app::App;
 use crate::http::connection::{self, HEAD_LIMIT};
 use crate::http::parameters::MAX_CONTENT;
-use crate::options::{Options, Server, server_ip};
+use crate::options::{Options, Server};
 use crate::own_address::{self, Listening};
 use crate::store::machine::{Machine, Shared};
 use crate::tasks::{self, readiness};
@@ -55,6 +55,8 @@ pub struct Setup {
     pub metrics_addr: Option<String>,
     /// The server is a pod, whose name gives the ids.
     pod: Option<Pod>,
+    /// Operators have to log in, also if clients do not.
+    operators_log_in: bool,
 }
 
 impl Setup {
@@ -63,10 +65,9 @@ impl Setup {
     /// # Errors
     /// Names the file and the line.
     pub fn read(file: &Path) -> Result<Self, String> {
-        let entries = properties::read(file)?;
         Ok(Self {
-            server_ip: server_ip(&entries),
-            ..Options::from_file(file, &entries)?.into()
+            server_ip: Options::read_server_ip(file)?,
+            ..Options::read(file)?.into()
         })
     }
 
@@ -100,6 +101,7 @@ impl From<Options> for Setup {
             server_ip: None,
             metrics_addr: None,
             pod: None,
+            operators_log_in: false,
         }
     }
 }
@@ -120,6 +122,7 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
     let setup = &mut setup.clone();
     let options = &mut setup.options;
     options.check(|name| Some(std::env::var_os(name)?.to_string_lossy().into()))?;
+    setup.operators_log_in = options.take_operator_login();
     process::raise_open_files();
     let stop = process::handle_signals()?;
     let mut secrets = Secrets::new(&options.guard);
@@ -196,6 +199,7 @@ fn run(
         node: node.clone(),
         shared,
         options,
+        operators_log_in: setup.operators_log_in,
         bodies: Default::default(),
         naming: Default::default(),
         passwords: Default::default(),
@@ -233,13 +237,14 @@ fn routes(app: Arc<App>) -> Router {
         .merge(monitoring::routes())
         .merge(console::routes())
         .merge(access::routes());
-    let v1 = match app.options.auth {
+    let v1 = match app.operators_log_in {
         true => v1.layer(middleware::from_fn_with_state(app.clone(), access::guard)),
         false => v1,
     };
     let context_path = &app.options.context_path;
     console::pages(context_path)
         .merge(monitoring::beside_v1(&app))
+        .merge(enveloped::routes(&app, v1.clone()))
         .nest(&format!("{context_path}/v1"), v1)
         .with_state(app)
 }

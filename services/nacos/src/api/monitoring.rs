@@ -1,12 +1,12 @@
 //! The paths at which probes and Prometheus ask Nacos.
 //!
-//! Probes are open to everybody, and give no reason. If clients have to log in, metrics and targets are for administrators.
+//! Probes are open to everybody, and give no reason. If operators have to log in, metrics and targets are for administrators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::access;
 use crate::app::App;
 use crate::error::Refusal;
+use crate::store::naming::names::short_name;
 
 /// How long a server may take to show that it has caught up. Probes usually wait for a second.
 const PROBE_LIMIT: Duration = Duration::from_millis(800);
@@ -35,8 +36,13 @@ pub(crate) fn beside_v1(app: &Arc<App>) -> Router<Arc<App>> {
     let path = |path: &str| format!("{}{path}", app.options.context_path);
     let mut routes = Router::new()
         .route(&path("/actuator/prometheus"), get(metrics))
-        .route(&path("/prometheus"), get(targets));
-    if app.options.auth {
+        .route(&path("/prometheus"), get(targets))
+        .route(&path("/prometheus/namespaceId/{namespace}"), get(targets))
+        .route(
+            &path("/prometheus/namespaceId/{namespace}/service/{service}"),
+            get(targets),
+        );
+    if app.operators_log_in {
         let guard = middleware::from_fn_with_state(app.clone(), access::guard_for_admins);
         routes = routes.route_layer(guard);
     }
@@ -65,8 +71,11 @@ async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
     Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response())
 }
 
-/// All registered instances, for the HTTP service discovery of Prometheus.
-async fn targets(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+/// The instances of all services, of a namespace or of a service, for the HTTP service discovery of Prometheus.
+async fn targets(
+    State(app): State<Arc<App>>,
+    Path(only): Path<BTreeMap<String, String>>,
+) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     struct Group<'a> {
         targets: [String; 1],
@@ -75,7 +84,10 @@ async fn targets(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
 
     let list = move || {
         let state = app.shared.state().naming.clone();
-        let services = state.services.iter();
+        let is_wanted = |part, name: &str| only.get(part).is_none_or(|only| only == name);
+        let services = state.services.iter().filter(|(key, _)| {
+            is_wanted("namespace", &key.namespace) && is_wanted("service", short_name(&key.name))
+        });
         let instances = services.flat_map(|(_, service)| service.instances.iter());
         let groups = instances.map(|(key, instance)| {
             let metadata = instance.metadata.iter();

@@ -31,6 +31,8 @@ pub(crate) struct App {
     pub(crate) shared: Arc<Shared>,
     /// With the ids that the servers of the list really have.
     pub(crate) options: Options,
+    /// True also if clients have to log in.
+    pub(crate) operators_log_in: bool,
     pub(crate) bodies: BodyBudget,
     pub(crate) naming: Local,
     pub(crate) passwords: Passwords,

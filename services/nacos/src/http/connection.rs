@@ -31,7 +31,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 use super::parameters::Peer;
-use super::readiness;
+use super::{path, readiness};
 use crate::app::App;
 
 /// How long a client may take to begin with TLS, and for the head of a request, and stay idle between two.
@@ -72,6 +72,7 @@ pub(crate) async fn serve(
     let service = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(|body| Body::new(body, unread.clone()));
         request.extensions_mut().insert(peer);
+        path::normalize(request.uri_mut());
         // Here and not in a layer of the router, which would take time for each request. The answer is not begun before it is awaited.
         let unready = (!app.is_serving()).then(|| (app.clone(), request.uri().clone()));
         let (answer, unread) = (service.call(request), unread.clone());

@@ -1,7 +1,9 @@
 //! What all routes have in common: connections, the parameters of requests, and the forms of answers.
 
+pub(crate) mod charset;
 pub(crate) mod connection;
 pub(crate) mod parameters;
+mod path;
 mod readiness;
 pub(crate) mod responses;
 pub(crate) mod user;

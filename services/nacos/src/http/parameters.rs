@@ -8,13 +8,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{FromRequest, Request};
+use axum::extract::multipart::MultipartError;
+use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use memchr::{memchr, memchr2};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
+use super::charset::Charset;
 use super::user::User;
 use crate::app::App;
 use crate::app::body_budget::BodyBudget;
@@ -29,6 +31,8 @@ const BODY_LIMIT: Duration = Duration::from_secs(60);
 /// A parameter takes more memory than its text.
 const MAX_PARAMETERS: usize = 1_000;
 
+const FORM: &str = "application/x-www-form-urlencoded";
+
 /// The IP address of a connection's other end.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer(pub(crate) IpAddr);
@@ -38,12 +42,14 @@ pub(crate) struct Peer(pub(crate) IpAddr);
 pub(crate) struct Parameters {
     values: Vec<(String, String)>,
     pub(crate) headers: HeaderMap,
-    /// The body, if it is no form.
+    /// The body if it is no form, or the file of a form with several parts.
     pub(crate) body: Vec<u8>,
     /// The client's address, as a proxy names it or as it is.
     pub(crate) client: String,
     /// Who has logged in, if that is needed.
     pub(crate) user: Option<User>,
+    /// It came by a route that is only for operators, and is passed on to one that clients use too.
+    pub(crate) is_of_operator: bool,
     /// Returned to the budget with the parameters.
     _memory: Option<OwnedSemaphorePermit>,
 }
@@ -59,6 +65,7 @@ impl Parameters {
             values: Vec::new(),
             client: client(&head.headers, head.extensions.get::<Peer>()),
             user: None,
+            is_of_operator: false,
             headers: mem::take(&mut head.headers),
             body: Vec::new(),
             _memory: None,
@@ -115,9 +122,17 @@ impl Parameters {
         })
     }
 
-    /// Adds a parameter that came in another way.
-    pub(crate) fn push(&mut self, name: String, value: String) {
-        self.values.push((name, value));
+    /// Gives each parameter the name that `rename` returns, or drops it.
+    pub(crate) fn rename(&mut self, rename: impl Fn(&str) -> Option<&'static str>) {
+        let values = mem::take(&mut self.values).into_iter();
+        let renamed = values.filter_map(|(name, value)| Some((rename(&name)?.to_owned(), value)));
+        self.values = renamed.collect();
+    }
+
+    /// Replaces the values of a parameter.
+    pub(crate) fn set(&mut self, name: &str, value: impl Into<String>) {
+        self.values.retain(|(is, _)| is != name);
+        self.values.push((name.into(), value.into()));
     }
 
     /// A parameter that has to be there.
@@ -129,21 +144,80 @@ impl Parameters {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Reads a form. `form_urlencoded` does the same, and looks at each byte of a content several times.
-    fn add(&mut self, mut encoded: &[u8]) -> Result<(), Refusal> {
-        while !encoded.is_empty() {
-            let (pair, rest) = split(encoded, b'&');
-            encoded = rest;
+    /// Reads a form. `form_urlencoded` does the same, but looks at each byte of a content several times, and knows only UTF-8.
+    fn add(&mut self, form: &[u8]) -> Result<(), Refusal> {
+        let count = self.values.len();
+        match self.add_as(form, |bytes| String::from_utf8(bytes).ok())? {
+            None => Ok(()),
+            // A form has one encoding. A short value in another one may be valid UTF-8 by chance.
+            Some(_) => {
+                self.values.truncate(count);
+                let label = Charset::of(&self.headers).0.map(str::to_owned);
+                let charset = Charset(label.as_deref());
+                let decode = |bytes: Vec<u8>| match bytes.is_ascii() {
+                    true => String::from_utf8(bytes).ok(),
+                    false => charset.decode_stated(&bytes),
+                };
+                let unreadable = self.add_as(form, decode)?;
+                unreadable.map_or(Ok(()), |name| Err(charset.refusal(&name)))
+            }
+        }
+    }
+
+    /// Ends at the first parameter that is no `text`, and returns its name.
+    fn add_as(
+        &mut self,
+        mut form: &[u8],
+        text: impl Fn(Vec<u8>) -> Option<String>,
+    ) -> Result<Option<String>, Refusal> {
+        while !form.is_empty() {
+            let (pair, rest) = split(form, b'&');
+            form = rest;
             if pair.is_empty() {
                 continue;
             }
-            if self.values.len() == MAX_PARAMETERS {
-                let text = format!("more than {MAX_PARAMETERS} parameters");
-                return Err(Refusal::illegal(text));
-            }
             let (name, value) = split(pair, b'=');
-            self.values.push((decode(name), decode(value)));
+            let Some(name) = text(decode(name)) else {
+                return Ok(Some("the name of a parameter".into()));
+            };
+            match text(decode(value)) {
+                Some(value) => self.push(name, value)?,
+                None => return Ok(Some(name)),
+            }
         }
+        Ok(None)
+    }
+
+    /// Reads a form with several parts, as `curl -F` and PHP send it.
+    async fn add_parts(&mut self, form: Vec<u8>) -> Result<(), Refusal> {
+        let mut request = Request::new(Body::from(form));
+        *request.headers_mut() = self.headers.clone();
+        DefaultBodyLimit::disable().apply(&mut request); // It was read within our own.
+        let parts = Multipart::from_request(request, &()).await;
+        let mut parts = parts.map_err(|error| Refusal::illegal(error.body_text()))?;
+        let wrong = |error: MultipartError| Refusal::illegal(error.body_text());
+        while let Some(part) = parts.next_field().await.map_err(wrong)? {
+            let name = part.name().unwrap_or_default().to_owned();
+            let is_file = name == "file" || (part.file_name().is_some() && name != "content");
+            let label = Charset::of(part.headers()).0;
+            let label = label.or(Charset::of(&self.headers).0).map(str::to_owned);
+            let bytes = part.bytes().await.map_err(wrong)?.into();
+            if is_file {
+                self.body = bytes;
+            } else {
+                let value = Charset(label.as_deref()).decode(&name, bytes)?;
+                self.push(name, value)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, name: String, value: String) -> Result<(), Refusal> {
+        if self.values.len() >= MAX_PARAMETERS {
+            let text = format!("more than {MAX_PARAMETERS} parameters");
+            return Err(Refusal::illegal(text));
+        }
+        self.values.push((name, value));
         Ok(())
     }
 }
@@ -156,8 +230,8 @@ fn split(bytes: &[u8], by: u8) -> (&[u8], &[u8]) {
     }
 }
 
-/// The text of a name or a value in a form.
-fn decode(mut encoded: &[u8]) -> String {
+/// The bytes of a name or a value in a form.
+fn decode(mut encoded: &[u8]) -> Vec<u8> {
     let mut decoded = Vec::with_capacity(encoded.len());
     while let Some(at) = memchr2(b'%', b'+', encoded) {
         decoded.extend_from_slice(&encoded[..at]);
@@ -171,8 +245,7 @@ fn decode(mut encoded: &[u8]) -> String {
         encoded = &encoded[at + length..];
     }
     decoded.extend_from_slice(encoded);
-    String::from_utf8(decoded)
-        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+    decoded
 }
 
 impl FromRequest<Arc<App>> for Parameters {
@@ -186,15 +259,13 @@ impl FromRequest<Arc<App>> for Parameters {
         }
         let mut parameters = Self::of_head(&mut head)?;
         let content_type = parameters.header(header::CONTENT_TYPE.as_str());
-        let is_form = content_type.is_none_or(|is| {
-            is.trim_start()
-                .to_ascii_lowercase()
-                .starts_with("application/x-www-form-urlencoded")
-        });
+        let content_type = content_type.unwrap_or(FORM).trim().to_ascii_lowercase();
         let (bytes, memory) = read_body(body, &app.bodies).await?;
         parameters._memory = memory;
-        if is_form {
+        if content_type.starts_with(FORM) {
             parameters.add(&bytes)?;
+        } else if content_type.starts_with("multipart/form-data") && !bytes.is_empty() {
+            parameters.add_parts(bytes).await?;
         } else {
             parameters.body = bytes;
         }

@@ -4,6 +4,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use tokio::time::timeout;
 
+use super::path::VERSIONS;
 use crate::app::App;
 use crate::error::Refusal;
 use crate::options::LIMIT;
@@ -12,17 +13,26 @@ use crate::options::LIMIT;
 fn is_about_server(path: &str) -> bool {
     matches!(
         path,
-        "/console/cluster"
-            | "/console/health/liveness"
-            | "/console/health/readiness"
-            | "/console/server/state"
-            | "/core/cluster/nodes"
-            | "/ns/health/server"
-            | "/ns/operator/metrics"
-            | "/ns/operator/servers"
-            | "/ns/raft/leader"
-            | "/ns/raft/peer"
-            | "/ns/raft/state"
+        "/v1/console/cluster"
+            | "/v1/console/health/liveness"
+            | "/v1/console/health/readiness"
+            | "/v1/console/server/state"
+            | "/v1/core/cluster/nodes"
+            | "/v1/ns/health/server"
+            | "/v1/ns/operator/metrics"
+            | "/v1/ns/operator/servers"
+            | "/v1/ns/raft/leader"
+            | "/v1/ns/raft/peer"
+            | "/v1/ns/raft/state"
+            | "/v2/console/health/liveness"
+            | "/v2/console/health/readiness"
+            | "/v2/core/cluster/node/list"
+            | "/v2/ns/operator/metrics"
+            | "/v3/admin/core/cluster/node/list"
+            | "/v3/admin/core/state"
+            | "/v3/admin/core/state/liveness"
+            | "/v3/admin/core/state/readiness"
+            | "/v3/admin/ns/ops/metrics"
     )
 }
 
@@ -30,7 +40,8 @@ fn is_about_server(path: &str) -> bool {
 /// as long as a change waits for a leader.
 pub(crate) async fn refusal(app: &App, path: &str) -> Option<Response> {
     let path = path.strip_prefix(&app.options.context_path)?;
-    if path != "/prometheus" && is_about_server(path.strip_prefix("/v1")?) {
+    let is_of_interface = VERSIONS.iter().any(|version| path.starts_with(version));
+    if !(is_of_interface || path.starts_with("/prometheus")) || is_about_server(path) {
         return None;
     }
     let has_caught_up = app.readiness.has_caught_up.notified();

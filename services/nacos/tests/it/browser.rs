@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use test_support::processes::DEADLINE;
@@ -28,9 +29,16 @@ impl Drop for Browser {
 impl Browser {
     /// Opens a page. `None` where there is no Chromium.
     pub(crate) fn open(url: &str) -> Option<Self> {
+        Self::open_in("en-US", url)
+    }
+
+    /// The same for a user with this language.
+    pub(crate) fn open_in(language: &str, url: &str) -> Option<Self> {
         let profile = tempfile::tempdir().expect("a directory");
         // It reads commands from the descriptor 3 and writes messages to 4.
         let script = "command -v chromium >&2 && exec chromium --headless --no-sandbox --disable-gpu --no-first-run \
+                      --disable-background-networking --disable-component-update --disable-sync --no-proxy-server \
+                      --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
                       --remote-debugging-pipe --user-data-dir=\"$0\" 3<&0 4>&1 </dev/null >/dev/null 2>&1";
         let mut process = Command::new("sh")
             .args(["-c", script])
@@ -68,6 +76,10 @@ impl Browser {
         for (method, parameters) in [
             ("Runtime.enable", json!({})),
             ("Log.enable", json!({})),
+            (
+                "Emulation.setUserAgentOverride",
+                json!({ "userAgent": "test", "acceptLanguage": language }),
+            ),
             ("Page.navigate", json!({ "url": url })),
         ] {
             browser.call(method, parameters)?;
@@ -94,26 +106,23 @@ impl Browser {
         }
     }
 
-    /// Waits until an expression is true in the page.
+    /// Waits until an expression is true in the page. It is asked from here: a page that may run no script has no timers.
     pub(crate) fn until(&mut self, expression: &str) {
-        let script = format!(
-            "new Promise((done) => {{
-                const end = Date.now() + {};
-                const test = () => {{
-                    let value;
-                    try {{ value = {expression}; }} catch {{ }}
-                    if (value || Date.now() > end) done(Boolean(value));
-                    else setTimeout(test, 20);
-                }};
-                test();
-            }})",
-            DEADLINE.as_millis() / 2
-        );
-        let parameters =
-            json!({ "expression": script, "awaitPromise": true, "returnByValue": true });
-        let outcome = self.call("Runtime.evaluate", parameters);
-        let is_true = outcome.as_ref().map(|it| &it["result"]["value"]) == Some(&json!(true));
-        if !is_true {
+        let script =
+            json!({ "expression": format!("Boolean({expression})"), "returnByValue": true });
+        let end = Instant::now() + DEADLINE / 2;
+        loop {
+            let outcome = self.call("Runtime.evaluate", script.clone());
+            if outcome
+                .as_ref()
+                .is_some_and(|it| it["result"]["value"] == true)
+            {
+                return;
+            }
+            if outcome.is_some() && Instant::now() < end {
+                std::thread::sleep(Duration::from_millis(20));
+                continue;
+            }
             let page = json!({ "expression": "document.body.innerText" });
             let page = self.call("Runtime.evaluate", page);
             panic!(

@@ -5,13 +5,17 @@ mod browser;
 mod cluster;
 mod config;
 mod console;
+mod encodings;
+mod enveloped;
 mod histories;
 mod input;
 mod list;
+mod logins;
 mod monitoring;
 mod naming;
 #[path = "../histories/order.rs"]
 mod order;
+mod pages;
 #[path = "../histories/player.rs"]
 mod player;
 mod raftcore;

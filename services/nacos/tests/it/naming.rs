@@ -150,7 +150,7 @@ fn bad_requests_get_nacos_answers() {
         (with("weight", "-1"), 500, "The weights range from"),
         (with("serviceName", &long), 400, "should not exceed 512"),
         (with("serviceName", "a b"), 400, "can only have these"),
-        (with("clusterName", "a_b"), 400, "can only have these"),
+        (with("clusterName", "a.b"), 400, "can only have these"),
         (with("metadata", "a"), 500, "metadata format incorrect"),
     ] {
         let answer = servers.call(0, "POST", "ns/instance", &parameters);

@@ -193,7 +193,9 @@ impl Servers {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> Option<Response<Body>> {
-        let uri = format!("http://127.0.0.1:{}/nacos/v1/{path}", self.ports[at]);
+        // A path with a slash at its start has its version.
+        let version = if path.starts_with('/') { "" } else { "/v1/" };
+        let uri = format!("http://127.0.0.1:{}/nacos{version}{path}", self.ports[at]);
         let mut request = Request::builder().method(method).uri(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -218,6 +220,13 @@ impl Servers {
 
     pub(crate) fn put(&self, at: usize, path: &str, parameters: &[(&str, &str)]) -> Answer {
         self.ask(at, "PUT", path, parameters)
+    }
+
+    /// Sends `METHOD path?query`.
+    pub(crate) fn request(&self, at: usize, line: &str, headers: &[(&str, &str)]) -> Answer {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let answer = self.send(at, method, path, headers, b"");
+        answer.unwrap_or_else(|| panic!("{line}: no answer"))
     }
 
     /// With the parameters in a form.

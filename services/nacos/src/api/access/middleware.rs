@@ -1,4 +1,4 @@
-//! Looks at each request before its handler does, if clients have to log in.
+//! Looks at each request before its handler does, if operators or all have to log in.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,9 +7,11 @@ use axum::extract::{FromRequest, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
-use super::rights::{Need, is_open, need};
+use super::rights::{Need, is_of_client, is_open, need};
 use crate::app::App;
 use crate::app::token::{Invalid, verify};
 use crate::error::{Denied, Refusal};
@@ -20,7 +22,7 @@ use crate::http::user::User;
 /// Its body is no form, so the token has to be in the head.
 const DATUM: &str = "/ns/raft/datum";
 
-/// Lets a request pass if its user may use its route, and tells the handler who the user is. Only there if clients have to log in.
+/// Lets a request pass if its user may use its route, and tells the handler who the user is. Only there if somebody has to log in.
 pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     if is_open(request.method(), request.uri().path()) {
         return next.run(request).await;
@@ -87,7 +89,9 @@ async fn check(app: &Arc<App>, request: Request) -> Result<Request, Refusal> {
     }
     let request = Request::from_parts(head.clone(), body);
     let mut parameters = Parameters::from_request(request, app).await?;
-    parameters.user = Some(admit(app, &parameters, need).await?);
+    if app.options.auth || !is_of_client(&head.method, head.uri.path(), &parameters) {
+        parameters.user = Some(admit(app, &parameters, need).await?);
+    }
     Ok(parameters.attach_to(head))
 }
 
@@ -109,20 +113,30 @@ async fn admit(app: &App, parameters: &Parameters, need: Need) -> Result<User, R
 fn token(parameters: &Parameters) -> Option<&str> {
     let header = parameters.header("authorization");
     let bearer = header.and_then(|header| header.strip_prefix("Bearer "));
-    bearer.or_else(|| parameters.first("accessToken"))
+    let token = bearer.or_else(|| parameters.first("accessToken"));
+    token.or_else(|| parameters.header("accesstoken"))
+}
+
+/// The name and the password of a client that does not log in. The client for Node.js sends them as parameters, and Prometheus by
+/// basic authentication.
+fn credentials(parameters: &Parameters) -> Option<(String, String)> {
+    let name = parameters.given("username");
+    if let Some((name, password)) = name.zip(parameters.given("password")) {
+        return Some((name.into(), password.into()));
+    }
+    let basic = parameters.header("authorization")?.strip_prefix("Basic ")?;
+    let both = String::from_utf8(STANDARD.decode(basic.trim()).ok()?).ok()?;
+    let (name, password) = both.split_once(':')?;
+    Some((name.into(), password.into()))
 }
 
 /// The user who has sent a request.
 async fn user(app: &App, parameters: &Parameters) -> Result<String, Refusal> {
     let token = token(parameters).filter(|token| !token.trim().is_empty());
     let Some(token) = token else {
-        // The client for Node.js does not log in, and sends these with each request.
-        let name = parameters.given("username");
-        let Some((name, password)) = name.zip(parameters.given("password")) else {
-            return Err(refused("user not found!"));
-        };
+        let (name, password) = credentials(parameters).ok_or_else(|| refused("user not found!"))?;
         app.check_password(&name, &password).await?;
-        return Ok(name.into_owned());
+        return Ok(name);
     };
     // Without a key, nobody has logged in yet.
     let key = app.token_key().ok_or_else(|| refused("token invalid!"))?;

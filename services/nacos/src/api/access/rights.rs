@@ -1,7 +1,7 @@
 //! Who may do what. Requests that are not known here are for administrators.
 //!
 //! A permission is checked on the key that a handler really uses, where that key is made: in `api/config/checks.rs`, and in
-//! `api/naming/fields.rs`. Nothing here reads parameters, so no second reading of a request can differ from the handler's.
+//! `api/naming/fields.rs`. Nothing here reads the value of a parameter, so no second reading of a request can differ from the handler's.
 
 use axum::http::Method;
 
@@ -58,6 +58,25 @@ pub(super) fn is_open(method: &Method, path: &str) -> bool {
         "/console/health/liveness" | "/console/health/readiness" => reads,
         "/ns/raft/state" | "/ns/raft/leader" | "/ns/raft/peer" => reads,
         "/ns/health/server" => true,
+        _ => false,
+    }
+}
+
+/// Requests that need no login if only operators have to log in: those that Nacos 3 leaves open for clients.
+pub(super) fn is_of_client(method: &Method, path: &str, parameters: &Parameters) -> bool {
+    /// Each makes another request of one for a single configuration. No value is compared, so the handler cannot read it otherwise.
+    const OF_OPERATORS: [&str; 8] = [
+        "search", "show", "beta", "export", "exportV2", "import", "clone", "delType",
+    ];
+    // The console says so, because its user's permissions are to count.
+    if parameters.is_of_operator || parameters.header("request-source") == Some("console") {
+        return false;
+    }
+    match path {
+        "/cs/configs" => OF_OPERATORS.iter().all(|it| parameters.first(it).is_none()),
+        "/cs/configs/listener" => method == Method::POST,
+        "/ns/instance" => method == Method::POST || method == Method::DELETE,
+        "/ns/instance/list" | "/ns/instance/beat" | "/ns/service/list" => true,
         _ => false,
     }
 }

@@ -66,7 +66,12 @@ fn name(parameters: &Parameters, name: &str) -> Result<Arc<str>, Refusal> {
 async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
     let user = parameters.required("username")?;
     let password = parameters.required("password")?;
-    app.check_password(&user, &password).await?;
+    match app.check_password(&user, &password).await {
+        Err(refusal) if refusal.status == StatusCode::FORBIDDEN && !app.operators_log_in => {
+            return login_without_need(&app, &user);
+        }
+        checked => checked?,
+    }
     if app.token_key().is_none() {
         let mut key = [0; 32];
         getrandom::fill(&mut key).map_err(Refusal::internal)?;
@@ -86,13 +91,25 @@ async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     Ok((bearer, answer).into_response())
 }
 
+/// A client that has a name and a password in its settings logs in, also to a server that answers everybody. Its token is valid
+/// nowhere, and is renewed soon, in case that the servers begin to ask for one.
+fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
+    app.json(&json!({
+        "accessToken": "AUTH_DISABLED",
+        "tokenTtl": 300,
+        "globalAdmin": false,
+        "username": user,
+    }))
+}
+
 /// What a console asks before anybody has logged in.
 async fn state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
     let has_users = !app.shared.state().access.users.is_empty();
     app.json(&json!({
         "version": env!("CARGO_PKG_VERSION"),
         "auth_enabled": app.options.auth.to_string(),
-        "auth_admin_request": (app.options.auth && !has_users).to_string(),
+        "login_page_enabled": app.operators_log_in.to_string(),
+        "auth_admin_request": (app.operators_log_in && !has_users).to_string(),
     }))
 }
 

@@ -3,18 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Request};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 
 use super::search::Filter;
-use super::zip::{Damage, Item, MAX_BYTES, MAX_FILES, pack, unpack};
+use super::zip::{Damage, Item, MAX_BYTES, MAX_FILES, Unpacked, Unrecognized, pack, unpack};
 use super::{checks, ids, source};
 use crate::app::App;
 use crate::error::Refusal;
+use crate::http::charset::Charset;
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, file_date};
 use crate::store::access::permission::Action;
@@ -30,6 +29,7 @@ fn item((key, config): (&Key, &Config)) -> Item {
         kind: Some(config.kind.name().into()),
         desc: config.description.desc.clone(),
         app_name: config.description.app_name.as_deref().map(str::to_owned),
+        tags: config.description.tags.clone(),
     }
 }
 
@@ -37,12 +37,7 @@ pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Ref
     let state = app.shared.state().config.clone();
     let ids = ids(&parameters.get("ids").unwrap_or_default())?;
     let found: Vec<_> = match ids.is_empty() {
-        true => {
-            let filter = Filter::new(parameters, true, &state)?;
-            let mut found: Vec<_> = filter.find().collect();
-            found.sort_unstable_by_key(|(key, _)| *key);
-            found
-        }
+        true => Filter::new(parameters, true, &state)?.find().collect(),
         false => ids.iter().filter_map(|id| state.by_id(*id)).collect(),
     };
     for (key, _) in &found {
@@ -80,14 +75,18 @@ enum Failed {
 }
 
 impl Failed {
-    fn answer(self, app: &App) -> Result<Response, Refusal> {
-        let (code, message) = match self {
+    fn code(self) -> (u32, &'static str) {
+        match self {
             Self::NoNamespace => (100_001, "目标 namespace 不存在"),
             Self::Metadata => (100_002, "导入的元数据非法"),
             Self::Unreadable => (100_004, "解析数据失败"),
             Self::Empty => (100_005, "导入的文件数据为空"),
             Self::NothingSelected => (100_006, "没有选择任何配置"),
-        };
+        }
+    }
+
+    fn answer(self, app: &App) -> Result<Response, Refusal> {
+        let (code, message) = self.code();
         let data = serde_json::json!({ "succCount": 0 });
         app.json(&RestResult::new(code, Some(message), Some(data)))
     }
@@ -98,12 +97,6 @@ struct Named {
     #[serde(rename = "dataId")]
     data_id: String,
     group: String,
-}
-
-#[derive(Serialize)]
-struct Unrecognized {
-    #[serde(rename = "itemName")]
-    name: String,
 }
 
 #[derive(Default, Serialize)]
@@ -176,6 +169,7 @@ async fn publish(
             description: Description {
                 app_name: item.app_name.map(Arc::from),
                 desc: item.desc,
+                tags: item.tags,
                 ..Description::default()
             },
             source: source.clone(),
@@ -210,53 +204,47 @@ async fn publish(
     Ok(outcome)
 }
 
-/// The file of a form with several parts. Its other fields become parameters.
-async fn file(parameters: &mut Parameters) -> Result<Option<Vec<u8>>, Refusal> {
-    let mut request = Request::new(Body::from(std::mem::take(&mut parameters.body)));
-    *request.headers_mut() = parameters.headers.clone();
-    DefaultBodyLimit::disable().apply(&mut request); // It was read within our own.
-    let Ok(mut parts) = Multipart::from_request(request, &()).await else {
-        return Ok(None);
-    };
-    let wrong =
-        |error: axum::extract::multipart::MultipartError| Refusal::illegal(error.body_text());
-    let mut found = None;
-    while let Some(part) = parts.next_field().await.map_err(wrong)? {
-        let name = part.name().unwrap_or_default().to_owned();
-        let is_file = part.file_name().is_some() || name == "file";
-        let bytes = part.bytes().await.map_err(wrong)?;
-        match is_file {
-            true => found = Some(bytes.into()),
-            false => parameters.push(name, String::from_utf8_lossy(&bytes).into_owned()),
+/// Moves the files that can be no configurations to the skipped ones, so that they do not keep the others from being imported.
+fn skip_unfit(unpacked: &mut Unpacked, namespace: &str) {
+    for item in std::mem::take(&mut unpacked.items) {
+        let key = checks::named(namespace, &item.group, &item.data_id);
+        let checked = key.and_then(|key| checks::lengths(&key));
+        match checked.and_then(|()| checks::content(&item.content)) {
+            Ok(()) => unpacked.items.push(item),
+            Err(refusal) => {
+                let name = format!("{}/{}", item.group, item.data_id);
+                unpacked.skip(name, refusal.reason());
+            }
         }
     }
-    Ok(found)
 }
 
-pub(super) async fn import(app: &App, mut parameters: Parameters) -> Result<Response, Refusal> {
+pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response, Refusal> {
     parameters.authorize_some(Action::Write)?;
-    let Some(file) = file(&mut parameters).await? else {
+    if parameters.body.is_empty() {
         return Failed::Empty.answer(app);
-    };
+    }
     let Some(namespace) = namespace(app, &parameters, "namespace")? else {
         return Failed::NoNamespace.answer(app);
     };
     let _memory = app.bodies.take(MAX_BYTES as usize)?;
     // Other clients are served meanwhile.
-    let unpacked = match block_in_place(|| unpack(&file)) {
+    let charset = Charset(parameters.first("charset"));
+    let mut unpacked = match block_in_place(|| unpack(&parameters.body, charset)) {
         Ok(unpacked) => unpacked,
         Err(Damage::Archive) => return Failed::Unreadable.answer(app),
         Err(Damage::Metadata) => return Failed::Metadata.answer(app),
     };
-    if unpacked.items.is_empty() {
-        return Failed::Empty.answer(app);
-    }
+    skip_unfit(&mut unpacked, &namespace);
+    let (code, message) = match unpacked.items.is_empty() {
+        true => Failed::Empty.code(),
+        false => (200, "导入成功"),
+    };
     let mut outcome = publish(app, &parameters, &namespace, unpacked.items).await?;
-    let unrecognized = unpacked.unrecognized.into_iter();
-    outcome.unrecognized_data = unrecognized.map(|name| Unrecognized { name }).collect();
+    outcome.unrecognized_data = unpacked.unrecognized;
     let count = outcome.unrecognized_data.len();
     outcome.unrecognized_count = Some(count).filter(|count| *count > 0);
-    app.json(&RestResult::new(200, Some("导入成功"), Some(outcome)))
+    app.json(&RestResult::new(code, Some(message), Some(outcome)))
 }
 
 /// Copies configurations, also under other names.

@@ -2,6 +2,7 @@
 
 use super::zip::{Item, pack, unpack};
 use super::{checks, listen};
+use crate::http::charset::Charset;
 use crate::http::parameters::Parameters;
 use crate::store::access::permission::Action;
 use crate::store::pattern::is_like;
@@ -38,13 +39,16 @@ pub(crate) fn names(parameters: &Parameters) {
 
 /// What an archive contains can be written and read again.
 pub(crate) fn archive(bytes: &[u8]) {
-    let Ok(unpacked) = unpack(bytes) else {
+    let Ok(unpacked) = unpack(bytes, Charset::default()) else {
         return;
     };
     let Ok(packed) = pack(&unpacked.items, false) else {
         return; // Two have the same name.
     };
-    let again = unpack(&packed).expect("an archive of this server");
+    let again = unpack(&packed, Charset::default()).expect("an archive of this server");
+    if !again.unrecognized.is_empty() {
+        return; // An escaped name has become that of a file of macOS.
+    }
     let contents = |items: &[Item]| {
         let contents = items.iter().map(|item| item.content.clone());
         contents.collect::<Vec<_>>()

@@ -8,16 +8,17 @@ mod history;
 mod listen;
 mod namespaces;
 pub(super) mod search;
+mod unzip;
 mod zip;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 
 use crate::app::App;
 use crate::error::Refusal;
@@ -29,6 +30,10 @@ use crate::store::config::source::Source;
 use crate::store::config::state::{
     Answer, Change, Description, Policy, Publish, Published, Selected, Target,
 };
+
+/// When the content of an answer was published. Its header has only seconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ModifiedMs(pub(super) u64);
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     let namespaces = get(namespaces::list)
@@ -130,7 +135,8 @@ async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Res
     };
     let kind = published.main.as_ref().map_or(Kind::Text, |main| main.kind);
     let headers = headers(selected, kind);
-    Ok((headers, text(&selected.content().text)).into_response())
+    let modified = Extension(ModifiedMs(selected.modified_ms()));
+    Ok((headers, modified, text(&selected.content().text)).into_response())
 }
 
 /// What a client gets: the content for the tag that it asks for, and no other; or else the one for its address, the tag in its header,

@@ -1,6 +1,5 @@
 //! Namespaces, which configurations call tenants. Configurations may have a tenant that is not listed here.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -11,6 +10,7 @@ use crate::app::App;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
+use crate::store::config::index::Index;
 use crate::store::config::key::normal_tenant;
 use crate::store::config::state::{Change, Namespace};
 
@@ -31,12 +31,12 @@ struct Shown {
 }
 
 impl Shown {
-    fn new(counts: &HashMap<&str, usize>, id: &Arc<str>, namespace: &Namespace) -> Self {
+    fn new(index: &Index, id: &Arc<str>, namespace: &Namespace) -> Self {
         Self {
             namespace: id.clone(),
             namespace_show_name: namespace.name.clone(),
             quota: QUOTA,
-            config_count: counts.get(&**id).copied().unwrap_or(0),
+            config_count: index.count(id),
             kind: if id.is_empty() { 0 } else { 2 },
             namespace_desc: None,
         }
@@ -68,18 +68,20 @@ pub(super) async fn list(
                 namespace.ok_or_else(|| Refusal::internal(format!("no namespace {id}")))?
             }
         };
-        let mut shown = Shown::new(&state.counts(), &id, &namespace);
+        let mut shown = Shown::new(state.index(), &id, &namespace);
         shown.namespace_desc = Some(namespace.description.unwrap_or_default());
         return app.json(&shown);
     }
-    let counts = state.counts();
-    let mut shown = vec![Shown::new(
-        &counts,
-        &"".into(),
-        &default_namespace("public"),
-    )];
+    let index = state.index();
+    let mut shown = vec![Shown::new(index, &"".into(), &default_namespace("public"))];
     let others = state.namespaces().iter();
-    shown.extend(others.map(|(id, namespace)| Shown::new(&counts, id, namespace)));
+    shown.extend(others.map(|(id, namespace)| {
+        let description = namespace.description.clone();
+        Shown {
+            namespace_desc: description.filter(|_| parameters.is("withDesc", "true")),
+            ..Shown::new(index, id, namespace)
+        }
+    }));
     app.json(&RestResult::success(shown))
 }
 

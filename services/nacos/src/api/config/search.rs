@@ -1,6 +1,5 @@
 //! Lists and details of configurations.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -30,29 +29,19 @@ pub(crate) struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// A page of all items, which are in no order. Only what is on the page is sorted.
-    pub(crate) fn sorted<U>(
-        mut items: Vec<U>,
+    /// A page of items whose number is known. Those after the page are not looked at.
+    fn of_counted<U>(
+        items: impl Iterator<Item = U>,
+        total_count: usize,
         (number, size): (usize, usize),
-        compare: impl Fn(&U, &U) -> Ordering,
-        show: impl Fn(U) -> T,
+        show: impl FnMut(U) -> Option<T>,
     ) -> Self {
-        let total_count = items.len();
-        let first = (number - 1).saturating_mul(size).min(total_count);
-        if first < total_count {
-            items.select_nth_unstable_by(first, &compare);
-        }
-        let mut rest = items.split_off(first);
-        if size < rest.len() {
-            rest.select_nth_unstable_by(size, &compare);
-            rest.truncate(size);
-        }
-        rest.sort_unstable_by(&compare);
+        let first = (number - 1).saturating_mul(size);
         Self {
             total_count,
             page_number: number,
             pages_available: total_count.div_ceil(size),
-            page_items: rest.into_iter().map(show).collect(),
+            page_items: items.skip(first).take(size).filter_map(show).collect(),
         }
     }
 
@@ -108,6 +97,38 @@ impl Item {
     }
 }
 
+/// An item of a list without contents.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Brief<'a> {
+    id: String,
+    data_id: &'a str,
+    group: &'a str,
+    md5: String,
+    tenant: &'a str,
+    app_name: Option<&'a str>,
+    #[serde(rename = "type")]
+    kind: &'static str,
+    create_time: u64,
+    modify_time: u64,
+}
+
+impl<'a> Brief<'a> {
+    fn new(key: &'a Key, config: &'a Config) -> Self {
+        Self {
+            id: config.id.to_string(),
+            data_id: key.data_id(),
+            group: key.group(),
+            md5: config.content.md5.to_string(),
+            tenant: key.tenant(),
+            app_name: config.description.app_name.as_deref(),
+            kind: config.kind.name(),
+            create_time: config.created_ms,
+            modify_time: config.modified_ms,
+        }
+    }
+}
+
 /// Which configurations are looked for.
 pub(super) struct Filter<'a> {
     tenant: String,
@@ -150,29 +171,81 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
-    /// What is looked for, in no order.
+    /// What is looked for, in the order of the names.
     pub(super) fn find(&self) -> impl Iterator<Item = (&'a Key, &'a Config)> + '_ {
-        let all = self.all.configs();
-        all.filter(|(key, config)| self.matches(key, config))
+        let keys = self.candidates().filter(|key| self.matches_name(key));
+        let configs = keys.filter_map(|key| Some((key, self.all.config(key)?)));
+        configs.filter(|(_, config)| self.matches(config))
     }
 
-    fn matches(&self, key: &Key, config: &Config) -> bool {
-        let is_like = |pattern: &str, text: &str| match self.has_stars {
+    /// A page of the results. A search has to count them all; a plain list knows their number.
+    fn page<T>(&self, page: (usize, usize), show: impl Fn(&'a Key, &'a Config) -> T) -> Page<T> {
+        match self.known_count() {
+            Some(count) => Page::of_counted(self.candidates(), count, page, |key| {
+                Some(show(key, self.all.config(key)?))
+            }),
+            None => Page::new(self.find(), page, |(key, config)| show(key, config)),
+        }
+    }
+
+    /// The keys of the tenant, or only those of a group or a name if it is given in full.
+    fn candidates(&self) -> impl Iterator<Item = &'a Key> + '_ {
+        let group = self.exact(&self.group);
+        let data_id = group.and(self.exact(&self.data_id));
+        let index = self.all.index();
+        let tenants = index.tenants();
+        let tenants = tenants.filter(|tenant| self.is_like(&self.tenant, tenant));
+        tenants.flat_map(move |tenant| {
+            let first = Key::new(tenant, group.unwrap_or(""), data_id.unwrap_or(""));
+            index.starting_at(first).take_while(move |key| {
+                group.is_none_or(|group| group == key.group())
+                    && data_id.is_none_or(|data_id| data_id == key.data_id())
+            })
+        })
+    }
+
+    /// The pattern, if it stands for one name.
+    fn exact<'b>(&self, pattern: &'b str) -> Option<&'b str> {
+        let is_open = pattern.is_empty() || (self.has_stars && pattern.contains('*'));
+        (!is_open).then_some(pattern)
+    }
+
+    /// The number of results, if it is that of all configurations of one tenant.
+    fn known_count(&self) -> Option<usize> {
+        let is_any = |pattern: &String| match self.has_stars {
+            true => pattern.bytes().all(|byte| byte == b'*'),
+            false => pattern.is_empty(),
+        };
+        let is_all = [&self.data_id, &self.group, &self.content]
+            .into_iter()
+            .all(is_any)
+            && self.app_name.is_none()
+            && self.tags.is_empty()
+            && !self.tenant.contains('*');
+        is_all.then(|| self.all.index().count(&self.tenant))
+    }
+
+    fn is_like(&self, pattern: &str, text: &str) -> bool {
+        match self.has_stars {
             true => is_like(pattern, text),
             false => pattern == text,
-        };
+        }
+    }
+
+    fn matches_name(&self, key: &Key) -> bool {
+        (self.data_id.is_empty() || self.is_like(&self.data_id, key.data_id()))
+            && (self.group.is_empty() || self.is_like(&self.group, key.group()))
+    }
+
+    fn matches(&self, config: &Config) -> bool {
         let description = &config.description;
         let own_tags = description.tags.as_deref().unwrap_or_default();
-        is_like(&self.tenant, key.tenant())
-            && (self.data_id.is_empty() || is_like(&self.data_id, key.data_id()))
-            && (self.group.is_empty() || is_like(&self.group, key.group()))
-            && (self.app_name.is_none()
-                || self.app_name.as_deref() == description.app_name.as_deref())
+        (self.app_name.is_none() || self.app_name.as_deref() == description.app_name.as_deref())
             && (self.tags.is_empty()
                 || own_tags
                     .split(',')
                     .any(|tag| self.tags.iter().any(|is| is == tag)))
-            && (self.content.is_empty() || is_like(&self.content, &config.content.text))
+            && (self.content.is_empty() || self.is_like(&self.content, &config.content.text))
     }
 }
 
@@ -195,14 +268,11 @@ pub(super) fn page(app: &App, parameters: &Parameters, is_blur: bool) -> Result<
     // Clients read and change the state meanwhile.
     let state = app.shared.state().config.clone();
     let filter = Filter::new(parameters, is_blur, &state)?;
-    let show = |(key, config): (&Key, &Config)| Item::new(key, config);
     let page = (number as usize, size as usize);
-    let page = Page::sorted(
-        filter.find().collect(),
-        page,
-        |one, other| one.0.cmp(other.0),
-        show,
-    );
+    if parameters.is("withContent", "false") {
+        return app.json(&filter.page(page, Brief::new));
+    }
+    let page = filter.page(page, Item::new);
     let bytes: usize = page.page_items.iter().map(|item| item.content.len()).sum();
     if bytes > MAX_PAGE_BYTES {
         return Err(Refusal::illegal(format!(
@@ -327,11 +397,13 @@ mod tests {
             (1, 9),
             (usize::MAX, 9),
         ] {
-            let unsorted = vec![3, 0, 4, 2, 1];
-            let sorted = Page::sorted(unsorted, (number, size), i32::cmp, |it| it);
+            let mut seen = 0;
+            let items = (0..5).inspect(|_| seen += 1);
+            let counted = Page::of_counted(items, 5, (number, size), Some);
             let expected = page(number, size);
-            assert_eq!(sorted.page_items, expected.page_items);
-            assert_eq!(sorted.pages_available, expected.pages_available);
+            assert_eq!(counted.page_items, expected.page_items);
+            assert_eq!(counted.pages_available, expected.pages_available);
+            assert!(seen <= number.saturating_mul(size), "{seen} were looked at");
         }
     }
 }

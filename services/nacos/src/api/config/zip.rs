@@ -1,13 +1,17 @@
 //! Configurations as a zip file, in both of Nacos's forms: a file `group/dataId` for each, and a file with what describes them.
 
-use std::collections::BTreeMap;
-use std::io::{self, Cursor, Read, Write};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Cursor, Write};
 
 use serde::Serialize;
 use yaml_rust2::Event;
 use yaml_rust2::parser::Parser;
+use yaml_rust2::scanner::TScalarStyle;
+use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
-use zip::{ZipArchive, ZipWriter};
+
+use super::unzip::{File, unzip};
+use crate::http::charset::Charset;
 
 /// Lines `group.name~extension.app=application`.
 const METADATA: &str = ".meta.yml";
@@ -27,14 +31,31 @@ pub(crate) struct Item {
     pub(crate) kind: Option<String>,
     pub(crate) desc: Option<String>,
     pub(crate) app_name: Option<String>,
+    /// Separated by commas.
+    pub(crate) tags: Option<String>,
 }
 
 /// What an archive contains.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unpacked {
     pub(crate) items: Vec<Item>,
-    /// Files that are no configurations, with what Nacos says about them.
-    pub(crate) unrecognized: Vec<String>,
+    pub(crate) unrecognized: Vec<Unrecognized>,
+}
+
+/// A file that gives no configuration.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Unrecognized {
+    /// Its name, with what Nacos says about it.
+    #[serde(rename = "itemName")]
+    pub(crate) name: String,
+    pub(crate) reason: String,
+}
+
+impl Unpacked {
+    pub(crate) fn skip(&mut self, name: String, reason: &str) {
+        let reason = reason.into();
+        self.unrecognized.push(Unrecognized { name, reason });
+    }
 }
 
 /// Why an archive is not taken.
@@ -56,6 +77,8 @@ struct Metadata {
 struct Described {
     #[serde(skip_serializing_if = "Option::is_none")]
     app_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    config_tags: Option<String>,
     data_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     desc: Option<String>,
@@ -81,6 +104,7 @@ pub(crate) fn pack(items: &[Item], is_v2: bool) -> io::Result<Vec<u8>> {
         // JSON is YAML.
         let metadata = items.iter().map(|item| Described {
             app_name: item.app_name.clone(),
+            config_tags: item.tags.clone(),
             data_id: item.data_id.clone(),
             desc: item.desc.clone(),
             group: item.group.clone(),
@@ -133,43 +157,57 @@ fn app_key(item: &Item) -> String {
     format!("{}.{name}.app", item.group)
 }
 
-/// Reads an archive.
+/// Reads an archive, also one that was unpacked and zipped again. `charset` is that of the files that are not in UTF-8.
 ///
 /// # Errors
 /// It is damaged, or larger than [`MAX_BYTES`] or [`MAX_FILES`].
-pub(crate) fn unpack(archive: &[u8]) -> Result<Unpacked, Damage> {
-    unpack_within(archive, MAX_BYTES)
+pub(crate) fn unpack(archive: &[u8], charset: Charset<'_>) -> Result<Unpacked, Damage> {
+    // One file describes the others.
+    let all = unzip(archive, charset, MAX_FILES + 1, MAX_BYTES).ok_or(Damage::Archive)?;
+    let mut unpacked = Unpacked::default();
+    let (mut files, mut metadata) = (Vec::new(), BTreeMap::new());
+    let top = top_folder(&all).to_owned();
+    for File { path, text } in all {
+        let name = path.strip_prefix(&top).unwrap_or(&path);
+        let name = name.replace("%2E", ".").replace("%3A", ":"); // See `file_name`.
+        match text {
+            text if name == METADATA || name == METADATA_V2 => {
+                let text = text.map_err(|_| Damage::Metadata)?;
+                metadata.insert(name, text.trim_start_matches('\u{feff}').to_owned());
+            }
+            Ok(text) if path.starts_with(&top) && split(&name).is_some() => {
+                files.push((name, text));
+            }
+            Ok(_) => unpacked.skip(path, "it is not directly in the folder of a group"),
+            Err(reason) => unpacked.skip(name, reason),
+        }
+    }
+    match (metadata.get(METADATA_V2), metadata.get(METADATA)) {
+        (Some(text), _) => describe(text, files, unpacked),
+        (None, text) => with_applications(text.map_or("", |text| text), files, unpacked),
+    }
 }
 
-fn unpack_within(archive: &[u8], mut room: u64) -> Result<Unpacked, Damage> {
-    let mut zip = ZipArchive::new(Cursor::new(archive)).map_err(|_| Damage::Archive)?;
-    if zip.len() > MAX_FILES {
-        return Err(Damage::Archive);
+/// The folder around the groups, with its slash: people zip the folder into which they have unpacked an archive.
+fn top_folder(files: &[File]) -> &str {
+    // The path without so many parts at its end.
+    fn without(path: &str, count: usize) -> &str {
+        let slash = path.rmatch_indices('/').nth(count - 1);
+        slash.map_or("", |(at, _)| &path[..=at])
     }
-    let mut files = Vec::new();
-    for at in 0..zip.len() {
-        let file = zip.by_index(at).map_err(|_| Damage::Archive)?;
-        if file.is_dir() {
-            continue;
-        }
-        let name = file.name().map_err(|_| Damage::Archive)?;
-        let name = name.replace("%2E", ".").replace("%3A", ":"); // See `file_name`.
-        let mut bytes = Vec::new();
-        // Its header may say less than there is.
-        let read = file.take(room + 1).read_to_end(&mut bytes);
-        let read = read.map_err(|_| Damage::Archive)? as u64;
-        room = room.checked_sub(read).ok_or(Damage::Archive)?;
-        files.push((name, String::from_utf8_lossy(&bytes).into_owned()));
-    }
-    let is_metadata = |(name, _): &(String, String)| name == METADATA || name == METADATA_V2;
-    let metadata = files
-        .iter()
-        .position(is_metadata)
-        .map(|at| files.remove(at));
-    match metadata {
-        Some((name, text)) if name == METADATA_V2 => describe(&text, files),
-        metadata => with_applications(metadata.as_ref().map_or("", |(_, text)| text), files),
-    }
+    let paths = files.iter().filter(|file| file.text.is_ok());
+    let paths = paths.map(|file| &*file.path);
+    // A configuration may have the name of the metadata, but is then a level deeper.
+    let is_metadata =
+        |path: &&str| [METADATA, METADATA_V2].contains(&&path[without(path, 1).len()..]);
+    let metadata = paths.clone().filter(is_metadata);
+    let around_metadata = metadata.map(|path| without(path, 1));
+    let others = paths.filter(|path| !is_metadata(path));
+    let around_groups: BTreeSet<&str> = others.map(|path| without(path, 2)).collect();
+    let described = around_metadata.filter(|top| top.is_empty() || around_groups.contains(top));
+    let common = around_groups.first().filter(|_| around_groups.len() == 1);
+    let top = described.min_by_key(|top| top.len());
+    top.or(common.copied()).unwrap_or_default()
 }
 
 /// The group and the name of a configuration.
@@ -177,16 +215,16 @@ fn split(name: &str) -> Option<(&str, &str)> {
     name.split_once('/').filter(|(_, name)| !name.contains('/'))
 }
 
-fn with_applications(text: &str, files: Vec<(String, String)>) -> Result<Unpacked, Damage> {
+fn with_applications(
+    text: &str,
+    files: Vec<(String, String)>,
+    mut unpacked: Unpacked,
+) -> Result<Unpacked, Damage> {
     let lines = text.split(['\r', '\n']).filter(|line| !line.is_empty());
     let applications = lines.map(|line| line.split_once('=').ok_or(Damage::Metadata));
     let applications: BTreeMap<&str, &str> = applications.collect::<Result<_, _>>()?;
-    let mut unpacked = Unpacked::default();
     for (name, content) in files {
-        let Some((group, data_id)) = split(&name) else {
-            unpacked.unrecognized.push(name);
-            continue;
-        };
+        let (group, data_id) = split(&name).unwrap_or_default();
         let mut item = Item {
             group: group.into(),
             data_id: data_id.into(),
@@ -222,10 +260,16 @@ fn read_metadata(text: &str) -> Option<Vec<Described>> {
                 is_list = true;
             }
             Event::MappingStart(..) if item.is_none() => item = Some(Described::default()),
-            Event::Scalar(text, ..) => match (&mut item, name.take()) {
+            Event::Scalar(text, style, ..) => match (&mut item, name.take()) {
                 (Some(_), None) => name = Some(text),
+                // A field without a value.
+                (Some(_), Some(name))
+                    if style == TScalarStyle::Plain
+                        && ["", "~", "null"].contains(&&*text)
+                        && !["dataId", "group", "type"].contains(&&*name) => {}
                 (Some(item), Some(name)) => match name.as_str() {
                     "appName" => item.app_name = Some(text),
+                    "configTags" => item.config_tags = Some(text),
                     "dataId" => item.data_id = text,
                     "desc" => item.desc = Some(text),
                     "group" => item.group = text,
@@ -242,7 +286,11 @@ fn read_metadata(text: &str) -> Option<Vec<Described>> {
     }
 }
 
-fn describe(text: &str, files: Vec<(String, String)>) -> Result<Unpacked, Damage> {
+fn describe(
+    text: &str,
+    files: Vec<(String, String)>,
+    mut unpacked: Unpacked,
+) -> Result<Unpacked, Damage> {
     let metadata = read_metadata(text).ok_or(Damage::Metadata)?;
     let is_blank = |item: &Described| {
         let texts = [&item.data_id, &item.group, &item.kind];
@@ -251,20 +299,16 @@ fn describe(text: &str, files: Vec<(String, String)>) -> Result<Unpacked, Damage
     if metadata.is_empty() || metadata.iter().any(is_blank) {
         return Err(Damage::Metadata);
     }
-    let mut contents: BTreeMap<String, String> = BTreeMap::new();
-    let mut unpacked = Unpacked::default();
-    for (name, content) in files {
-        if split(&name).is_some() {
-            contents.insert(name, content);
-        } else {
-            unpacked.unrecognized.push(name);
-        }
-    }
+    let mut contents: BTreeMap<String, String> = files.into_iter().collect();
+    let skipped = unpacked.unrecognized.iter();
+    let skipped: BTreeSet<String> = skipped.map(|file| file.name.clone()).collect();
     for item in metadata {
         let name = format!("{}/{}", item.group, item.data_id);
         let Some(content) = contents.remove(&name) else {
-            let text = format!("未在文件中找到: {name}"); // Not found among the files.
-            unpacked.unrecognized.push(text);
+            if !skipped.contains(&name) {
+                let reason = "the metadata names it, but there is no such file";
+                unpacked.skip(format!("未在文件中找到: {name}"), reason);
+            }
             continue;
         };
         unpacked.items.push(Item {
@@ -274,18 +318,91 @@ fn describe(text: &str, files: Vec<(String, String)>) -> Result<Unpacked, Damage
             kind: Some(item.kind),
             desc: item.desc,
             app_name: item.app_name,
+            tags: item.config_tags,
         });
     }
-    let left = contents.into_keys();
-    unpacked
-        .unrecognized
-        .extend(left.map(|name| format!("未在元数据中找到: {name}"))); // Not found in the metadata.
+    for name in contents.into_keys() {
+        let reason = "the metadata does not name it";
+        unpacked.skip(format!("未在元数据中找到: {name}"), reason);
+    }
     Ok(unpacked)
 }
 
 #[cfg(test)]
 mod tests {
+    use zip::ZipArchive;
+
     use super::*;
+
+    fn unpack(archive: &[u8]) -> Result<Unpacked, Damage> {
+        super::unpack(archive, Charset::default())
+    }
+
+    fn describe(text: &str, files: Vec<(String, String)>) -> Result<Unpacked, Damage> {
+        super::describe(text, files, Unpacked::default())
+    }
+
+    /// The configurations of an archive with these files as `group/dataId=content`, and then the skipped files.
+    fn found(files: &[(&str, &[u8])], charset: Option<&str>) -> String {
+        let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
+        for (name, content) in files {
+            let options = SimpleFileOptions::default();
+            zip.start_file(*name, options).expect("a new name");
+            zip.write_all(content).expect("memory takes it");
+        }
+        let mut archive = zip.finish().expect("an archive").into_inner();
+        // 订单 in GBK, as Windows in Chinese writes names.
+        while let Some(at) = memchr::memmem::find(&archive, b"XXXX") {
+            archive[at..at + 4].copy_from_slice(b"\xb6\xa9\xb5\xa5");
+        }
+        let unpacked = super::unpack(&archive, Charset(charset)).expect("readable");
+        let items = unpacked.items.iter();
+        let items = items.map(|it| format!("{}/{}={}", it.group, it.data_id, it.content));
+        let skipped = unpacked.unrecognized.iter();
+        let all = items.chain(skipped.map(|file| format!("-{}", file.name)));
+        all.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn an_archive_that_was_zipped_again_gives_its_configurations_and_names_all_other_files() {
+        let described =
+            "\u{feff}metadata:\r\n- dataId: a\r\n  group: G\r\n  type: yaml\r\n".as_bytes();
+        let cases: [(&[(&str, &[u8])], &str); 10] = [
+            (
+                &[("G/a", b"1"), ("G/.DS_Store", b"x"), ("__MACOSX/._G", b"x")],
+                "G/a=1 -G/.DS_Store -__MACOSX/._G",
+            ),
+            (
+                &[
+                    ("x/G/a", b"1"),
+                    ("x/.metadata.yml", described),
+                    ("x/y", b""),
+                ],
+                "G/a=1 -x/y",
+            ),
+            (
+                &[("x/y/G/a", b"1"), ("x/y/H/b", b"2"), ("x/Thumbs.db", b"x")],
+                "G/a=1 H/b=2 -x/Thumbs.db",
+            ),
+            (&[("G/a", b"1"), ("G/old/a", b"2")], "G/a=1 -G/old/a"),
+            (
+                &[("G\\", b""), ("G\\a", b"1"), ("./H/b", b"2")],
+                "G/a=1 H/b=2",
+            ),
+            (&[("G/XXXX", b"1")], "G/订单=1"),
+            (&[("G/a", b"\xff\xfe1\0")], "G/a=1"),
+            (&[("G/.meta.yml", b"1")], "G/.meta.yml=1"),
+            (
+                &[("G/a", b"\xb6\xa9"), (".metadata.yml", described)],
+                "-G/a",
+            ),
+            (&[("G/a", b"1"), ("G\\a", b"2")], "G/a=1 -G/a"),
+        ];
+        for (files, expected) in cases {
+            assert_eq!(found(files, None), expected);
+        }
+        assert_eq!(found(&[("G/a", b"\xb6\xa9")], Some("gbk")), "G/a=订");
+    }
 
     fn items() -> Vec<Item> {
         let item = |group: &str, data_id: &str, app_name: Option<&str>| Item {
@@ -295,6 +412,7 @@ mod tests {
             kind: Some("yaml".into()),
             desc: Some("what: it # is".into()),
             app_name: app_name.map(Into::into),
+            tags: Some("blue,green".into()),
         };
         vec![item("g", "a.b.yml", Some("shop")), item("g", "plain", None)]
     }
@@ -307,6 +425,7 @@ mod tests {
         let without = items().into_iter().map(|item| Item {
             kind: None,
             desc: None,
+            tags: None,
             ..item
         });
         let read = unpack(&archive).expect("readable").items;
@@ -316,7 +435,7 @@ mod tests {
     /// As Nacos 1.4.8 writes it.
     #[test]
     fn descriptions_of_nacos_are_read() {
-        let text = "metadata:\n- appName: shop\n  dataId: a\n  desc: 'it''s'\n  group: g\n  type: text\n- dataId: b\n  group: g\n  type: json\n";
+        let text = "metadata:\n- appName: shop\n  dataId: a\n  desc: 'it''s'\n  group: g\n  type: text\n- dataId: b\n  desc: null\n  group: g\n  type: json\n";
         let files = ["g/a", "g/c", "readme"].map(|name| (name.to_owned(), "1".to_owned()));
         let unpacked = describe(text, files.into()).expect("readable");
         assert_eq!(unpacked.items[0].desc.as_deref(), Some("it's"));
@@ -339,8 +458,8 @@ mod tests {
         };
         let bomb = pack(&[item("a"), item("b")], false).expect("an archive");
         assert!(bomb.len() < 1_000, "{}", bomb.len());
-        assert!(unpack_within(&bomb, 100_000).is_ok());
-        assert_eq!(unpack_within(&bomb, 99_999), Err(Damage::Archive));
+        let fits = |files, bytes| unzip(&bomb, Charset::default(), files, bytes).is_some();
+        assert!(fits(2, 100_000) && !fits(2, 99_999) && !fits(1, 100_000));
         assert_eq!(unpack(b"no archive"), Err(Damage::Archive));
     }
 

@@ -1,6 +1,5 @@
 //! Beats, by which ephemeral instances say that they are alive.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -9,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::fields::Fields;
-use super::json;
+use super::{json, loose};
 use crate::app::App;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::store::access::permission::Action;
 use crate::store::naming::names::{
-    Rejection, check_cluster, check_ip, check_weight, limit_metadata, number, plain_metadata,
+    Rejection, check_cluster, check_ip, check_weight, limit_metadata, number,
 };
 use crate::store::naming::service::{InstanceKey, ServiceKey};
 use crate::store::naming::state::{Answer, Change, Description};
@@ -29,12 +28,16 @@ const NOT_FOUND: u32 = 20_404;
 #[derive(Deserialize)]
 pub(super) struct Beat {
     ip: String,
-    /// Some clients send it as text.
-    pub(super) port: Value,
+    #[serde(deserialize_with = "loose::required")]
+    pub(super) port: i32,
+    #[serde(default, deserialize_with = "loose::optional")]
     pub(super) cluster: Option<String>,
+    #[serde(default, deserialize_with = "loose::optional")]
     weight: Option<f64>,
+    #[serde(default, deserialize_with = "loose::switch")]
     ephemeral: Option<bool>,
-    metadata: Option<BTreeMap<String, Value>>,
+    #[serde(default)]
+    metadata: Value,
 }
 
 #[derive(Serialize)]
@@ -69,7 +72,7 @@ pub(super) async fn take(
                 .as_deref()
                 .filter(|cluster| !cluster.is_empty());
             let cluster = cluster.map_or_else(|| fields.cluster(), Ok)?;
-            (cluster, &*beat.ip, port(&beat.port)?)
+            (cluster, &*beat.ip, beat.port)
         }
         None => {
             let port = fields.get("port").map_or(Ok(0), number)?;
@@ -113,14 +116,11 @@ pub(super) async fn take(
 
 pub(super) fn read(text: &str) -> Result<Beat, Rejection> {
     limit_metadata(text)?;
-    serde_json::from_str(text).map_err(Rejection::failed)
-}
-
-pub(super) fn port(value: &Value) -> Result<i32, Rejection> {
-    match value {
-        Value::String(text) => number(text),
-        other => number(&other.to_string()),
-    }
+    serde_json::from_str(text).map_err(|error| match error.to_string() {
+        // A field with a wrong value, as for a parameter.
+        why if why.starts_with("For input string") => Rejection::invalid(why),
+        why => Rejection::failed(why),
+    })
 }
 
 /// Finds an instance, and how often it should send a beat.
@@ -162,7 +162,7 @@ pub(super) fn registration(
             weight,
             is_healthy: true,
             is_enabled: true,
-            metadata: plain_metadata(beat.metadata.clone().unwrap_or_default()),
+            metadata: loose::metadata_in_json(&beat.metadata)?,
             app: "DEFAULT".into(),
         },
         must_exist: false,

@@ -17,6 +17,11 @@ impl<'a> Fields<'a> {
         (!value.is_empty()).then_some(value)
     }
 
+    /// A parameter that is no name. Some clients write `null` where they have no value.
+    pub(super) fn unless_null(self, name: &str) -> Option<&'a str> {
+        self.get(name).filter(|value| *value != "null")
+    }
+
     pub(super) fn text(self, name: &str) -> &'a str {
         self.get(name).unwrap_or_default()
     }

@@ -15,7 +15,7 @@ fn registration(text: &str) -> Result<Change, Rejection> {
     let beat = beats::read(text)?;
     let cluster = beat.cluster.as_deref().unwrap_or(DEFAULT_CLUSTER);
     let service = ServiceKey::new(DEFAULT_NAMESPACE, "g@@s");
-    beats::registration(service, cluster, beats::port(&beat.port)?, &beat)
+    beats::registration(service, cluster, beat.port, &beat)
 }
 
 /// A beat that is accepted registers an instance, which every server reads in the same way from its log.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
 use super::json;
+use super::loose::{self, metadata};
 use crate::app::App;
 use crate::app::subscribers::Subscriber;
 use crate::error::Refusal;
@@ -18,7 +19,7 @@ use crate::store::access::permission::Action;
 use crate::store::naming::clock::now_ms;
 use crate::store::naming::names::{
     DEFAULT_CLUSTER, DEFAULT_NAMESPACE, Rejection, check_cluster, check_ip, check_weight,
-    full_name, is_true, metadata, number,
+    full_name, is_true, number,
 };
 use crate::store::naming::service::{HealthChecker, InstanceKey, Metadata};
 use crate::store::naming::state::{Answer, Change, Description, Selection};
@@ -46,15 +47,17 @@ async fn put(
     must_exist: bool,
 ) -> Result<&'static str, Refusal> {
     let fields = Fields(parameters);
-    let is_enabled = fields.get("enabled").or_else(|| fields.get("enable"));
-    let weight = fields.get("weight").map_or(Ok(1.0), number)?;
+    let is_enabled = fields
+        .unless_null("enabled")
+        .or_else(|| fields.get("enable"));
+    let weight = fields.unless_null("weight").map_or(Ok(1.0), number)?;
     check_weight(weight)?;
     let change = Change::Register {
         service: fields.service(Action::Write)?,
         instance: key(app, fields)?,
         description: Description {
             weight,
-            is_healthy: fields.get("healthy").is_none_or(is_true),
+            is_healthy: fields.unless_null("healthy").is_none_or(is_true),
             is_enabled: is_enabled.is_none_or(is_true),
             metadata: metadata(fields.text("metadata"))?,
             app: fields.get("app").unwrap_or("DEFAULT").to_owned(),
@@ -76,7 +79,9 @@ fn key(app: &App, fields: Fields<'_>) -> Result<InstanceKey, Rejection> {
         cluster: fields.cluster()?.into(),
         ip: ip.into(),
         port: fields.port()?,
-        is_ephemeral: fields.get("ephemeral").map_or_else(by_default, is_true),
+        is_ephemeral: fields
+            .unless_null("ephemeral")
+            .map_or_else(by_default, is_true),
     })
 }
 
@@ -94,17 +99,17 @@ pub(super) async fn patch(
     parameters: Parameters,
 ) -> Result<&'static str, Refusal> {
     let fields = Fields(&parameters);
-    let weight = fields.get("weight").map(number).transpose()?;
+    let weight = fields.unless_null("weight").map(number).transpose()?;
     weight.map_or(Ok(()), check_weight)?;
     let change = Change::Patch {
         service: fields.service(Action::Write)?,
         cluster: fields.cluster()?.to_owned(),
         ip: fields.required("ip")?.to_owned(),
         port: fields.port()?,
-        metadata: fields.get("metadata").map(metadata).transpose()?,
+        metadata: fields.unless_null("metadata").map(metadata).transpose()?,
         app: fields.get("app").map(str::to_owned),
         weight,
-        is_enabled: fields.get("enabled").map(is_true),
+        is_enabled: fields.unless_null("enabled").map(is_true),
     };
     app.change_naming(change).await
 }
@@ -310,9 +315,10 @@ fn selection(fields: Fields<'_>) -> Result<Selection, Rejection> {
     #[serde(rename_all = "camelCase")]
     struct Named {
         ip: String,
+        #[serde(deserialize_with = "loose::required")]
         port: i32,
-        #[serde(default)]
-        cluster_name: String,
+        cluster_name: Option<String>,
+        #[serde(default, deserialize_with = "loose::switch")]
         ephemeral: Option<bool>,
     }
 
@@ -328,7 +334,7 @@ fn selection(fields: Fields<'_>) -> Result<Selection, Rejection> {
     // Nacos ignores a list that it cannot read.
     let named: Vec<Named> = serde_json::from_str(fields.text("instances")).unwrap_or_default();
     let keys = named.into_iter().map(|named| {
-        let cluster = match named.cluster_name.as_str() {
+        let cluster = match named.cluster_name.as_deref().unwrap_or_default() {
             "" => DEFAULT_CLUSTER,
             cluster => cluster,
         };

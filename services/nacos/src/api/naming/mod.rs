@@ -6,6 +6,7 @@ mod fields;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod instances;
+mod loose;
 mod operator;
 mod services;
 

@@ -9,13 +9,14 @@ use serde::Serialize;
 
 use super::fields::Fields;
 use super::json;
+use super::loose::metadata;
 use crate::app::App;
 use crate::app::subscribers::SubscriberView;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::store::access::permission::Action;
 use crate::store::naming::names::{
-    DEFAULT_GROUP, Rejection, check_cluster, is_true, metadata, number, short_name,
+    DEFAULT_GROUP, Rejection, check_cluster, is_true, number, short_name,
 };
 use crate::store::naming::service::{Cluster, HealthChecker, Service, ServiceKey};
 use crate::store::naming::state::{Change, Settings, State as NamingState};
@@ -52,7 +53,11 @@ fn settings(fields: Fields<'_>, protect_threshold: &str) -> Result<Settings, Rej
     Ok(Settings {
         protect_threshold,
         metadata: metadata(fields.text("metadata"))?,
-        selector: fields.get("selector").map(selector).transpose()?.flatten(),
+        selector: fields
+            .unless_null("selector")
+            .map(selector)
+            .transpose()?
+            .flatten(),
     })
 }
 
@@ -139,7 +144,11 @@ pub(super) async fn list(
         fields.get("groupName").unwrap_or(DEFAULT_GROUP),
     );
     let state = app.shared.state().naming.clone();
-    let label = fields.get("selector").map(label).transpose()?.flatten();
+    let label = fields
+        .unless_null("selector")
+        .map(label)
+        .transpose()?
+        .flatten();
     let services = of_namespace(&state, namespace)
         .filter(|(_, service)| label.as_ref().is_none_or(|label| label.selects(service)));
     let names: Vec<&str> = if group == "*" {

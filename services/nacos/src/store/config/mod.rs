@@ -2,6 +2,7 @@
 
 pub(crate) mod content;
 pub(crate) mod history;
+pub(crate) mod index;
 pub(crate) mod key;
 pub(crate) mod listeners;
 #[cfg(test)]

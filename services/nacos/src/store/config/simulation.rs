@@ -69,6 +69,14 @@ impl State {
             let (ids, configs) = (self.id_count(), seen.len());
             return Err(format!("{ids} ids and {configs} configurations"));
         }
+        let index = self.index();
+        let listed = index
+            .tenants()
+            .flat_map(|tenant| index.starting_at(Key::new(tenant, "", "")));
+        let keys: BTreeSet<&Key> = self.configs().map(|(key, _)| key).collect();
+        if !listed.eq(keys) {
+            return Err(format!("the index has other configurations: {index:?}"));
+        }
         self.history().check(self.last_changes())
     }
 }

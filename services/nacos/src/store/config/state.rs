@@ -1,6 +1,6 @@
 //! The configurations and namespaces, as a function of their changes.
 
-use std::collections::{BTreeMap, HashMap as Counts};
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::content::{Content, Kind};
 use super::history::{History, Operation, Record};
+use super::index::Index;
 use super::key::Key;
 use super::source::{Source, in_order};
 use crate::digest::{Sum, hash};
@@ -276,7 +277,7 @@ pub(crate) struct Namespace {
 /// A name under which something was published or removed, with what is there now.
 pub(crate) type News = Vec<(Key, Option<Arc<Published>>)>;
 
-/// All names are in no order: to keep one takes a comparison with many others for each new name. Lists sort what they show.
+/// A name is found by its hash. Only a configuration that is created or removed is looked for in the ordered index.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Stored")]
 pub(crate) struct State {
@@ -300,7 +301,10 @@ struct Stored {
 }
 
 impl From<Stored> for State {
-    fn from(stored: Stored) -> Self {
+    fn from(mut stored: Stored) -> Self {
+        for key in stored.ids.keys.values() {
+            stored.ids.index.insert(key);
+        }
         Self {
             sum: Sum::of(stored.published.iter()),
             published: stored.published,
@@ -316,12 +320,16 @@ impl From<Stored> for State {
 struct Ids {
     keys: OrdMap<u64, Key>,
     last: u64,
+    /// The same keys, for lists.
+    #[serde(skip)]
+    index: Index,
 }
 
 impl Ids {
     fn next(&mut self, key: &Key) -> u64 {
         self.last += 1;
         self.keys.insert(self.last, key.clone());
+        self.index.insert(key);
         self.last
     }
 }
@@ -353,18 +361,15 @@ impl State {
     }
 
     /// All configurations, in no order.
+    #[cfg(test)]
     pub(crate) fn configs(&self) -> impl Iterator<Item = (&Key, &Config)> {
         let all = self.published.iter();
         all.filter_map(|(key, published)| Some((key, published.main.as_ref()?)))
     }
 
-    /// How many configurations each tenant has.
-    pub(crate) fn counts(&self) -> Counts<&str, usize> {
-        let mut counts = Counts::new();
-        for (key, _) in self.configs() {
-            *counts.entry(key.tenant()).or_default() += 1;
-        }
-        counts
+    /// The names of all configurations, in order.
+    pub(crate) fn index(&self) -> &Index {
+        &self.ids.index
     }
 
     pub(crate) fn history(&self) -> &History {
@@ -465,6 +470,7 @@ impl State {
             Target::Everybody => {
                 if let Some(config) = published.main.take() {
                     self.ids.keys.remove(&config.id);
+                    self.ids.index.remove(&key);
                     published.last_change = self.history.add(Record {
                         key: key.clone(),
                         config: config.id,

@@ -69,10 +69,10 @@ pub(crate) fn full_name(service: &str, group: &str) -> Result<String, Rejection>
     }
     limit("groupName", group, MAX_GROUP)?;
     limit("serviceName", name, MAX_SERVICE)?;
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "@.:_-".contains(c);
-    if !full.chars().all(is_allowed) {
+    // As in Nacos 2: Dubbo's names have `$`, `/` and `*`.
+    if !full.chars().all(|c| c.is_ascii_graphic()) {
         return Err(Rejection::invalid(format_args!(
-            "dom name can only have these characters: 0-9a-zA-Z-._:, current: {full}"
+            "dom name can only have these characters: ASCII without spaces, current: {full}"
         )));
     }
     Ok(full)
@@ -94,10 +94,10 @@ pub(crate) fn check_namespace(namespace: &str) -> Result<(), Rejection> {
 
 pub(crate) fn check_cluster(cluster: &str) -> Result<(), Rejection> {
     limit("clusterName", cluster, MAX_CLUSTER)?;
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if cluster.is_empty() || !cluster.chars().all(is_allowed) {
         return Err(Rejection::invalid(format_args!(
-            "cluster name can only have these characters: 0-9a-zA-Z-, current: {cluster}"
+            "cluster name can only have these characters: 0-9a-zA-Z-_, current: {cluster}"
         )));
     }
     Ok(())
@@ -218,7 +218,7 @@ mod tests {
         assert!(check_ip("10.0.0.1").is_ok() && check_ip("host-1").is_ok());
         assert!(check_ip("10.0.0").is_err() && check_ip("10.0.0.256").is_err());
         assert!(check_weight(f64::NAN).is_err() && check_weight(-1.0).is_err());
-        assert!(check_cluster("DEFAULT").is_ok() && check_cluster("a_b").is_err());
+        assert!(check_cluster("A_b-1").is_ok() && check_cluster("a.b").is_err());
         let wrong = number::<i32>("x1").unwrap_err();
         assert_eq!(wrong.text, "caused: For input string: \"x1\";");
     }

@@ -1,0 +1,111 @@
+//! Refusals with the codes of v2 and v3.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+
+use super::route::Route;
+use crate::app::App;
+use crate::error::Refusal;
+
+/// A code of Nacos, with its status and its message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Code(u32, StatusCode, &'static str);
+
+impl Code {
+    const MISSING: Self = Self(10_000, StatusCode::BAD_REQUEST, "parameter missing");
+    const DENIED: Self = Self(10_001, StatusCode::FORBIDDEN, "access denied");
+    const INVALID: Self = Self(20_002, StatusCode::BAD_REQUEST, "parameter validate error");
+    pub(super) const NOT_FOUND: Self = Self(20_004, StatusCode::NOT_FOUND, "resource not found");
+    const CONFLICT: Self = Self(20_005, StatusCode::CONFLICT, "resource conflict");
+    pub(super) const NO_INSTANCE: Self = Self(21_003, StatusCode::NOT_FOUND, "instance not found");
+    const SERVICE_EXISTS: Self = Self(21_007, StatusCode::BAD_REQUEST, "service already exist");
+    const NO_SERVICE: Self = Self(21_008, StatusCode::NOT_FOUND, "service not exist");
+    pub(super) const BAD_NAMESPACE: Self =
+        Self(22_000, StatusCode::BAD_REQUEST, "illegal namespace");
+    const NO_NAMESPACE: Self = Self(22_001, StatusCode::NOT_FOUND, "namespace not exist");
+    const FAILED: Self = Self(30_000, StatusCode::INTERNAL_SERVER_ERROR, "server error");
+
+    /// The code of an import or a copy, which is the same in v1.
+    pub(super) fn of_archive(code: u32) -> Self {
+        Self(code, StatusCode::OK, "nothing was imported")
+    }
+
+    /// The routes for clients answer so with status 200.
+    pub(super) fn with_success(self) -> Self {
+        Self(self.0, StatusCode::OK, self.2)
+    }
+
+    pub(super) fn because(self, data: impl Into<Value>) -> Failure {
+        let data = data.into();
+        Failure { code: self, data }
+    }
+}
+
+/// v1 has status 400 or 500 for most refusals, so only its texts tell them apart: how one begins, and what it contains.
+const BY_TEXT: [(&str, &str, Code); 16] = [
+    ("Required ", "is not present", Code::MISSING),
+    ("Param '", "is required", Code::MISSING),
+    ("Cas publish fail", "", Code::CONFLICT),
+    ("no namespace", "", Code::NO_NAMESPACE),
+    ("no matched ip", "", Code::NO_INSTANCE),
+    ("no ips found", "", Code::NO_INSTANCE),
+    ("instance not ", "", Code::NO_INSTANCE),
+    ("instance format invalid", "", Code::INVALID),
+    ("metadata format incorrect", "", Code::INVALID),
+    ("serialize page error", "", Code::INVALID),
+    ("A truncation error", "", Code::INVALID),
+    ("cluster ", "not found", Code::NOT_FOUND),
+    ("no service", "", Code::NO_SERVICE),
+    ("service ", "not found", Code::NO_SERVICE),
+    ("specified service", "not exist", Code::NO_SERVICE),
+    ("specified service", "already exists", Code::SERVICE_EXISTS),
+];
+
+#[derive(Debug)]
+pub(super) struct Failure {
+    code: Code,
+    /// The reason, mostly as a text.
+    data: Value,
+}
+
+impl Failure {
+    /// From the answer of a route of v1.
+    pub(super) fn of_v1<S>(status: StatusCode, body: &[u8], route: &Route<S>) -> Self {
+        // A refused login or permission comes as a page in JSON.
+        let page: Value = serde_json::from_slice(body).unwrap_or_default();
+        let text = match page["message"].as_str() {
+            Some(message) => message.into(),
+            None => route.with_own_names(&String::from_utf8_lossy(body)),
+        };
+        let mut failure = Self::from(Refusal::new(status, text));
+        if route.is_for_clients() && status == StatusCode::NOT_FOUND {
+            failure.code = failure.code.with_success();
+        }
+        failure
+    }
+
+    pub(super) fn answer(self, app: &App) -> Response {
+        let Code(code, status, message) = self.code;
+        let envelope = json!({ "code": code, "message": message, "data": self.data });
+        (status, app.json(&envelope)).into_response()
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let reason = refusal.reason();
+        let by_text = BY_TEXT
+            .iter()
+            .find(|(start, part, _)| reason.starts_with(start) && reason.contains(part));
+        let code = match (by_text, refusal.status) {
+            (Some((.., code)), _) => *code,
+            (None, StatusCode::BAD_REQUEST) => Code::INVALID,
+            (None, StatusCode::FORBIDDEN) => Code::DENIED,
+            (None, StatusCode::NOT_FOUND) => Code::NOT_FOUND,
+            (None, StatusCode::CONFLICT) => Code::CONFLICT,
+            (None, status) => Code(Code::FAILED.0, status, Code::FAILED.2),
+        };
+        code.because(reason)
+    }
+}

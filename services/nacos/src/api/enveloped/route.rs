@@ -1,0 +1,117 @@
+//! How a request of v2 or v3 becomes one of v1.
+
+use axum::extract::Request;
+use axum::http::Method;
+use axum::http::request::Parts;
+
+use crate::error::Refusal;
+use crate::http::parameters::Parameters;
+
+/// Every route passes these on.
+const CREDENTIALS: &str = "accessToken username password";
+/// Spring also takes `1` and `0` for these. The routes of v1 do not.
+const SWITCHES: [&str; 5] = [
+    "ephemeral",
+    "enabled",
+    "healthy",
+    "healthyOnly",
+    "useInstancePort4Check",
+];
+
+/// `S` makes the `data` of the answer.
+pub(super) struct Route<S> {
+    method: &'static str,
+    pub(super) path: &'static str,
+    /// A parameter with the value that the request must have.
+    condition: Option<(&'static str, &'static str)>,
+    v1_method: &'static str,
+    v1_path: &'static str,
+    defaults: Vec<(&'static str, &'static str)>,
+    /// The parameters that are passed on, each with its name in v1.
+    names: Vec<(&'static str, &'static str)>,
+    /// `None`: a success is answered as in v1.
+    pub(super) shape: Option<S>,
+}
+
+impl<S> Route<S> {
+    /// `request` and `v1` are written `METHOD path?name=value&…`. The parameter of the first is a condition, and those of the second
+    /// are defaults. Each of `names` has names of parameters with spaces between them, as `name` or `name>name_in_v1`.
+    pub(super) fn new(
+        request: &'static str,
+        v1: &'static str,
+        names: &[&'static str],
+        shape: Option<S>,
+    ) -> Self {
+        let parts = |line: &'static str| {
+            let (method, rest) = line.split_once(' ').unwrap_or_default();
+            let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+            let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+            (method, path, pairs.collect::<Vec<_>>())
+        };
+        let ((method, path, conditions), (v1_method, v1_path, defaults)) =
+            (parts(request), parts(v1));
+        let names = names.iter().chain(&[CREDENTIALS]);
+        let names = names.flat_map(|names| names.split_whitespace());
+        Self {
+            method,
+            path,
+            condition: conditions.first().copied(),
+            v1_method,
+            v1_path,
+            defaults,
+            names: names
+                .map(|it| it.split_once('>').unwrap_or((it, it)))
+                .collect(),
+            shape,
+        }
+    }
+
+    pub(super) fn fits(&self, method: &Method, parameters: &Parameters) -> bool {
+        let holds = |(name, value): (&str, &str)| {
+            let given = parameters.first(name).map(switch);
+            given.is_some_and(|given| given.eq_ignore_ascii_case(value))
+        };
+        method == self.method && self.condition.is_none_or(holds)
+    }
+
+    /// Makes the parameters those of v1, and returns the head of the request for them.
+    pub(super) fn translate(&self, parameters: &mut Parameters) -> Result<Parts, Refusal> {
+        parameters.rename(|name| Some(self.names.iter().find(|(is, _)| *is == name)?.1));
+        for (name, value) in &self.defaults {
+            if parameters.given(name).is_none() {
+                parameters.set(name, *value);
+            }
+        }
+        for name in SWITCHES {
+            if let Some(value) = parameters.first(name) {
+                parameters.set(name, switch(value).to_owned());
+            }
+        }
+        parameters.is_of_operator = !self.is_for_clients();
+        let request = Request::builder().method(self.v1_method);
+        let request = request.uri(format!("/{}", self.v1_path)).body(());
+        Ok(request.map_err(Refusal::internal)?.into_parts().0)
+    }
+
+    pub(super) fn is_for_clients(&self) -> bool {
+        self.path.starts_with("client/")
+    }
+
+    /// A text of v1 with the names of parameters that the client knows.
+    pub(super) fn with_own_names(&self, text: &str) -> String {
+        let found = self.names.iter().find_map(|(own, in_v1)| {
+            let quoted = format!("'{in_v1}'");
+            let is_named = text.contains(&quoted);
+            is_named.then(|| text.replace(&quoted, &format!("'{own}'")))
+        });
+        found.unwrap_or_else(|| text.into())
+    }
+}
+
+fn switch(value: &str) -> &str {
+    match value.trim() {
+        "1" => "true",
+        "0" => "false",
+        other => other,
+    }
+}

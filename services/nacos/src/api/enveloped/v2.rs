@@ -1,0 +1,70 @@
+//! The routes below `/nacos/v2`. `route.rs` explains their notation.
+
+use super::shapes::{self as to, Shape};
+
+pub(super) type Route = super::route::Route<Shape>;
+
+const CONFIG: &str = "dataId group namespaceId>tenant";
+pub(super) const PUBLICATION: &str = "content tag type appName desc use effect schema configTags>config_tags srcUser>src_user encryptedDataKey";
+pub(super) const PAGE: &str = "pageNo pageSize";
+pub(super) const SERVICE: &str = "namespaceId groupName serviceName";
+pub(super) const SETTINGS: &str = "protectThreshold metadata selector";
+pub(super) const INSTANCE: &str = "ip port clusterName ephemeral healthy weight enabled metadata";
+pub(super) const BATCH: &str = "consistencyType instances metadata";
+pub(super) const NEW_NAMESPACE: &str = "namespaceId>customNamespaceId namespaceName namespaceDesc";
+pub(super) const NAMESPACE: &str =
+    "namespaceId>namespace namespaceName>namespaceShowName namespaceDesc";
+
+pub(super) fn route(
+    request: &'static str,
+    v1: &'static str,
+    names: &[&'static str],
+    shape: Shape,
+) -> Route {
+    Route::new(request, v1, names, Some(shape))
+}
+
+/// A route whose success has no envelope.
+pub(super) fn bare(request: &'static str, v1: &'static str, names: &[&'static str]) -> Route {
+    Route::new(request, v1, names, None)
+}
+
+#[rustfmt::skip]
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route("GET cs/config", "GET cs/configs", &[CONFIG, "tag"], to::text),
+        route("POST cs/config", "POST cs/configs", &[CONFIG, PUBLICATION], to::same),
+        route("DELETE cs/config", "DELETE cs/configs", &[CONFIG, "tag"], to::same),
+        route("GET cs/history", "GET cs/history", &[CONFIG, "nid"], to::same),
+        route("GET cs/history/list", "GET cs/history?search=accurate", &[CONFIG, PAGE], to::same),
+        route("GET cs/history/previous", "GET cs/history/previous", &[CONFIG, "id"], to::same),
+
+        route("GET ns/instance", "GET ns/instance", &[SERVICE, INSTANCE], to::instance),
+        route("POST ns/instance", "POST ns/instance", &[SERVICE, INSTANCE], to::text),
+        route("PUT ns/instance", "PUT ns/instance", &[SERVICE, INSTANCE], to::text),
+        route("DELETE ns/instance", "DELETE ns/instance", &[SERVICE, INSTANCE], to::text),
+        bare("PATCH ns/instance", "PATCH ns/instance", &[SERVICE, INSTANCE, "cluster"]),
+        bare("PUT ns/instance/beat", "PUT ns/instance/beat", &[SERVICE, INSTANCE, "beat"]),
+        route("GET ns/instance/list", "GET ns/instance/list", &[SERVICE, "clusterName>clusters healthyOnly"], to::service_info),
+        route("PUT ns/instance/metadata/batch", "PUT ns/instance/metadata/batch", &[SERVICE, BATCH], to::same),
+        route("DELETE ns/instance/metadata/batch", "DELETE ns/instance/metadata/batch", &[SERVICE, BATCH], to::same),
+        route("PUT ns/health/instance", "PUT ns/health/instance", &[SERVICE, INSTANCE], to::text),
+        route("GET ns/service", "GET ns/catalog/service", &[SERVICE], to::service),
+        route("POST ns/service", "POST ns/service", &[SERVICE, SETTINGS], to::text),
+        route("PUT ns/service", "PUT ns/service?protectThreshold=0", &[SERVICE, SETTINGS], to::text),
+        route("DELETE ns/service", "DELETE ns/service", &[SERVICE], to::text),
+        route("GET ns/service/list", "GET ns/service/list?pageNo=1&pageSize=20", &[SERVICE, PAGE, "selector"], to::service_names),
+        route("GET ns/operator/metrics", "GET ns/operator/metrics", &[], to::same),
+        route("GET ns/operator/switches", "GET ns/operator/switches", &[], to::same),
+        route("PUT ns/operator/switches", "PUT ns/operator/switches", &["entry value"], to::text),
+
+        route("GET console/namespace", "GET console/namespaces?show=all", &["namespaceId"], to::same),
+        route("POST console/namespace", "POST console/namespaces?customNamespaceId=", &[NEW_NAMESPACE], to::namespace_added),
+        route("PUT console/namespace", "PUT console/namespaces", &[NAMESPACE], to::same),
+        route("DELETE console/namespace", "DELETE console/namespaces", &["namespaceId"], to::same),
+        route("GET console/namespace/list", "GET console/namespaces?withDesc=true", &[], to::data),
+        route("GET console/health/liveness", "GET console/health/liveness", &[], to::ok),
+        route("GET console/health/readiness", "GET console/health/readiness", &[], to::ok),
+        route("GET core/cluster/node/list", "GET core/cluster/nodes", &[], to::data),
+    ]
+}

@@ -1,0 +1,49 @@
+//! Text from bytes that clients have sent. No byte ever becomes a replacement character.
+
+use axum::http::{HeaderMap, header};
+use encoding_rs::Encoding;
+
+use crate::error::Refusal;
+
+/// The encoding that a client has stated for its text, if it has.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Charset<'a>(pub(crate) Option<&'a str>);
+
+impl<'a> Charset<'a> {
+    /// That of the header `Content-Type`.
+    pub(crate) fn of(headers: &'a HeaderMap) -> Self {
+        let content_type = headers.get(header::CONTENT_TYPE);
+        let content_type = content_type.and_then(|it| it.to_str().ok());
+        let parameters = content_type.unwrap_or_default().split(';').skip(1);
+        let mut parameters = parameters.filter_map(|it| it.split_once('='));
+        let found = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
+        Self(found.map(|(_, label)| label.trim().trim_matches('"')))
+    }
+
+    /// The text, if the bytes are one in this encoding.
+    pub(crate) fn decode_stated(self, bytes: &[u8]) -> Option<String> {
+        let encoding = Encoding::for_label(self.0?.as_bytes())?;
+        let text = encoding.decode_without_bom_handling_and_without_replacement(bytes);
+        text.map(Into::into)
+    }
+
+    /// The text of a parameter. Valid UTF-8 is taken as such: Nacos ignores the header, so some clients state a wrong charset.
+    ///
+    /// # Errors
+    /// It is neither in UTF-8 nor in this encoding.
+    pub(crate) fn decode(self, name: &str, bytes: Vec<u8>) -> Result<String, Refusal> {
+        String::from_utf8(bytes).or_else(|error| {
+            let text = self.decode_stated(error.as_bytes());
+            text.ok_or_else(|| self.refusal(name))
+        })
+    }
+
+    pub(crate) fn refusal(self, name: &str) -> Refusal {
+        let stated = self.0.filter(|it| !it.eq_ignore_ascii_case("utf-8"));
+        let stated = stated.map(|label| format!(" or {label}"));
+        Refusal::illegal(format!(
+            "{name} is not in UTF-8{}. Send it in UTF-8, or name its encoding in the header Content-Type, as in charset=GBK",
+            stated.unwrap_or_default()
+        ))
+    }
+}

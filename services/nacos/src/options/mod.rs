@@ -1,0 +1,163 @@
+//! The server's options. They also come from Nacos's own files and from the variables of its container image (`settings.rs`).
+
+mod list;
+mod placeholders;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use net::TlsServer;
+use ringraft::{Guard, Member, NodeId};
+
+/// How long a change waits for a leader and for room. Clients give up after a few seconds more.
+pub(crate) const LIMIT: Duration = Duration::from_secs(5);
+
+/// The host by which the list names this server. The first of these counts.
+pub(crate) const OWN_HOST_KEYS: [&str; 2] = ["nacos.server.ip", "nacos.inetutils.ip-address"];
+
+/// The options of a server.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Where the server stores its data.
+    pub data_dir: PathBuf,
+    /// Where it listens for clients.
+    pub listen: Address,
+    /// The path before those of all requests.
+    pub context_path: String,
+    /// All servers; empty if there is only this one.
+    pub servers: Vec<Server>,
+    /// This server's data is lost for good, and it begins again with an empty directory.
+    pub rejoin: bool,
+    /// Protects the connections between the servers.
+    pub guard: Guard,
+    /// Clients have to use HTTPS, with this certificate.
+    pub client_tls: Option<TlsServer>,
+    /// Whether clients have to log in.
+    pub auth: bool,
+    /// Signs their tokens. Without it, the servers agree on one.
+    pub token_key: Option<TokenKey>,
+    /// How long a token is valid.
+    pub token_seconds: u64,
+    /// Options of the file that have no effect.
+    pub ignored: Vec<String>,
+}
+
+/// `host:port`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// A name or an IP address; an IPv6 address in brackets.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+}
+
+/// A line of `cluster.conf`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// The server for its whole life. Without `?id=` its place in the list, from 1; a start gives a server that has
+    /// another id already that one.
+    pub id: u32,
+    /// Its address for clients.
+    pub clients: Address,
+    /// Its port for the other servers: `?raft_port=`, or 1,000 less than that for clients.
+    pub raft_port: u16,
+}
+
+/// A key that signs tokens. It is not printed.
+#[derive(Clone, PartialEq, Eq)]
+pub struct TokenKey(Vec<u8>);
+
+impl TokenKey {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for TokenKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenKey")
+    }
+}
+
+impl FromStr for TokenKey {
+    type Err = &'static str;
+
+    /// From Base64, as in Nacos's files. As in Nacos 2, another text is the key itself.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let decoded = STANDARD
+            .decode(text)
+            .or_else(|_| STANDARD_NO_PAD.decode(text));
+        match decoded.unwrap_or_else(|_| text.into()) {
+            key if key.len() >= 32 => Ok(Self(key)),
+            _ => Err("is too short: it must have 32 bytes, or more, in Base64"),
+        }
+    }
+}
+
+impl Default for Options {
+    /// One server on 127.0.0.1:8848/nacos with its data in `./data`.
+    fn default() -> Self {
+        Self {
+            data_dir: "data".into(),
+            listen: Address {
+                host: "127.0.0.1".into(),
+                port: 8848,
+            },
+            context_path: "/nacos".into(),
+            servers: Vec::new(),
+            rejoin: false,
+            guard: Guard::default(),
+            client_tls: None,
+            auth: false,
+            token_key: None,
+            token_seconds: 18_000,
+            ignored: Vec::new(),
+        }
+    }
+}
+
+/// A host as it stands before a port.
+pub(crate) fn bracketed(host: &str) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]"),
+        false => host.into(),
+    }
+}
+
+impl Server {
+    pub(crate) fn member(&self) -> Member {
+        let address = Address {
+            host: self.clients.host.clone(),
+            port: self.raft_port,
+        };
+        Member::voter(NodeId(self.id), address.to_string())
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
+impl FromStr for Address {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
+        match port.parse() {
+            Ok(port) if !host.is_empty() => Ok(Self {
+                host: host.into(),
+                port,
+            }),
+            _ => Err(format!("{text} is not an address like 127.0.0.1:8848")),
+        }
+    }
+}

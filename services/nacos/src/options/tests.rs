@@ -1,0 +1,349 @@
+//! Files and variables, and the options that they give.
+
+use std::fs;
+
+use common::properties;
+
+use super::settings::LOGIN;
+use super::*;
+
+#[test]
+fn nacos_own_files_name_the_servers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("application.properties");
+    let text = "# Port\nserver.port=8858\nserver.servlet.contextPath=/nacos\nnacos.core.auth.enabled=true\nspring.x=y\n";
+    fs::write(&file, text).expect("a file");
+    let cluster =
+        "#it is ip\n127.0.0.1:8848\n127.0.0.1:8858 # second\n127.0.0.1:8868?raft_port=7000&id=9\n";
+    fs::write(dir.path().join("cluster.conf"), cluster).expect("a file");
+    let options = Options::read(&file).expect("both are right");
+    assert_eq!(
+        (&*options.ignored, options.auth),
+        (&["spring.x".to_owned()][..], true)
+    );
+    let own = options.own().expect("it is in the list");
+    assert_eq!((own.id, own.raft_port), (2, 7858));
+    let members = options.members(&own);
+    assert_eq!((members[2].id.0, &*members[2].addr), (9, "127.0.0.1:7000"));
+}
+
+#[test]
+fn a_file_names_the_own_host_apart_from_where_the_server_listens() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("application.properties");
+    for (text, expected) in [
+        ("nacos.inetutils.ip-address=", None),
+        (
+            "nacos.inetutils.ip-address=a\r\nnacos.inetutils.ip-address: b",
+            Some("b"),
+        ),
+        (
+            "\u{feff}nacos.server.ip=::2\nnacos.inetutils.ip-address=b",
+            Some("::2"),
+        ),
+    ] {
+        fs::write(&file, format!("{text}\nserver.address=::1")).expect("a file");
+        let host = Options::read_server_ip(&file).expect(text);
+        assert_eq!(host.as_deref(), expected);
+        assert_eq!(Options::read(&file).expect(text).listen.host, "[::1]");
+    }
+}
+
+#[test]
+fn a_weak_key_for_tokens_is_refused_and_no_key_is_printed() {
+    let with = |key: &str| checked(&format!("nacos.core.auth.default.token.secret.key={key}"));
+    let error = with("c2hvcnQ=").expect_err("it is short");
+    assert!(error.contains("32 bytes"), "{error}");
+    let options = with(&STANDARD.encode([b'k'; 32])).expect("it is long enough");
+    for same in [
+        STANDARD_NO_PAD.encode([b'k'; 32]),
+        "${K:a2tr}".repeat(10) + "a2s=",
+    ] {
+        assert_eq!(with(&same).expect(&same).token_key, options.token_key);
+    }
+    let phrase = "no Base64, but a long enough phrase";
+    let key = with(phrase).expect(phrase).token_key;
+    assert_eq!(key.as_ref().map(TokenKey::bytes), Some(phrase.as_bytes()));
+    assert!(options.token_key.is_some() && !format!("{options:?}").contains("107"));
+}
+
+#[test]
+fn a_server_outside_of_the_list_is_refused_with_what_to_do() {
+    let mut options = Options::default();
+    assert_eq!(options.own().expect("alone").raft_port, 7848);
+    options.set_servers(["10.0.0.1:8848"]).expect("a server");
+    let error = options.own().expect_err("another host");
+    assert!(error.contains("127.0.0.1:8848"), "{error}");
+    options.listen.host = "0.0.0.0".into();
+    assert_eq!(options.own().expect("the port is enough").id, 1);
+    options.set_servers(["a:8848", "b:8848"]).expect("servers");
+    let error = options.own().expect_err("two with this port");
+    assert!(error.contains("2 servers"), "{error}");
+    assert!(options.set_servers(["10.0.0.1:8848?site=x"]).is_err());
+    assert!(options.set_servers(["10.0.0.1:900"]).is_err());
+}
+
+#[test]
+fn a_server_that_is_listed_twice_is_refused_with_its_lines() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("application.properties");
+    fs::write(&file, "").expect("a file");
+    for (list, says) in [
+        (
+            "\u{feff}# all\ra\r\n\nA:8848",
+            "line 2 (a) and line 4 (A:8848) have the same address",
+        ),
+        ("a:8848\na:8858?raft_port=7848", "have the same address"),
+        ("a?id=2\nb?id=2", "line 2 (b?id=2) have the same id"),
+        ("a\nb:x", "line 2: b:x is not an address"),
+    ] {
+        fs::write(dir.path().join("cluster.conf"), list).expect("a file");
+        let error = Options::read(&file).expect_err(list);
+        assert!(error.contains(says), "{error}");
+    }
+}
+
+/// The options from both files and these variables, if a server would start with them.
+fn started(
+    text: &[u8],
+    list: Option<&[u8]>,
+    variables: &[(&str, &str)],
+) -> Result<Options, String> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("application.properties");
+    fs::write(&file, text).expect("a file");
+    if let Some(list) = list {
+        fs::write(dir.path().join("cluster.conf"), list).expect("a file");
+    }
+    let variable = |name: &str| {
+        let found = variables.iter().find(|(is, _)| *is == name);
+        found.map(|(_, value)| (*value).to_owned())
+    };
+    let options = Options::from_sources(Some(&file), &properties::read(&file)?, &variable)?;
+    options.check(variable).map(|()| options)
+}
+
+fn checked(text: &str) -> Result<Options, String> {
+    started(text.as_bytes(), None, &[])
+}
+
+fn listed(options: &Options) -> String {
+    let servers = options.servers.iter().map(|it| it.clients.to_string());
+    servers.collect::<Vec<_>>().join(" ")
+}
+
+const SHIPPED_KEY: &str = "SecretKey012345678901234567890123456789012345678901234567890123456789";
+
+#[test]
+fn the_files_of_each_generation_start_a_server() {
+    let first = format!(
+        "server.contextPath=/nacos\nserver.servlet.contextPath=/nacos\nserver.port=8848\nserver.tomcat.basedir=\n\
+         server.tomcat.accesslog.pattern=%h \"%r\" %{{Referer}}i\n{LOGIN}=false\nnacos.core.auth.system.type=nacos\n\
+         nacos.core.auth.default.token.secret.key={SHIPPED_KEY}\nnacos.core.auth.enable.userAgentAuthWhite=true"
+    );
+    let second = format!(
+        "server.port=8848\n{LOGIN}=false\nnacos.core.auth.plugin.nacos.token.secret.key=\n\
+         nacos.core.auth.server.identity.key=\ndb.pool.config.minimumIdle=2"
+    );
+    let third = format!(
+        "nacos.server.main.port=8848\nnacos.server.contextPath=/nacos\nnacos.console.port=8080\nnacos.console.contextPath=\n\
+         {LOGIN}=false\nnacos.core.auth.admin.enabled=true\nnacos.core.auth.console.enabled=true"
+    );
+    let image = "server.port=${NACOS_APPLICATION_PORT:8848}\ndb.url.0=jdbc:mysql://${DB_HOST}:${DB_PORT:3306}/${DB}\n\
+                 server.servlet.contextPath=${SERVER_SERVLET_CONTEXTPATH:/nacos}\n\
+                 nacos.core.auth.system.type=${NACOS_AUTH_SYSTEM_TYPE:nacos}\n\
+                 nacos.core.auth.plugin.nacos.token.secret.key=${NACOS_AUTH_TOKEN}";
+    for text in [&*first, &*second, &*third, image] {
+        let mut options = checked(text).expect(text);
+        assert_eq!(options.listen.to_string(), "0.0.0.0:8848");
+        assert_eq!((&*options.context_path, options.auth), ("/nacos", false));
+        // A key that everybody knows signs nothing.
+        assert_eq!(options.token_key, None, "{text}");
+        assert_eq!(options.take_operator_login(), text == third, "{text}");
+    }
+}
+
+#[test]
+fn port_and_path_have_several_names_and_placeholders() {
+    let variables = [("PORT", "9000"), ("MY_ROOT", "/b"), ("EMPTY", "")];
+    for (text, port, path) in [
+        (
+            "nacos.server.main.port=1\nnacos.server.contextPath=/a",
+            1,
+            "/a",
+        ),
+        ("server.port=2\nnacos.server.main.port=1", 2, "/nacos"),
+        ("SERVER_PORT=3\nserver.servlet.context_path=a/", 3, "/a"),
+        (
+            "server.port=${PORT:1}\nserver.servlet.contextPath=${my.root}",
+            9000,
+            "/b",
+        ),
+        ("server.port=${NO:${base}1}\nbase=${NO:70}", 701, "/nacos"),
+        ("server.servlet.contextPath=${EMPTY:/a}", 8848, ""),
+        ("server.port=x\nserver.port=4", 4, "/nacos"),
+    ] {
+        let options = started(text.as_bytes(), None, &variables).expect(text);
+        assert_eq!((options.listen.port, &*options.context_path), (port, path));
+    }
+    let doubling = (0..40).map(|at| format!("k{}=${{k{at}}}${{k{at}}}\n", at + 1));
+    let doubling = doubling.collect::<String>() + "k0=\nserver.port=${k40}";
+    for (text, says) in [
+        ("\nserver.port=${PORT}", "line 2: server.port needs PORT"),
+        ("server.port=${PORT:1", "has no }"),
+        ("server.port=${a}\na=${server.port}", "refer to each other"),
+        (&doubling, "refer to each other"),
+        ("server.port=${PORT:x}", "must be a port"),
+    ] {
+        let error = checked(text).expect_err(text);
+        assert!(error.contains(says), "{error}");
+    }
+}
+
+#[test]
+fn the_variables_of_the_image_set_options_and_turn_no_login_off() {
+    let variables = [
+        ("NACOS_APPLICATION_PORT", "9000"),
+        ("NACOS_AUTH_ENABLE", "true"),
+        ("NACOS_AUTH_TOKEN_EXPIRE_SECONDS", "60"),
+        ("NACOS_SERVERS", "a:9000 b:9000"),
+    ];
+    let text = format!("{LOGIN}=false");
+    let options = started(text.as_bytes(), Some(b"c"), &variables).expect("valid");
+    assert_eq!((options.listen.port, options.token_seconds), (9000, 60));
+    assert_eq!((options.auth, &*listed(&options)), (true, "a:9000 b:9000"));
+
+    let variables = [
+        ("NACOS_AUTH_ENABLE", "false"),
+        ("MODE", "standalone"),
+        ("NACOS_SERVERS", "a b"),
+    ];
+    let text = format!("{LOGIN}=true");
+    let options = started(text.as_bytes(), None, &variables).expect("valid");
+    assert_eq!((options.auth, &*listed(&options)), (true, ""));
+
+    for (variable, says) in [
+        (("NACOS_AUTH_ENABLE", "maybe"), "true or false"),
+        (("NACOS_AUTH_ADMIN_ENABLE", "maybe"), "true or false"),
+        (("NACOS_APPLICATION_PORT", "x"), "variable NACOS_APPL"),
+        (("NACOS_SERVERS", "a:x"), "variable NACOS_SERVERS"),
+        (("MODE", "cluster"), "no list of servers"),
+    ] {
+        let error = started(b"", None, &[variable]).expect_err(says);
+        assert!(error.contains(says), "{error}");
+    }
+}
+
+#[test]
+fn each_form_of_the_list_gives_the_same_servers() {
+    let utf16 = "\u{feff}a\r\nb\r\n".encode_utf16();
+    let utf16: Vec<u8> = utf16.flat_map(u16::to_le_bytes).collect();
+    let in_file: &[u8] = b"nacos.member.list=${LIST:a:8858, b:8858?raft_port=7000}";
+    for (text, list) in [
+        (&b""[..], Some(&b"a:8858,b:8858,\n"[..])),
+        (
+            b"",
+            Some(b"\xef\xbb\xbf# all\r\n a:8858 \t b:8858 # \xb6\xcb, c"),
+        ),
+        (b"# \xb6\xcb\xbf\xda", Some(&utf16)),
+        (b"nacos.member.list=c", Some(b"a\nb")),
+        (in_file, None),
+        (in_file, Some(b"# none\n")),
+    ] {
+        let text = [text, b"\nserver.port=8858"].concat();
+        let options = started(&text, list, &[]).expect("valid");
+        assert_eq!(listed(&options), "a:8858 b:8858", "{list:?}");
+    }
+    let mixed = started(b"server.port=8858", Some(b"a:8858\nb"), &[]);
+    assert_eq!(listed(&mixed.expect("valid")), "a:8858 b:8848");
+    for (text, list, says) in [
+        (
+            "",
+            "a\n127.0.0.1：8848",
+            "line 2: \"127.0.0.1：8848\" has '：'",
+        ),
+        ("", "a;b", "has ';'"),
+        ("", "http://a:8848", "has '/'"),
+        (
+            "nacos.core.member.lookup.type=address-server",
+            "",
+            "no list",
+        ),
+    ] {
+        let error = started(text.as_bytes(), Some(list.as_bytes()), &[]).expect_err(says);
+        assert!(error.contains(says), "{error}");
+    }
+}
+
+#[test]
+fn a_login_switch_that_is_not_understood_is_never_off() {
+    for (text, is_on) in [
+        ("KEY=TRUE", true),
+        ("KEY = yes\r\n", true),
+        ("KEY true", true),
+        ("KEY=${NOT_SET:true}", true),
+        ("KEY=\\\n  true", true),
+        ("nacos.core.\\\n  auth.enabled=true", true),
+        ("# C:\\users\n\\u006eacos.core.auth.enabled=true\\", true),
+        ("KEY\t: 1", true),
+        ("\u{feff}KEY=true", true),
+        ("# Login\rKEY=on\r", true),
+        ("KEY=true\nnacos.core.auth.admin.enabled=true", true),
+        (
+            "urls=/a,\\\n  /**,\\\n  /b\nNACOS_CORE_AUTH_ENABLED=false",
+            false,
+        ),
+        ("KEY=False\nnacos.core.auth.system.type=ldap", false),
+        (
+            "#KEY=true\nnacos.core.auth.enable.userAgentAuthWhite=true",
+            false,
+        ),
+        (
+            "server.ssl.key-store=a.jks\nserver.ssl.enabled=false",
+            false,
+        ),
+    ] {
+        let options = checked(&text.replace("KEY", LOGIN));
+        assert_eq!(options.map(|it| it.auth), Ok(is_on), "{text:?}");
+    }
+    let utf16: String = "KEY=true"
+        .replace("KEY", LOGIN)
+        .chars()
+        .flat_map(|it| [it, '\0'])
+        .collect();
+    for (text, says) in [
+        ("a=b\nKEY=${NACOS_AUTH_ENABLE}", "line 2"),
+        ("KEY=", "true or false"),
+        ("KEY=ture", "true or false"),
+        ("KEY=true # for all", "true or false"),
+        ("NACOS_CORE_AUTH_ENABLED=true", "not understood"),
+        ("nacos.core.auth.enable=true", "not understood"),
+        ("a=b\n\u{feff}KEY=true", "not understood"),
+        (&utf16, "not understood"),
+        ("nacos.core.auth.console.enabled=ture", "true or false"),
+        ("nacos.core.auth.admin.enable=true", "not understood"),
+        (
+            "nacos.core.auth.admin.enabled=true\nnacos.core.auth.system.type=ldap",
+            "own users",
+        ),
+        ("KEY=true\nnacos.core.auth.system.type=ldap", "own users"),
+        ("server.ssl.enabled=true", "--client-tls-cert"),
+        ("server.ssl.key-store=a.jks", "--client-tls-cert"),
+    ] {
+        let error = checked(&text.replace("KEY", LOGIN)).expect_err(text);
+        assert!(error.contains(says), "{text:?}: {error}");
+    }
+    let with = |value: &str| Options::default().check(|_| Some(value.into()));
+    assert!(with("true").is_err() && with("maybe").is_err());
+    assert_eq!((with("false"), with("")), (Ok(()), Ok(())));
+}
+
+/// The router panics at such a path, or takes it for a pattern.
+#[test]
+fn a_context_path_is_plain() {
+    let with = |path| checked(&format!("server.servlet.contextPath={path}"));
+    for path in ["/{a", "/*", "/a/:b", "/a//b"] {
+        assert!(with(path).expect_err(path).contains("plain path"));
+    }
+    assert!(with("/").is_ok() && with("/a/b.c/").is_ok());
+}
