@@ -113,6 +113,7 @@ const LAYERS: &[Layers] = &[
             "http",
             "api",
             "console",
+            "migration",
             "tasks",
             "server",
             "fuzzing",

@@ -16,12 +16,14 @@ mod error;
 pub mod fuzzing;
 mod http;
 mod ids;
+mod migration;
 mod options;
 mod own_address;
 mod server;
 mod store;
 mod tasks;
 
+pub use migration::{ImportOptions, import};
 pub use net::TlsServer;
 pub use options::{Address, Options, Server, TokenKey};
 pub use server::{Setup, serve, serve_with};

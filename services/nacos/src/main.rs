@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use common::log::LogOptions;
 use common::monitor::MonitorOptions;
 use common::pod::PodOptions;
-use nacos::{Options, Setup};
+use nacos::{ImportOptions, Options, Setup};
 use net::{GuardOptions, TlsServerOptions};
 use ringraft::GuardError;
 use tracing::Level;
@@ -17,8 +17,14 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A server for Nacos's clients: durable, and replicated if it is one of several
 #[derive(Parser)]
-#[command(version)]
+#[command(
+    version,
+    args_conflicts_with_subcommands = true,
+    disable_help_subcommand = true
+)]
 struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Nacos's application.properties; the cluster.conf beside it names the servers
     config: Option<PathBuf>,
     /// Where the server stores its data [default: ./data]
@@ -61,8 +67,18 @@ struct Args {
     client_tls: TlsServerOptions,
 }
 
+#[derive(Subcommand)]
+enum Command {
+    /// Copy namespaces, configurations and persistent instances from a running Nacos, and compare both. It can be repeated
+    Import(ImportOptions),
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
+    if let Some(Command::Import(options)) = &args.command {
+        let import = |_: &_| nacos::import(options, &mut std::io::stdout());
+        return args.log.run("ringraft-nacos", Level::INFO, import);
+    }
     let log = args.log.clone();
     log.run("ringraft-nacos", Level::INFO, |_| {
         // A pod waits for Kubernetes in its setup.

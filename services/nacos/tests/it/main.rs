@@ -11,6 +11,7 @@ mod histories;
 mod input;
 mod list;
 mod logins;
+mod migration;
 mod monitoring;
 mod naming;
 #[path = "../histories/order.rs"]

@@ -1,0 +1,141 @@
+//! Reads both servers once more, and compares checksums of all that is copied.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::client::Failure;
+use super::reader::Servers;
+use super::records::{Name, Namespace, Service};
+use super::report::Report;
+use crate::digest::hash;
+
+/// The checksums of one item. `None`: that server does not have it.
+struct Sums {
+    source: Option<u64>,
+    target: Option<u64>,
+    /// What it counts for in the summary: 1 for a configuration, and its instances for a service.
+    count: usize,
+    /// Its instances that only the target has.
+    extra_count: usize,
+}
+
+impl Sums {
+    fn new<T: Serialize>(source: Option<&T>, target: Option<&T>, count: usize) -> Self {
+        Self {
+            source: source.map(hash),
+            target: target.map(hash),
+            count,
+            extra_count: 0,
+        }
+    }
+}
+
+/// `present` has the namespaces of the target.
+pub(super) async fn namespace(
+    servers: &Arc<Servers>,
+    namespace: &Namespace,
+    present: &[Namespace],
+    report: &mut Report<'_>,
+) -> Result<(), String> {
+    let label = namespace.label();
+    if namespace.listed_as.is_some() && !present.contains(namespace) {
+        report.problem(format_args!(
+            "{label}: the target lacks this namespace, or has another name or description"
+        ));
+    }
+    let shared = || (servers.clone(), namespace.clone());
+    let Servers { source, target } = &**servers;
+
+    let title = format!("{label}: comparing configurations");
+    let names = union(
+        source.configurations(namespace).await?,
+        target.configurations(namespace).await?,
+    );
+    let work = |name| {
+        let (servers, namespace) = shared();
+        async move { configuration(&servers, &namespace, &name).await }
+    };
+    let sums = report.each(&title, &names, work).await?;
+    summarize(&title, "configurations", &sums, report);
+
+    let title = format!("{label}: comparing services");
+    let names = union(
+        source.services(namespace).await?,
+        target.services(namespace).await?,
+    );
+    let work = |name| {
+        let (servers, namespace) = shared();
+        async move { service(&servers, &namespace, &name).await }
+    };
+    let sums = report.each(&title, &names, work).await?;
+    summarize(&title, "persistent instances", &sums, report);
+    Ok(())
+}
+
+fn union(mut names: BTreeSet<Name>, others: BTreeSet<Name>) -> BTreeSet<Name> {
+    names.extend(others);
+    names
+}
+
+async fn configuration(
+    servers: &Servers,
+    namespace: &Namespace,
+    name: &Name,
+) -> Result<Sums, Failure> {
+    let source = servers.source.configuration(namespace, name).await?;
+    let target = servers.target.configuration(namespace, name).await?;
+    Ok(Sums::new(source.as_ref(), target.as_ref(), 1))
+}
+
+async fn service(servers: &Servers, namespace: &Namespace, name: &Name) -> Result<Sums, Failure> {
+    let is_copied = |service: &Service| !service.is_empty();
+    let source = servers
+        .source
+        .service(namespace, name)
+        .await?
+        .filter(is_copied);
+    let mut target = servers
+        .target
+        .service(namespace, name)
+        .await?
+        .filter(is_copied);
+    let mut extra_count = 0;
+    if let (Some(source), Some(target)) = (&source, &mut target) {
+        let all = target.instance_count();
+        target.restrict_to(source);
+        extra_count = all - target.instance_count();
+    }
+    let count = source.as_ref().map_or(0, Service::instance_count);
+    Ok(Sums {
+        extra_count,
+        ..Sums::new(source.as_ref(), target.as_ref(), count)
+    })
+}
+
+/// What only the target has is named, and is no part of a checksum.
+fn summarize(title: &str, unit: &str, all: &[(Name, Sums)], report: &mut Report<'_>) {
+    let (mut count, mut source, mut target) = (0, 0, 0);
+    for (name, sums) in all {
+        match (sums.source, sums.target, sums.extra_count) {
+            (None, Some(_), _) => report.line(format_args!("{title}: only the target has {name}")),
+            (Some(_), None, _) => report.problem(format_args!("{title}: the target lacks {name}")),
+            (one, other, _) if one != other => {
+                report.problem(format_args!("{title}: {name} differs"))
+            }
+            (.., 0) => {}
+            (.., extra) => report.line(format_args!(
+                "{title}: the target has {extra} more instances of {name}"
+            )),
+        }
+        if sums.source.is_some() {
+            count += sums.count;
+            source = hash(&(source, name, sums.source));
+            target = hash(&(target, name, sums.target));
+        }
+    }
+    report.line(format_args!(
+        "{title}: {count} {unit}, checksum {source:016x} at the source and {target:016x} at the target"
+    ));
+}

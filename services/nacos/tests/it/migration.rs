@@ -1,0 +1,195 @@
+//! `ringraft-nacos import`, from one server to another.
+
+use std::io::{BufRead, BufReader, Read, Write, copy};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::enveloped::has;
+use crate::servers::Servers;
+
+/// Whether the import has succeeded, and all that it has printed.
+fn import(from: u16, to: &Servers, more: &[&str]) -> (bool, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_ringraft-nacos"))
+        .args([
+            "import",
+            "--from",
+            &format!("http://127.0.0.1:{from}/nacos"),
+        ])
+        .args(["--to", &format!("127.0.0.1:{}", to.port(0))])
+        .args(more)
+        .env("NACOS_FROM_PASSWORD", "pw")
+        .output()
+        .expect("it starts");
+    let text = String::from_utf8([output.stdout, output.stderr].concat());
+    (output.status.success(), text.expect("a text"))
+}
+
+fn assert_says((has_succeeded, text): (bool, String), succeeds: bool, parts: &[&str]) {
+    assert_eq!(has_succeeded, succeeds, "{text}");
+    for part in parts {
+        assert!(text.contains(part), "{part}\n{text}");
+    }
+}
+
+fn change(servers: &Servers, lines: &str, token: &str) {
+    for line in lines.trim().lines().map(str::trim) {
+        let answer = servers.request(0, line, &[("accessToken", token)]);
+        assert_eq!(answer.status, 200, "{line}: {answer:?}");
+    }
+}
+
+const CONTENTS: &str = "
+    POST console/namespaces?customNamespaceId=dev&namespaceName=%E5%BC%80%E5%8F%91&namespaceDesc=ours
+    POST cs/configs?dataId=a.yaml&group=G&content=a:+%E8%AE%A2%0D%0A%25%2B%26&type=yaml&desc=d&config_tags=x,y&appName=shop
+    POST cs/configs?dataId=b&group=G&tenant=dev&content=1
+    POST ns/service?serviceName=db&groupName=G&namespaceId=dev&protectThreshold=0.3&metadata=team%3Da
+    PUT ns/cluster?serviceName=G@@db&namespaceId=dev&clusterName=c&checkPort=9&useInstancePort4Check=false&healthChecker=%7B%22type%22:%22NONE%22%7D
+    POST ns/instance?serviceName=G@@db&namespaceId=dev&clusterName=c&ip=127.0.0.1&port=1&ephemeral=false&weight=2.5&metadata=zone%3Dx
+    POST ns/instance?serviceName=G@@db&namespaceId=dev&clusterName=c&ip=127.0.0.1&port=2&ephemeral=false&enabled=false&healthy=false
+    POST ns/instance?serviceName=web&ip=127.0.0.1&port=3";
+
+fn assert_has_contents(target: &Servers) {
+    for (path, expected) in [
+        (
+            "console/namespaces?show=all&namespaceId=dev",
+            json!({ "namespaceShowName": "开发", "namespaceDesc": "ours" }),
+        ),
+        (
+            "cs/configs?show=all&dataId=a.yaml&group=G",
+            json!({ "content": "a: 订\r\n%+&", "type": "yaml", "desc": "d", "configTags": "x,y", "appName": "shop" }),
+        ),
+        (
+            "ns/catalog/service?serviceName=G@@db&namespaceId=dev",
+            json!({
+                "service": { "protectThreshold": 0.3, "metadata": { "team": "a" } },
+                "clusters": [{ "healthChecker": { "type": "NONE" }, "defCkport": 9, "useIPPort4Check": false }],
+            }),
+        ),
+        (
+            "ns/catalog/instances?serviceName=G@@db&namespaceId=dev&clusterName=c",
+            json!({ "list": [
+                { "port": 1, "weight": 2.5, "ephemeral": false, "metadata": { "zone": "x" } },
+                { "port": 2, "enabled": false, "healthy": false },
+            ] }),
+        ),
+        ("ns/catalog/services", json!({ "count": 0 })),
+    ] {
+        let found = target.request(0, &format!("GET {path}"), &[]).json();
+        assert!(has(&found, &expected), "{path}: {found}");
+    }
+}
+
+#[test]
+fn an_import_copies_what_differs_and_compares_both_servers() {
+    let (source, target) = (Servers::start(1), Servers::start(1));
+    change(&source, CONTENTS, "");
+    // More than a page, in a namespace that nobody has created.
+    for at in 0..101 {
+        change(
+            &source,
+            &format!("POST cs/configs?dataId={at}&group=G&tenant=wild&content={at}"),
+            "",
+        );
+    }
+    let import = |more: &[&str]| import(source.port(0), &target, more);
+    let lacks = ["lacks this namespace", "lacks G/a.yaml", "lacks G/db"];
+    assert_says(import(&["--check"]), false, &lacks);
+    assert_says(import(&[]), true, &["2 persistent instances", "are equal"]);
+    assert_has_contents(&target);
+    assert_says(import(&["--namespace", "wild"]), true, &["101 created"]);
+
+    let changes = || target.get(0, "console/cluster", &[]).json()["configurationChanges"].take();
+    let before = changes();
+    assert_says(
+        import(&[]),
+        true,
+        &["dev: copying services: 0 created, 0 updated, 1 unchanged"],
+    );
+    assert_eq!(changes(), before);
+
+    let later = "
+        POST cs/configs?dataId=b&group=G&tenant=dev&content=2
+        DELETE cs/configs?dataId=a.yaml&group=G
+        PATCH ns/instance?serviceName=G@@db&namespaceId=dev&clusterName=c&ip=127.0.0.1&port=1&weight=7
+        DELETE ns/instance?serviceName=G@@db&namespaceId=dev&clusterName=c&ip=127.0.0.1&port=2&ephemeral=false";
+    change(&source, later, "");
+    assert_says(
+        import(&["--check"]),
+        false,
+        &["G/b differs", "G/db differs"],
+    );
+    let says = [
+        "updated G/b",
+        "updated G/db",
+        "only the target has G/a.yaml",
+        "1 more instances of G/db",
+    ];
+    assert_says(import(&[]), true, &says);
+    assert_eq!(
+        target
+            .request(0, "GET cs/configs?dataId=b&group=G&tenant=dev", &[])
+            .text,
+        "2"
+    );
+}
+
+/// Passes requests on to a server, and refuses those of v1 as Nacos 3 does. Returns its port.
+fn without_v1(server: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    let pass_on = move |mut client: TcpStream| {
+        let mut request = BufReader::new(client.try_clone()?);
+        let mut head = String::new();
+        while request.read_line(&mut head)? > 2 {}
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: "));
+        let mut body = vec![0; length.map_or(0, |it| it.parse().expect("a number"))];
+        request.read_exact(&mut body)?;
+        if head.contains(" /nacos/v1/") {
+            return client.write_all(b"HTTP/1.1 410 Gone\r\nconnection: close\r\n\r\n");
+        }
+        let head = head.replacen("\r\n", "\r\nconnection: close\r\n", 1);
+        let mut server = TcpStream::connect(("127.0.0.1", server))?;
+        server.write_all(&[head.as_bytes(), &body].concat())?;
+        copy(&mut server, &mut client).map(drop)
+    };
+    std::thread::spawn(move || {
+        listener
+            .incoming()
+            .flatten()
+            .for_each(|it| drop(pass_on(it)))
+    });
+    port
+}
+
+#[test]
+fn an_import_logs_in_and_reads_a_server_that_has_only_v3() {
+    let (mut source, target) = (crate::access::start(1), Servers::start(1));
+    source.post(0, "auth/users/admin", &[("password", "pw")]);
+    change(
+        &source,
+        CONTENTS,
+        &crate::access::token(&source, 0, "nacos", "pw"),
+    );
+    let from = without_v1(source.port(0));
+    assert_says(import(from, &target, &[]), false, &["403", "--from-user"]);
+    assert_says(
+        import(from, &target, &["--from-user", "ann"]),
+        false,
+        &["password of ann"],
+    );
+    let copied = import(from, &target, &["--from-user", "nacos"]);
+    assert_says(copied, true, &["interface v3", "are equal"]);
+    assert_has_contents(&target);
+
+    source.kill(0);
+    assert_says(
+        import(source.port(0), &target, &[]),
+        false,
+        &["Check that it runs"],
+    );
+    assert_says(import(target.port(0), &target, &[]), false, &["are both"]);
+}
