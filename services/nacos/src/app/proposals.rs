@@ -61,7 +61,7 @@ impl App {
     }
 
     /// Waits until all members apply the commands of a version. A new cluster needs a moment to find that out.
-    async fn until_version(&self, version: Version) -> Result<(), Refusal> {
+    pub(crate) async fn until_version(&self, version: Version) -> Result<(), Refusal> {
         if version == Version::BASE {
             return Ok(());
         }

@@ -4,6 +4,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::conditional::PublishIf;
+use super::config::content::Kind;
 use super::version::Version;
 use super::{access, config, locks, naming, raftcore, servers};
 
@@ -25,6 +26,7 @@ impl Change {
     pub(crate) fn version(&self) -> Version {
         match self {
             Self::Naming(change) if change.is_of_connections() => Version::GRPC,
+            Self::Config(config::Change::Publish(it)) if it.kind == Kind::Toml => Version::GRPC,
             Self::PublishIf(_) | Self::Lock(_) => Version::GRPC,
             _ => Version::BASE,
         }

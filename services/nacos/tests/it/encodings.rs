@@ -148,3 +148,41 @@ fn instances_may_have_null_numbers_as_text_and_the_names_of_dubbo() {
     let refused = servers.put(0, "ns/instance/beat", &[name, ("beat", &wrong)]);
     assert!(refused.text.contains("heavy"), "{refused:?}");
 }
+
+#[test]
+fn a_publication_may_have_a_condition_a_data_key_and_the_type_toml() {
+    let servers = Servers::start(1);
+    let publish = |more: &str, md5: &str| {
+        let line = format!("POST cs/configs?dataId=a&group=G&{more}");
+        servers.request(0, &line, &[("casMd5", md5)])
+    };
+    // A new cluster needs a moment to find out that all its servers know conditions.
+    servers.until("a missing one is created", || {
+        (publish("content=1", "any").text == "true").then_some(())
+    });
+    let refused = publish("content=2", &"0".repeat(32));
+    assert!(
+        refused.status == 500 && refused.text.contains("Cas publish fail"),
+        "{refused:?}"
+    );
+    assert_eq!(publish("content=2&createOnly=true", "").text, "false");
+    assert_eq!(content(&servers, "a"), "1");
+    let more = "content=3&type=toml&encryptedDataKey=k&config_tags=blue";
+    assert_eq!(
+        publish(more, "c4ca4238a0b923820dcc509a6f75849b").text,
+        "true"
+    );
+    let read = servers.request(0, "GET cs/configs?dataId=a&group=G", &[]);
+    assert_eq!((&*read.text, read.header("encrypted-data-key")), ("3", "k"));
+
+    let exported = servers.download(0, "cs/configs?exportV2=true");
+    servers.request(0, "DELETE cs/configs?dataId=a&group=G", &[]);
+    post_parts(&servers, "cs/configs?import=true", &[("file", &exported)]);
+    let detail = servers
+        .request(0, "GET cs/configs?dataId=a&group=G&show=all", &[])
+        .json();
+    assert!(
+        has(&detail, &json!({ "type": "toml", "configTags": "blue" })),
+        "{detail}"
+    );
+}

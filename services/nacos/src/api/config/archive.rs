@@ -151,18 +151,21 @@ async fn publish(
     }
     let keys: BTreeSet<_> = checked.iter().map(|(key, _)| key).collect();
     let is_ordered = policy == Policy::Abort || keys.len() < checked.len();
-    let (mut names, mut changes) = (Vec::new(), Vec::new());
+    let (mut names, mut changes, mut toml) = (Vec::new(), Vec::new(), None);
     for (key, item) in checked {
         let named = Named {
             data_id: item.data_id,
             group: item.group,
         };
         let kind = item.kind.as_deref().filter(|kind| !kind.trim().is_empty());
+        let kind = match kind.map_or_else(|| Kind::of_file(key.data_id()), |it| Kind::new(Some(it)))
+        {
+            Kind::Toml if toml.is_none() => *toml.insert(app.storable(Kind::Toml).await),
+            Kind::Toml => toml.unwrap_or(Kind::Text),
+            other => other,
+        };
         let change = Publish {
-            kind: match kind {
-                Some(kind) => Kind::new(Some(kind)),
-                None => Kind::of_file(key.data_id()),
-            },
+            kind,
             key,
             target: Target::Everybody,
             content: Content::new(item.content),

@@ -25,11 +25,13 @@ use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, http_date, text};
 use crate::store::access::permission::Action;
+use crate::store::conditional::PublishIf;
 use crate::store::config::content::{Content, Kind};
 use crate::store::config::source::Source;
 use crate::store::config::state::{
     Answer, Change, Description, Policy, Publish, Published, Selected, Target,
 };
+use crate::store::version::Version;
 
 /// When the content of an answer was published. Its header has only seconds.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,14 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 }
 
 impl App {
+    /// Servers of the earlier version store TOML as text. So does this one, while the cluster has one of them.
+    async fn storable(&self, kind: Kind) -> Kind {
+        match kind == Kind::Toml && self.until_version(Version::GRPC).await.is_err() {
+            true => Kind::Text,
+            false => kind,
+        }
+    }
+
     async fn change(&self, change: Change) -> Result<Response, Refusal> {
         let answer = self.propose(change).await?;
         self.json(&(answer == Answer::Done))
@@ -92,7 +102,9 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
         key,
         target,
         content: Content::new(content),
-        kind: Kind::new(parameters.get("type").as_deref()),
+        kind: app
+            .storable(Kind::new(parameters.get("type").as_deref()))
+            .await,
         description: Description {
             app_name: described("appName", 128)?.map(Arc::from),
             desc: described("desc", 128)?,
@@ -102,10 +114,35 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
             tags: checks::config_tags(&parameters)?,
         },
         source: source(&parameters),
-        policy: Policy::Overwrite,
+        policy: match parameters.is("createOnly", "true") {
+            true => Policy::Abort,
+            false => Policy::Overwrite,
+        },
     };
+    // Nacos reads the header, and clients of gRPC that fall back to HTTP send the parameter.
+    let md5 = parameters.header("casMd5").or(parameters.first("casMd5"));
+    let md5 = md5.map(str::trim).filter(|md5| !md5.is_empty());
+    let md5 = md5.map(str::to_ascii_lowercase);
+    let data_key = described("encryptedDataKey", 1_024)?.filter(|key| !key.is_empty());
     drop(parameters); // The memory of a long content.
-    app.change(Change::Publish(Box::new(publish))).await
+    let publish = Box::new(publish);
+    if md5.is_none() && data_key.is_none() {
+        return app.change(Change::Publish(publish)).await;
+    }
+    let (has_md5, data_key) = (md5.is_some(), data_key.map(Arc::from));
+    match app
+        .propose(PublishIf {
+            publish,
+            md5,
+            data_key,
+        })
+        .await?
+    {
+        Answer::Refused if has_md5 => Err(Refusal::internal(
+            "Cas publish fail, server md5 may have changed.",
+        )),
+        answer => app.json(&(answer == Answer::Done)),
+    }
 }
 
 async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
@@ -125,16 +162,16 @@ async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Res
     }
     let key = checks::key(&parameters, Action::Read)?;
     let tag = checks::tag(&parameters)?;
-    let published = app.shared.state().config.get(&key).cloned();
-    let selected = published
-        .as_deref()
-        .and_then(|it| select(it, &parameters, tag.as_deref()));
-    let (Some(published), Some(selected)) = (published.as_deref(), selected) else {
+    let state = app.shared.state();
+    let published = state.config.get(&key);
+    let selected = published.and_then(|it| select(it, &parameters, tag.as_deref()));
+    let (Some(published), Some(selected)) = (published, selected) else {
         let text = "config data not exist\n";
         return Err(Refusal::new(StatusCode::NOT_FOUND, text));
     };
     let kind = published.main.as_ref().map_or(Kind::Text, |main| main.kind);
-    let headers = headers(selected, kind);
+    let data_key = state.data_keys.get(&key, selected.content());
+    let headers = headers(selected, kind, data_key);
     let modified = Extension(ModifiedMs(selected.modified_ms()));
     Ok((headers, modified, text(&selected.content().text)).into_response())
 }
@@ -156,7 +193,7 @@ fn select<'a>(
     }
 }
 
-fn headers(selected: Selected<'_>, kind: Kind) -> HeaderMap {
+fn headers(selected: Selected<'_>, kind: Kind, data_key: Option<&Arc<str>>) -> HeaderMap {
     let mut headers = no_cache();
     let mut add = |name: &'static str, value: Cow<'_, str>| {
         if let Ok(value) = HeaderValue::from_str(&value) {
@@ -167,6 +204,9 @@ fn headers(selected: Selected<'_>, kind: Kind) -> HeaderMap {
     add("config-type", kind.name().into());
     add("content-md5", selected.content().md5.to_string().into());
     add("last-modified", http_date(selected.modified_ms()).into());
+    if let Some(data_key) = data_key {
+        add("encrypted-data-key", data_key.as_ref().into());
+    }
     match selected {
         Selected::Main(_) => {}
         Selected::Tag(tag, _) => add("vipserver-tag", tag.into()),

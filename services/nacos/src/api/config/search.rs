@@ -289,6 +289,8 @@ struct Detail<'a> {
     item: Item,
     #[serde(flatten)]
     advanced: Advanced<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encrypted_data_key: Option<Arc<str>>,
 }
 
 /// Who made a configuration, when, and what describes it.
@@ -327,13 +329,17 @@ impl<'a> Advanced<'a> {
 /// As in Nacos, nothing at all if there is no such configuration.
 pub(super) fn detail(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
     let key = checks::key(parameters, Action::Read)?;
-    let published = app.shared.state().config.get(&key).cloned();
-    let Some(config) = published.as_ref().and_then(|it| it.main.as_ref()) else {
+    let (configs, data_keys) = {
+        let state = app.shared.state();
+        (state.config.clone(), state.data_keys.clone())
+    };
+    let Some(config) = configs.config(&key) else {
         return Ok(().into_response());
     };
     app.json(&Detail {
         item: Item::new(&key, config),
         advanced: Advanced::new(config),
+        encrypted_data_key: data_keys.get(&key, &config.content).cloned(),
     })
 }
 

@@ -65,10 +65,12 @@ pub(crate) enum Kind {
     Html,
     Yaml,
     Unset,
+    /// Earlier servers cannot read it: see `Change::version`.
+    Toml,
 }
 
 impl Kind {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Properties,
         Self::Xml,
         Self::Json,
@@ -76,6 +78,7 @@ impl Kind {
         Self::Html,
         Self::Yaml,
         Self::Unset,
+        Self::Toml,
     ];
 
     /// The one with this name. Others than the known ones are texts.
@@ -102,6 +105,7 @@ impl Kind {
             Self::Html => "html",
             Self::Yaml => "yaml",
             Self::Unset => "unset",
+            Self::Toml => "toml",
         }
     }
 
@@ -111,7 +115,9 @@ impl Kind {
             Self::Xml => "application/xml;charset=UTF-8",
             Self::Json => "application/json;charset=UTF-8",
             Self::Html => "text/html;charset=UTF-8",
-            Self::Properties | Self::Text | Self::Yaml | Self::Unset => "text/plain;charset=UTF-8",
+            Self::Properties | Self::Text | Self::Yaml | Self::Unset | Self::Toml => {
+                "text/plain;charset=UTF-8"
+            }
         }
     }
 }
@@ -133,7 +139,7 @@ mod tests {
         for kind in Kind::ALL {
             assert_eq!(Kind::new(Some(kind.name())), kind);
         }
-        assert_eq!([Kind::new(None), Kind::new(Some("toml"))], [Kind::Text; 2]);
+        assert_eq!([Kind::new(None), Kind::new(Some("ini"))], [Kind::Text; 2]);
         assert_eq!(Kind::of_file("a.b.yml"), Kind::Yaml);
         assert_eq!(Kind::of_file("json"), Kind::Text);
     }
