@@ -112,6 +112,7 @@ const LAYERS: &[Layers] = &[
             "app",
             "http",
             "api",
+            "grpc",
             "console",
             "migration",
             "tasks",

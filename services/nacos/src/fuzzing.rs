@@ -1,9 +1,10 @@
-//! What clients send, whatever bytes it has: a form, a beat, the list of a listener, or an archive.
+//! What clients send, whatever bytes it has: a form, a beat, the list of a listener, an archive, or a message of gRPC.
 //!
 //! Checked: nothing panics, what was accepted has one meaning wherever it is read again, and the state stays consistent. `fuzz/run nacos`
 //! makes the inputs, and a test replays those of `fuzz/corpus/nacos`.
 
 use crate::api::{config, naming};
+use crate::grpc;
 use crate::http::parameters;
 
 /// Panics if something does not hold. The first byte says what the others are.
@@ -14,6 +15,8 @@ pub fn check(data: &[u8]) {
     match kind {
         b'a' => config::fuzzing::archive(data),
         b'b' => naming::fuzzing::beat(&String::from_utf8_lossy(data)),
+        b'g' => grpc::fuzzing::frames(data),
+        b'j' => grpc::fuzzing::message(&String::from_utf8_lossy(data)),
         b'l' => config::fuzzing::listener(&String::from_utf8_lossy(data)),
         _ => {
             let Some(parameters) = parameters::fuzzing::form(data) else {
@@ -38,7 +41,7 @@ mod tests {
     fn seeds() -> Vec<Vec<u8>> {
         let text = |kind: char, text: &str| format!("{kind}{text}").into_bytes();
         let archive = |is_v2| [b"a".to_vec(), config::fuzzing::packed(is_v2)].concat();
-        vec![
+        let mut seeds = vec![
             text(
                 'f',
                 "dataId=a.yaml&group=g&tenant=public&tag=t&config_tags=x%2Cy&type=yaml&desc=%C3%A4+b&content=1",
@@ -66,8 +69,32 @@ mod tests {
             text('l', "a%02g%02%02public%01b&c%02g%02%01"),
             archive(false),
             archive(true),
-        ]
+        ];
+        seeds.extend(MESSAGES.iter().map(|message| text('j', message)));
+        let frames = MESSAGES[..3]
+            .iter()
+            .flat_map(|it| grpc::fuzzing::framed(it));
+        seeds.push(std::iter::once(b'g').chain(frames).collect());
+        seeds
     }
+
+    const MESSAGES: &[&str] = &[
+        r#"ConnectionSetupRequest {"clientVersion":"v3","labels":{"module":"naming","taskId":0},"abilityTable":{}}"#,
+        r#"NotifySubscriberResponse {"requestId":"7","resultCode":200}"#,
+        r#"InstanceRequest {"namespace":"","serviceName":"a","groupName":"g","type":"registerInstance","instance":{"ip":"127.0.0.1","port":80,"weight":1.5,"enabled":true,"metadata":{"a":1,"b":null}}}"#,
+        r#"BatchInstanceRequest {"serviceName":"a","type":"batchRegisterInstance","instances":[{"ip":"h","port":1,"instanceId":"i"},{"ip":"h","port":2,"clusterName":"c","enabled":false}]}"#,
+        r#"PersistentInstanceRequest {"serviceName":"a","type":"deregisterInstance","instance":{"ip":"h","ephemeral":false}}"#,
+        r#"SubscribeServiceRequest {"serviceName":"a","subscribe":true,"clusters":"c,d"}"#,
+        r#"ServiceQueryRequest {"serviceName":"a","cluster":"c","healthyOnly":true}"#,
+        r#"ServiceListRequest {"groupName":"g","pageNo":2,"pageSize":2147483647}"#,
+        r#"ConfigQueryRequest {"dataId":"a","group":"g","tenant":"public","tag":null}"#,
+        r#"ConfigRemoveRequest {"dataId":"a","group":"g","tag":"t"}"#,
+        r#"ConfigPublishRequest {"dataId":"a","group":"g","content":"1","casMd5":"0","additionMap":{"type":"yaml","betaIps":"h","encryptedDataKey":"k"}}"#,
+        r#"ConfigBatchListenRequest {"listen":true,"configListenContexts":[{"dataId":"a","group":"g","md5":""}]}"#,
+        r#"ConfigFuzzyWatchRequest {"groupKeyPattern":"public>>g>>a*","watchType":"WATCH","receivedGroupKeys":["a+g+public"]}"#,
+        r#"NamingFuzzyWatchRequest {"groupKeyPattern":"t>>*>>*a*","watchType":"WATCH","receivedGroupKeys":["t@@g@@a"]}"#,
+        r#"LockOperationRequest {"lockOperationEnum":"ACQUIRE","lockInstance":{"key":"k","expiredTime":-1}}"#,
+    ];
 
     #[test]
     fn all_corpus_inputs_pass() {

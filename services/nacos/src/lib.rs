@@ -2,7 +2,7 @@
 //! durable.
 //!
 //! A change is a command in the log (`store/command.rs`). Every server applies it to its state (`store/machine.rs`), and answers reads
-//! from there. The folders are layers, each of which imports only those before it: `store`, `app`, `http`, `api`, `tasks`.
+//! from there. The folders are layers, each of which imports only those before it: `store`, `app`, `http`, `api`, `grpc`, `tasks`.
 
 #![warn(unreachable_pub)]
 
@@ -14,6 +14,7 @@ mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod grpc;
 mod http;
 mod ids;
 mod migration;

@@ -33,6 +33,9 @@ struct Args {
     /// Where it listens for clients [default: 127.0.0.1:8848]
     #[arg(long)]
     listen: Option<String>,
+    /// Its port for gRPC, if clients are told another one than usual [default: the port of --listen plus 1000]
+    #[arg(long, value_name = "PORT")]
+    grpc_port: Option<u16>,
     /// The host by which the list names it, if that is not where it listens [default: NACOS_SERVER_IP, or that of the file]
     #[arg(long, value_name = "HOST")]
     server_ip: Option<String>,
@@ -108,6 +111,7 @@ fn setup(args: Args) -> Result<Setup, String> {
     let guard = args.guard.load(args.tls_cluster.as_deref());
     options.guard = guard.map_err(unusable)?;
     options.client_tls = args.client_tls.load().map_err(unusable)?;
+    setup.grpc_port = args.grpc_port;
     setup.follows_list = !args.no_follow_list;
     let hosts = [
         args.server_ip,

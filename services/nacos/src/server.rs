@@ -1,5 +1,7 @@
-//! Starts the node and the HTTP server, and ends them in order.
+//! Starts the node and the servers for HTTP and gRPC, and ends them in order.
 
+use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,24 +18,29 @@ use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use net::TlsServer;
 use ringraft::{NodeId, StartOptions};
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::server::TlsStream;
 
 use crate::api::{access, config, enveloped, monitoring, naming, raftcore};
 use crate::app::App;
+use crate::app::connections::Connections;
 use crate::http::connection::{self, HEAD_LIMIT};
-use crate::http::parameters::MAX_CONTENT;
+use crate::http::parameters::{MAX_CONTENT, Peer};
 use crate::options::{Options, Server};
 use crate::own_address::{self, Listening};
 use crate::store::machine::{Machine, Shared};
 use crate::tasks::{self, readiness};
-use crate::{console, ids};
+use crate::{console, grpc, ids};
 
 /// All connections of clients, most of which wait for a change.
 const MAX_CONNECTIONS: usize = 50_000;
+/// Clients add this to the port that they are given, and speak gRPC there.
+const GRPC_PORT_OFFSET: u16 = 1_000;
 /// How long requests under way may take when the server ends.
 const END_LIMIT: Duration = Duration::from_secs(5);
 /// An empty server asks the others for their ids so often.
@@ -53,6 +60,8 @@ pub struct Setup {
     pub server_ip: Option<String>,
     /// Where to serve `/metrics`, `/healthz` and `/readyz` without a login, as `host:port`.
     pub metrics_addr: Option<String>,
+    /// The port for gRPC. By default it is that for HTTP plus 1,000, where clients look for it.
+    pub grpc_port: Option<u16>,
     /// The server is a pod, whose name gives the ids.
     pod: Option<Pod>,
     /// Operators have to log in, also if clients do not.
@@ -100,6 +109,7 @@ impl From<Options> for Setup {
             follows_list: true,
             server_ip: None,
             metrics_addr: None,
+            grpc_port: None,
             pod: None,
             operators_log_in: false,
         }
@@ -170,6 +180,8 @@ fn run(
     let listener = runtime
         .block_on(TcpListener::bind(&listen))
         .map_err(|error| format!("{listen}: {error}"))?;
+    let grpc = runtime.block_on(listen_for_grpc(&listener, setup.grpc_port));
+    let run = getrandom::u64().map_err(|error| format!("no random number: {error}"))?;
     let shared = Arc::new(Shared::default());
     let mut config = node_config(&options, listening)?;
     let mut start = (StartOptions::new().renumber(true)).follow_list(setup.follows_list);
@@ -201,12 +213,13 @@ fn run(
         options,
         operators_log_in: setup.operators_log_in,
         bodies: Default::default(),
+        connections: Connections::new(run),
         naming: Default::default(),
         passwords: Default::default(),
         readiness: Default::default(),
     };
     process::notify_ready();
-    let revised = runtime.block_on(accept(listener, Arc::new(app), listed, stop));
+    let revised = runtime.block_on(accept(listener, grpc, Arc::new(app), listed, stop));
     if let Some(endpoint) = metrics {
         monitor::withdraw(endpoint);
     }
@@ -214,6 +227,27 @@ fn run(
     runtime.shutdown_timeout(Duration::from_secs(1));
     node.shutdown().map_err(|error| error.to_string())?; // The fault, if it had stopped.
     Ok(revised)
+}
+
+/// Opens the port for gRPC. Without it the server still serves HTTP.
+async fn listen_for_grpc(http: &TcpListener, port: Option<u16>) -> Option<TcpListener> {
+    let bound = async {
+        let mut addr = http.local_addr()?;
+        let port = port.or(addr.port().checked_add(GRPC_PORT_OFFSET));
+        addr.set_port(
+            port.ok_or_else(|| io::Error::other("the port for HTTP plus 1,000 is no port"))?,
+        );
+        let listener = TcpListener::bind(addr).await;
+        let listener = listener.map_err(|error| io::Error::other(format!("{addr}: {error}")))?;
+        tracing::info!("listening for gRPC on {}", listener.local_addr()?);
+        io::Result::Ok(listener)
+    };
+    let warn = |error| {
+        tracing::warn!(
+            "gRPC is not served: {error}. Clients of Nacos 2 and 3 cannot connect until the server is restarted with a free port"
+        )
+    };
+    bound.await.map_err(warn).ok()
 }
 
 fn node_config(options: &Options, listening: &Listening) -> Result<ringraft::Config, String> {
@@ -268,6 +302,7 @@ async fn revise_ids(app: Arc<App>, listed: Option<Arc<Options>>) -> Vec<Server> 
 /// Serves clients until a signal comes, the node has stopped by itself, or the servers get other ids.
 async fn accept(
     listener: TcpListener,
+    grpc: Option<TcpListener>,
     app: Arc<App>,
     listed: Option<Arc<Options>>,
     stop: &AtomicBool,
@@ -291,30 +326,13 @@ async fn accept(
     tokio::spawn(readiness::keep(app.clone()));
     tokio::spawn(tasks::run(app.clone()));
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let grpc = grpc.map(|it| tokio::spawn(accept_grpc(it, app.clone(), connections.clone())));
     let graceful = GracefulShutdown::new();
     let service = TowerToHyperService::new(routes(app.clone()));
     let revised = loop {
-        let (stream, client, permit) = tokio::select! {
+        let (stream, client, peer, permit) = tokio::select! {
             revised = &mut over => break revised,
-            accepted = listener.accept() => match (accepted, connections.clone().try_acquire_owned()) {
-                (Ok((stream, client)), Ok(permit)) => (stream, client, permit),
-                // The client sees a closed connection, and tries another server.
-                (Ok((_, client)), Err(_)) => {
-                    clients::cut_off_with(client, "the server has its maximum of connections", MAX_CONNECTIONS);
-                    continue;
-                }
-                (Err(error), _) => {
-                    // Usually too many open files: those that close make room.
-                    if let Some(suppressed) = clients::due("accept") {
-                        tracing::warn!(suppressed, "no connection accepted: {error}");
-                    }
-                    sleep(Duration::from_millis(100)).await;
-                    continue;
-                }
-            },
-        };
-        let Ok(peer) = connection::prepare(&stream) else {
-            continue; // It is closed already.
+            admitted = admit(&listener, &connections) => admitted,
         };
         let (service, watcher) = ((app.clone(), service.clone()), graceful.watcher());
         let tls = app.options.client_tls.as_ref().map(TlsServer::config);
@@ -322,14 +340,8 @@ async fn accept(
             match tls {
                 None => connection::serve(stream, client, peer, service, watcher).await,
                 Some(tls) => {
-                    let accepted = timeout(HEAD_LIMIT, TlsAcceptor::from(tls).accept(stream));
-                    // A client without TLS, or without the certificate that it needs, finds the connection closed.
-                    match accepted.await {
-                        Ok(Ok(stream)) => {
-                            connection::serve(stream, client, peer, service, watcher).await
-                        }
-                        Ok(Err(error)) => clients::failed(client, &error),
-                        Err(_) => clients::cut_off(client, "its TLS handshake has timed out"),
+                    if let Some(stream) = handshake(stream, client, tls).await {
+                        connection::serve(stream, client, peer, service, watcher).await
                     }
                 }
             }
@@ -337,7 +349,80 @@ async fn accept(
         });
     };
     drop(listener);
+    grpc.inspect(|accepting| accepting.abort());
+    app.connections.send_all_away();
     app.shared.listeners.end();
     let _ = tokio::time::timeout(END_LIMIT, graceful.shutdown()).await;
     revised
+}
+
+async fn accept_grpc(listener: TcpListener, app: Arc<App>, connections: Arc<Semaphore>) {
+    loop {
+        let (stream, client, _, permit) = admit(&listener, &connections).await;
+        let app = app.clone();
+        let Some(tls) = app.options.client_tls.as_ref().map(TlsServer::config) else {
+            tokio::spawn(async move {
+                grpc::transport::serve(stream, client, app).await;
+                drop(permit);
+            });
+            continue;
+        };
+        let mut tls = ServerConfig::clone(&tls);
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        tokio::spawn(async move {
+            if let Some(stream) = handshake(stream, client, Arc::new(tls)).await {
+                grpc::transport::serve(stream, client, app).await;
+            }
+            drop(permit);
+        });
+    }
+}
+
+/// Waits for the next connection for which there is room.
+async fn admit(
+    listener: &TcpListener,
+    connections: &Arc<Semaphore>,
+) -> (TcpStream, SocketAddr, Peer, OwnedSemaphorePermit) {
+    loop {
+        match (
+            listener.accept().await,
+            connections.clone().try_acquire_owned(),
+        ) {
+            (Ok((stream, client)), Ok(permit)) => {
+                // After an error it is closed already.
+                if let Ok(peer) = connection::prepare(&stream) {
+                    return (stream, client, peer, permit);
+                }
+            }
+            // The client sees a closed connection, and tries another server.
+            (Ok((_, client)), Err(_)) => {
+                clients::cut_off_with(
+                    client,
+                    "the server has its maximum of connections",
+                    MAX_CONNECTIONS,
+                );
+            }
+            (Err(error), _) => {
+                // Usually too many open files: those that close make room.
+                if let Some(suppressed) = clients::due("accept") {
+                    tracing::warn!(suppressed, "no connection accepted: {error}");
+                }
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+/// A client without TLS, or without the certificate that it needs, finds the connection closed.
+async fn handshake(
+    stream: TcpStream,
+    client: SocketAddr,
+    tls: Arc<ServerConfig>,
+) -> Option<TlsStream<TcpStream>> {
+    match timeout(HEAD_LIMIT, TlsAcceptor::from(tls).accept(stream)).await {
+        Ok(Ok(stream)) => return Some(stream),
+        Ok(Err(error)) => clients::failed(client, &error),
+        Err(_) => clients::cut_off(client, "its TLS handshake has timed out"),
+    }
+    None
 }

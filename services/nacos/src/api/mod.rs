@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod config;
+mod connections;
 pub(crate) mod enveloped;
 pub(crate) mod monitoring;
 pub(crate) mod naming;

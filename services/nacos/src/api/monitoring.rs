@@ -34,7 +34,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 /// The routes directly below the context path.
 pub(crate) fn beside_v1(app: &Arc<App>) -> Router<Arc<App>> {
     let path = |path: &str| format!("{}{path}", app.options.context_path);
-    let mut routes = Router::new()
+    let mut routes = super::connections::routes(&app.options.context_path)
         .route(&path("/actuator/prometheus"), get(metrics))
         .route(&path("/prometheus"), get(targets))
         .route(&path("/prometheus/namespaceId/{namespace}"), get(targets))

@@ -3,6 +3,8 @@
 mod addresses;
 pub(crate) mod beats;
 pub(crate) mod body_budget;
+pub(crate) mod connections;
+pub(crate) mod holds;
 mod many;
 mod passwords;
 mod proposals;
@@ -17,11 +19,13 @@ use ringraft::Node;
 
 use self::beats::Beats;
 use self::body_budget::BodyBudget;
+use self::connections::Connections;
 use self::passwords::Passwords;
 use self::readiness::Readiness;
-use self::subscribers::Subscribers;
+use self::subscribers::{SubscriberView, Subscribers};
 use crate::options::Options;
 use crate::store::machine::Shared;
+use crate::store::naming::service::ServiceKey;
 
 /// The running server.
 #[derive(Debug)]
@@ -34,6 +38,7 @@ pub(crate) struct App {
     /// True also if clients have to log in.
     pub(crate) operators_log_in: bool,
     pub(crate) bodies: BodyBudget,
+    pub(crate) connections: Connections,
     pub(crate) naming: Local,
     pub(crate) passwords: Passwords,
     pub(crate) readiness: Readiness,
@@ -44,4 +49,19 @@ pub(crate) struct App {
 pub(crate) struct Local {
     pub(crate) beats: Beats,
     pub(crate) subscribers: Subscribers,
+}
+
+impl App {
+    /// The clients to which this server pushes a service, by UDP and by gRPC.
+    pub(crate) fn subscribers_of(&self, service: &ServiceKey) -> Vec<SubscriberView> {
+        let mut connections = self.connections.subscribed_to(service);
+        connections.sort_unstable_by_key(|connection| connection.number);
+        let mut all = self.naming.subscribers.of(service);
+        all.extend(
+            connections
+                .iter()
+                .filter_map(|it| SubscriberView::of_connection(it, service)),
+        );
+        all
+    }
 }

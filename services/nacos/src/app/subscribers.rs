@@ -11,6 +11,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
+use super::connections::connection::Connection;
 use crate::store::indexed_map::Named;
 use crate::store::naming::service::{Service, ServiceKey};
 use crate::store::naming::state::State;
@@ -94,10 +95,25 @@ pub(crate) struct Totals {
 pub(crate) struct SubscriberView {
     addr_str: String,
     agent: String,
-    app: &'static str,
+    app: String,
     ip: String,
     namespace_id: String,
     service_name: String,
+}
+
+impl SubscriberView {
+    /// A subscriber by gRPC.
+    pub(super) fn of_connection(connection: &Connection, service: &ServiceKey) -> Option<Self> {
+        let setup = connection.setup()?;
+        Some(Self {
+            addr_str: connection.peer.to_string(),
+            agent: setup.version.clone(),
+            app: setup.app_name().into(),
+            ip: setup.client.ip.clone(),
+            namespace_id: service.namespace.to_string(),
+            service_name: service.name.to_string(),
+        })
+    }
 }
 
 type Datagram = (SocketAddr, Arc<[u8]>);
@@ -160,7 +176,7 @@ impl Subscribers {
         let views = subscribers.map(|(subscriber, subscription)| SubscriberView {
             addr_str: subscriber.addr.to_string(),
             agent: subscription.agent.to_string(),
-            app: "",
+            app: String::new(),
             ip: subscriber.addr.ip().to_string(),
             namespace_id: service.namespace.to_string(),
             service_name: service.name.to_string(),

@@ -2,10 +2,8 @@
 
 pub(crate) mod access;
 pub(crate) mod command;
-#[allow(dead_code)]
 pub(crate) mod conditional;
 pub(crate) mod config;
-#[allow(dead_code)]
 pub(crate) mod feed;
 pub(crate) mod indexed_map;
 pub(crate) mod locks;

@@ -14,8 +14,10 @@ use imbl::ordmap::DiffItem;
 use ringraft::{Node, Role};
 use tokio::time::{sleep, timeout};
 
+use super::runs::Runs;
 use crate::app::App;
 use crate::app::beats::{MAX_LEASES, decode};
+use crate::app::holds::reported_run;
 use crate::options::LIMIT;
 use crate::store::command;
 use crate::store::naming::state::{Change, Place, State};
@@ -109,7 +111,7 @@ impl Leases {
 
 /// Reports beats, and watches over the leases while this server leads. Runs as long as the server.
 pub(crate) async fn keep(app: Arc<App>) {
-    let mut leases = Leases::default();
+    let (mut leases, mut runs) = (Leases::default(), Runs::default());
     let (mut leading, mut last) = (None, Instant::now());
     let mut had_leader = last;
     let watch = app.node.watch();
@@ -126,15 +128,19 @@ pub(crate) async fn keep(app: Arc<App>) {
         let term = (role.role == Role::Leader).then_some(role.term);
         if term != leading || now.duration_since(last) > STALL {
             leading = term;
-            leases = Leases::default();
+            (leases, runs) = Default::default();
         }
-        let messages = std::iter::from_fn(|| app.node.next_message());
-        let beats: Vec<u64> = messages
-            .flat_map(|(_, message)| decode(&message).collect::<Vec<_>>())
-            .collect();
+        let messages: Vec<_> = std::iter::from_fn(|| Some(app.node.next_message()?.1)).collect();
+        let beats: Vec<u64> = messages.iter().flat_map(|it| decode(it)).collect();
+        let reported: Vec<_> = messages.iter().filter_map(|it| reported_run(it)).collect();
         if leading.is_some() {
             let state = app.shared.state().naming.clone();
-            for change in leases.check(&state, &beats, now) {
+            let expiries = runs.check(&state, &reported, now);
+            for change in leases
+                .check(&state, &beats, now)
+                .into_iter()
+                .chain(expiries)
+            {
                 decide(&app.node, change).await;
             }
         }

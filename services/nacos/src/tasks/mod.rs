@@ -1,11 +1,14 @@
 //! The background tasks of a server.
 
 mod announce;
+mod dispatch;
 mod empty_services;
 mod health;
+mod holds;
 mod leases;
 mod push;
 pub(crate) mod readiness;
+mod runs;
 mod upgrade;
 
 use std::sync::Arc;
@@ -15,6 +18,8 @@ use crate::app::App;
 /// Does all that clients do not ask for. Runs as long as the server.
 pub(crate) async fn run(app: Arc<App>) {
     tokio::spawn(upgrade::run(app.clone()));
+    tokio::spawn(dispatch::run(app.clone()));
+    tokio::spawn(holds::keep(app.clone()));
     tokio::spawn(push::run(app.clone()));
     tokio::spawn(health::keep(app.clone()));
     tokio::spawn(empty_services::keep(app.clone()));

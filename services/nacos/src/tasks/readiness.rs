@@ -36,5 +36,6 @@ pub(crate) async fn keep(app: Arc<App>) {
         announcing.abort();
         app.readiness.is_ready.store(false, Ordering::Release);
         app.shared.listeners.send_away();
+        app.connections.send_all_away();
     }
 }

@@ -5,10 +5,13 @@
 //! ```
 //!
 //! The changes of each configuration and each instance have one order, which contains all that were acknowledged and none that was
-//! refused. No server shows an earlier state than before (`order.rs`).
+//! refused. No server shows an earlier state than before (`order.rs`), and none loses the instance of a living client of gRPC
+//! (`holder.rs`).
 //!
 //! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository.
 
+mod grpc_client;
+mod holder;
 mod order;
 mod player;
 
@@ -36,10 +39,13 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
     let mut servers = Servers::start(|dir, id| Ok(arguments(dir, id)))?;
     let addresses = (1..=SERVERS).map(|id| format!("{}:{CLIENT_PORT}", addr(id)));
     let game = Arc::new(Game::new(addresses.collect(), options.clients));
-    let (faults, operations) = thread::scope(|scope| {
+    let grpc_addresses = (1..=SERVERS).map(|id| format!("{}:{}", addr(id), CLIENT_PORT + 1_000));
+    let grpc_addresses: Vec<String> = grpc_addresses.collect();
+    let (faults, operations, lists) = thread::scope(|scope| {
         let players = (0..options.clients).map(|number| Player::new(&game, seed, number));
         let players = players.map(|player| scope.spawn(|| player.play()));
         let players: Vec<_> = players.collect();
+        let holder = scope.spawn(|| holder::hold(&grpc_addresses, &game.is_over));
         let has_ended = || players.iter().any(|one| one.is_finished());
         let faults = options.inject(seed, &mut servers, &mut network, has_ended);
         game.is_over.store(true, Ordering::Relaxed);
@@ -47,14 +53,18 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
             let ended = player.join();
             ended.unwrap_or_else(|_| Err("a client has panicked".into()))
         });
-        (faults, played.collect::<Result<Vec<_>, String>>())
+        let lists = holder
+            .join()
+            .unwrap_or_else(|_| Err("the holder has panicked".into()));
+        (faults, played.collect::<Result<Vec<_>, String>>(), lists)
     });
     let (faults, operations) = (faults?, operations.map_err(Error::Violation)?);
+    let lists = lists.map_err(Error::Violation)?;
     servers.check()?;
     let operations: Vec<Operation> = operations.into_iter().flatten().collect();
     let known = operations.iter().filter(|it| it.end != u64::MAX).count();
     let summary = format!(
-        "{faults} faults, {known} of {} operations with an answer, {} changes acknowledged",
+        "{faults} faults, {known} of {} operations with an answer, {} changes acknowledged, {lists} lists with a held instance",
         operations.len(),
         game.acknowledged()
     );

@@ -6,6 +6,8 @@ use std::thread;
 
 use rustix::process::Signal;
 
+use crate::grpc;
+use crate::holder::hold;
 use crate::order::{Change, Operation, What, check};
 use crate::player::{Game, Player, judge};
 use crate::servers::Servers;
@@ -16,13 +18,15 @@ const CHANGES: u64 = 50;
 
 #[test]
 fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_killed() {
-    let mut servers = Servers::start(3);
+    let mut servers = grpc::start(3);
+    let grpc_addresses: Vec<_> = (0..3).map(|at| grpc::address(&servers, at)).collect();
     let addresses = (0..3).map(|at| format!("127.0.0.1:{}", servers.port(at)));
     let game = Arc::new(Game::new(addresses.collect(), CLIENTS));
     let operations: Result<Vec<_>, String> = thread::scope(|scope| {
         let players = (0..CLIENTS).map(|number| Player::new(&game, 0, number));
         let players = players.map(|player| scope.spawn(|| player.play()));
         let players: Vec<_> = players.collect();
+        let holder = scope.spawn(|| hold(&grpc_addresses, &game.is_over));
         let go_on = |servers: &Servers| {
             let until = game.acknowledged() + CHANGES;
             servers.until("clients can work", || {
@@ -45,6 +49,8 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
         (0..3).for_each(|at| servers.restart(at));
         go_on(&servers);
         game.is_over.store(true, Ordering::Relaxed);
+        let checked = holder.join().expect("no panic");
+        assert!(checked.is_ok(), "{checked:?}");
         let played = players
             .into_iter()
             .map(|player| player.join().expect("no panic"));

@@ -7,7 +7,13 @@ mod config;
 mod console;
 mod encodings;
 mod enveloped;
+mod grpc;
+#[path = "../histories/grpc_client.rs"]
+mod grpc_client;
+mod grpc_input;
 mod histories;
+#[path = "../histories/holder.rs"]
+mod holder;
 mod input;
 mod list;
 mod logins;

@@ -169,7 +169,7 @@ impl App {
         }
     }
 
-    pub(super) fn token_key(&self) -> Option<Vec<u8>> {
+    pub(crate) fn token_key(&self) -> Option<Vec<u8>> {
         match &self.options.token_key {
             Some(key) => Some(key.bytes().to_vec()),
             None => {

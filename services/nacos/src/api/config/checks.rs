@@ -7,7 +7,7 @@ use crate::http::parameters::{MAX_CONTENT, Parameters};
 use crate::store::access::permission::{Action, Resource};
 use crate::store::config::key::{Key, normal_tenant};
 
-fn is_valid(name: &str) -> bool {
+pub(crate) fn is_valid(name: &str) -> bool {
     let is_valid = |char: char| char.is_alphanumeric() || "_-.:".contains(char);
     name.chars().all(is_valid)
 }
@@ -31,7 +31,7 @@ pub(super) fn authorize(parameters: &Parameters, action: Action, key: &Key) -> R
     })
 }
 
-pub(super) fn named(tenant: &str, group: &str, data_id: &str) -> Result<Key, Refusal> {
+pub(crate) fn named(tenant: &str, group: &str, data_id: &str) -> Result<Key, Refusal> {
     for (name, value) in [("dataId", data_id), ("group", group)] {
         if value.trim().is_empty() || !is_valid(value.trim()) {
             return Err(Refusal::illegal(format!("invalid {name} : {value}")));
@@ -41,7 +41,7 @@ pub(super) fn named(tenant: &str, group: &str, data_id: &str) -> Result<Key, Ref
 }
 
 /// The longest names that Nacos's database takes.
-pub(super) fn lengths(key: &Key) -> Result<(), Refusal> {
+pub(crate) fn lengths(key: &Key) -> Result<(), Refusal> {
     for (value, most) in [(key.data_id(), 255), (key.group(), 128)] {
         if value.chars().count() > most {
             return Err(Refusal::internal(format!(
@@ -52,7 +52,7 @@ pub(super) fn lengths(key: &Key) -> Result<(), Refusal> {
     Ok(())
 }
 
-pub(super) fn tenant(tenant: &str) -> Result<Arc<str>, Refusal> {
+pub(crate) fn tenant(tenant: &str) -> Result<Arc<str>, Refusal> {
     if !is_valid(tenant.trim()) {
         return Err(Refusal::illegal("invalid tenant"));
     }
@@ -75,7 +75,7 @@ pub(super) fn tag(parameters: &Parameters) -> Result<Option<String>, Refusal> {
     Ok(Some(tag.trim().into()))
 }
 
-pub(super) fn content(content: &str) -> Result<(), Refusal> {
+pub(crate) fn content(content: &str) -> Result<(), Refusal> {
     if content.trim().is_empty() {
         return Err(Refusal::illegal(format!("content is blank : {content}")));
     }

@@ -145,7 +145,8 @@ pub(super) async fn of_config(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let key = checks::key(&parameters, Action::Read)?;
-    let clients = app.shared.listeners.of(&key);
+    let mut clients = app.shared.listeners.of(&key);
+    clients.extend(app.connections.listeners_of(&key));
     app.json(&Status {
         collect_status: 200,
         lisenters_groupkey_status: clients.into_iter().collect(),
@@ -164,6 +165,7 @@ pub(super) async fn of_client(
     let known = app.shared.listeners.of_client(&ip);
     let known = known
         .into_iter()
+        .chain(app.connections.listened_by(&ip))
         .filter(|known| is_all || known.key.tenant() == tenant);
     let status = known.map(|known| (known.key.to_string(), known.md5));
     app.json(&Status {

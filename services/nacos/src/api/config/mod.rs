@@ -1,7 +1,7 @@
 //! The requests of Nacos's configuration service, below `/nacos/v1`.
 
 mod archive;
-mod checks;
+pub(crate) mod checks;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod history;

@@ -243,7 +243,7 @@ pub(super) async fn subscribers(
     }
 
     let fields = Fields(&parameters);
-    let all = app.naming.subscribers.of(&fields.service(Action::Read)?);
+    let all = app.subscribers_of(&fields.service(Action::Read)?);
     json(&Page {
         subscribers: &all[fields.page(all.len())?],
         count: all.len(),

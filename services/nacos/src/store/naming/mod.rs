@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod holds;
+pub(crate) mod hosts;
 pub(crate) mod names;
 pub(crate) mod service;
 #[cfg(test)]

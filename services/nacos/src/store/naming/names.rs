@@ -20,7 +20,7 @@ const MAX_SERVICE: usize = 512;
 const MAX_CLUSTER: usize = 64;
 const MAX_IP: usize = 128;
 /// Nacos 1 has no limit, and Dubbo's clients need some KiB.
-const MAX_METADATA: usize = 64 << 10;
+pub(crate) const MAX_METADATA: usize = 64 << 10;
 
 /// Why a request has no effect: what the client gets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,73 @@
+//! Brings the instances that a connection wants into the log (`store/naming/holds.rs`), and reports this server's run to the leader.
+
+use super::App;
+use super::connections::connection::Connection;
+use crate::error::Refusal;
+use crate::store::naming::holds::{Hold, Holder, Run};
+use crate::store::naming::service::ServiceKey;
+use crate::store::naming::state::{Answer, Change};
+
+/// The first byte of a message with a run. That of beats is 1 (`app/beats.rs`).
+const RUN: u8 = 2;
+/// Most proposals for one request. Each further one needs a concurrent deregistration on the same connection.
+const MAX_TRIES: usize = 16;
+
+impl App {
+    pub(crate) fn holder(&self, connection: u64) -> Holder {
+        let run = self.connections.run;
+        Holder { run, connection }
+    }
+
+    /// Proposes what a connection wants in a service now.
+    ///
+    /// # Errors
+    /// As [`propose`](Self::propose). `tasks/holds.rs` then tries again, for as long as the connection is open.
+    pub(crate) async fn hold(
+        &self,
+        connection: &Connection,
+        service: &ServiceKey,
+    ) -> Result<(), Refusal> {
+        let mut failure = Failure(Some((self, connection.number)));
+        for _ in 0..MAX_TRIES {
+            // Both under one lock, so that the highest number has the latest wish.
+            let hold = {
+                let mut wanted = connection.wanted();
+                wanted.sequence += 1;
+                Hold {
+                    holder: self.holder(connection.number),
+                    sequence: wanted.sequence,
+                    service: service.clone(),
+                    claims: wanted.services.get(service).cloned().unwrap_or_default(),
+                }
+            };
+            if self.propose(Change::Hold(hold)).await? != Answer::Overtaken {
+                failure.0 = None;
+                return Ok(());
+            }
+        }
+        Err(Refusal::down())
+    }
+
+    /// Renews the lease of this server's run (`tasks/runs.rs`). If the message is lost, the next one comes soon.
+    pub(crate) fn report_run(&self) {
+        let message = [&[RUN][..], &self.connections.run.to_le_bytes()].concat();
+        let _ = self.node.message_leader(&message);
+    }
+}
+
+/// Reports a proposal that has failed, or whose future was dropped.
+struct Failure<'a>(Option<(&'a App, u64)>);
+
+impl Drop for Failure<'_> {
+    fn drop(&mut self) {
+        if let Some((app, connection)) = self.0 {
+            app.connections.report_failure(connection);
+        }
+    }
+}
+
+/// The run in a message; none if it is of another kind.
+pub(crate) fn reported_run(message: &[u8]) -> Option<Run> {
+    let bytes = message.strip_prefix(&[RUN])?;
+    Some(Run::from_le_bytes(bytes.try_into().ok()?))
+}

@@ -1,0 +1,56 @@
+//! The sender of a request, and its rights. They are those of HTTP: each handler checks the key that it really uses.
+
+use super::answer::Failure;
+use super::envelope::Message;
+use crate::app::App;
+use crate::app::connections::connection::{Connection, Setup};
+use crate::app::token::{Invalid, verify};
+use crate::error::Refusal;
+use crate::http::user::User;
+use crate::store::access::permission::{Action, Resource};
+use crate::store::naming::clock::now_ms;
+
+#[derive(Debug)]
+pub(super) struct Call<'a> {
+    pub(super) app: &'a App,
+    pub(super) connection: &'a Connection,
+    pub(super) setup: &'a Setup,
+    /// Only if clients have to log in.
+    pub(super) user: Option<User>,
+}
+
+impl Call<'_> {
+    pub(super) fn authorize(
+        &self,
+        action: Action,
+        resource: impl FnOnce() -> Resource,
+    ) -> Result<(), Failure> {
+        match &self.user {
+            Some(user) if !user.access.may(&user.name, action, &resource()) => {
+                Err(Refusal::denied().into())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The user whose token a request has, if clients have to log in.
+pub(super) fn authenticate(app: &App, message: &Message) -> Result<Option<User>, Failure> {
+    if !app.options.auth {
+        return Ok(None);
+    }
+    let refused = |text| Failure::new(403, text);
+    let bearer = || message.header("Authorization")?.strip_prefix("Bearer ");
+    let token = message.header("accessToken").or_else(bearer);
+    let token = token.ok_or_else(|| refused("user not found!"))?;
+    let key = app.token_key().ok_or_else(|| refused("token invalid!"))?;
+    let name = verify(&key, token, now_ms() / 1_000).map_err(|invalid| match invalid {
+        Invalid::Expired => refused("token expired!"),
+        Invalid::Wrong => refused("token invalid!"),
+    })?;
+    let access = app.shared.state().access.clone();
+    match access.users.contains_key(&*name) {
+        true => Ok(Some(User { name, access })),
+        false => Err(refused("user not found!")),
+    }
+}

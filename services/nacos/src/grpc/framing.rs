@@ -1,0 +1,229 @@
+//! gRPC's messages on a stream of HTTP/2, and the memory that they take. A message follows a byte that says whether it is compressed,
+//! and four bytes of length.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, HeaderValue, Response, header};
+use h2::{RecvStream, SendStream};
+use prost::bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::app::body_budget::BodyBudget;
+
+/// The share of one connection in the memory for bodies.
+const CONNECTION_KIB: usize = 48 << 10;
+/// The most that waits in HTTP/2 for the socket, for each stream.
+pub(super) const SEND_BUFFER: usize = 32 << 10;
+
+/// The outcome of a call for gRPC itself. A request that Nacos's protocol refuses still has `OK`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Status(u16, pub(super) &'static str);
+
+impl Status {
+    pub(super) const OK: Self = Self(0, "");
+    pub(super) const RESET: Self = Self(1, "the stream was reset");
+    pub(super) const TIMEOUT: Self = Self(4, "the request was not sent in time");
+    pub(super) const SECOND_STREAM: Self = Self(6, "the connection has a stream already");
+    pub(super) const TOO_LONG: Self = Self(8, "the message is too long");
+    pub(super) const BUSY: Self = Self(8, "too many requests are in flight");
+    pub(super) const NO_METHOD: Self = Self(12, "unknown method");
+    pub(super) const COMPRESSED: Self = Self(12, "compressed messages are not supported");
+    pub(super) const INCOMPLETE: Self = Self(13, "the stream ends within a message");
+    pub(super) const NOT_ONE: Self = Self(13, "a call takes exactly one message");
+
+    pub(super) fn trailers(self) -> HeaderMap {
+        let mut trailers = HeaderMap::new();
+        trailers.insert("grpc-status", self.0.into());
+        if self != Self::OK {
+            trailers.insert("grpc-message", HeaderValue::from_static(self.1));
+        }
+        trailers
+    }
+}
+
+/// The head of every response.
+pub(super) fn head() -> Response<()> {
+    let mut head = Response::new(());
+    let grpc = const { HeaderValue::from_static("application/grpc") };
+    head.headers_mut().insert(header::CONTENT_TYPE, grpc);
+    head
+}
+
+/// The memory that a connection may take.
+#[derive(Clone, Debug)]
+pub(super) struct Budget {
+    own: Arc<Semaphore>,
+    shared: BodyBudget,
+}
+
+/// Memory that is taken until this is dropped.
+#[derive(Debug)]
+pub(super) struct Memory {
+    budget: Budget,
+    permits: Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
+}
+
+impl Budget {
+    pub(super) fn new(shared: BodyBudget) -> Self {
+        let own = Arc::new(Semaphore::new(CONNECTION_KIB));
+        Self { own, shared }
+    }
+
+    pub(super) fn take(&self, bytes: usize) -> Result<Memory, Status> {
+        let (budget, permits) = (self.clone(), None);
+        let mut memory = Memory { budget, permits };
+        memory.grow_to(bytes).map(|()| memory)
+    }
+}
+
+impl Memory {
+    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), Status> {
+        let has = self.permits.as_ref().map_or(0, |it| it.0.num_permits());
+        let needs = bytes.div_ceil(1 << 10);
+        if needs <= has {
+            return Ok(());
+        }
+        let more = u32::try_from(needs - has).map_err(|_| Status::BUSY)?;
+        let own = self.budget.own.clone().try_acquire_many_owned(more);
+        let own = own.map_err(|_| Status::BUSY)?;
+        let shared = (self.budget.shared.take_more(has, needs)).map_err(|_| Status::BUSY)?;
+        match &mut self.permits {
+            Some(permits) => {
+                permits.0.merge(own);
+                permits.1.merge(shared);
+            }
+            None => self.permits = Some((own, shared)),
+        }
+        Ok(())
+    }
+}
+
+/// Puts messages together from pieces of any size.
+#[derive(Debug)]
+pub(super) struct Decoder {
+    max_bytes: usize,
+    /// The five bytes and the message, as far as they have come.
+    buffer: Vec<u8>,
+}
+
+impl Decoder {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        let buffer = Vec::new();
+        Self { max_bytes, buffer }
+    }
+
+    /// Takes bytes from the front of `piece`, until it is empty or a message is complete.
+    pub(super) fn feed(&mut self, piece: &mut Bytes) -> Result<Option<Bytes>, Status> {
+        self.fill(5, piece);
+        let Some(&[is_compressed, a, b, c, d]) = self.buffer.first_chunk() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        if is_compressed != 0 {
+            return Err(Status::COMPRESSED);
+        }
+        if length > self.max_bytes {
+            return Err(Status::TOO_LONG);
+        }
+        self.fill(5 + length, piece);
+        let is_complete = self.buffer.len() == 5 + length;
+        Ok(is_complete.then(|| Bytes::from(std::mem::take(&mut self.buffer)).slice(5..)))
+    }
+
+    fn fill(&mut self, length: usize, piece: &mut Bytes) {
+        let missing = length.saturating_sub(self.buffer.len());
+        (self.buffer).extend_from_slice(&piece.split_to(missing.min(piece.len())));
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Reader {
+    body: RecvStream,
+    decoder: Decoder,
+    rest: Bytes,
+}
+
+impl Reader {
+    pub(super) fn new(body: RecvStream, max_bytes: usize) -> Self {
+        let (decoder, rest) = (Decoder::new(max_bytes), Bytes::new());
+        Self {
+            body,
+            decoder,
+            rest,
+        }
+    }
+
+    /// The next message; `None` at the end of the stream. `memory` grows as bytes come, not by the length that the client states.
+    pub(super) async fn next(
+        &mut self,
+        mut memory: Option<&mut Memory>,
+    ) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(message) = self.decoder.feed(&mut self.rest)? {
+                if self.rest.is_empty() {
+                    self.rest = Bytes::new(); // It would keep a buffer of the connection alive.
+                }
+                return Ok(Some(message));
+            }
+            self.rest = match self.body.data().await {
+                Some(piece) => piece.map_err(|_| Status::RESET)?,
+                None if self.decoder.buffer.is_empty() => return Ok(None),
+                None => return Err(Status::INCOMPLETE),
+            };
+            if let Some(memory) = &mut memory {
+                // The bytes, and what is decoded from them.
+                memory.grow_to(2 * (self.decoder.buffer.len() + self.rest.len()))?;
+            }
+            let released = self.body.flow_control().release_capacity(self.rest.len());
+            released.map_err(|_| Status::RESET)?;
+        }
+    }
+
+    /// Waits for the end of a stream that must have no further byte.
+    pub(super) async fn expect_end(&mut self) -> Result<(), Status> {
+        while self.rest.is_empty() {
+            match self.body.data().await {
+                Some(piece) => self.rest = piece.map_err(|_| Status::RESET)?,
+                None => return Ok(()),
+            }
+        }
+        Err(Status::NOT_ONE)
+    }
+}
+
+/// Sends a framed message as fast as the client reads it.
+pub(super) async fn send(stream: &mut SendStream<Bytes>, mut message: Bytes) -> Result<(), Status> {
+    let is_long = message.len() > SEND_BUFFER;
+    while !message.is_empty() {
+        stream.reserve_capacity(message.len().min(SEND_BUFFER));
+        while stream.capacity() == 0 {
+            let granted = poll_fn(|context| stream.poll_capacity(context)).await;
+            granted.and_then(Result::ok).ok_or(Status::RESET)?;
+        }
+        let mut piece = message.split_to(stream.capacity().min(message.len()));
+        if is_long {
+            // The last piece would keep the whole message alive after its memory is given back.
+            piece = Bytes::copy_from_slice(&piece);
+        }
+        stream.send_data(piece, false).map_err(|_| Status::RESET)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_connection_cannot_take_the_memory_of_all() {
+        let shared = BodyBudget::default();
+        let (greedy, other) = (Budget::new(shared.clone()), Budget::new(shared));
+        let mut taken = greedy.take(1).unwrap();
+        taken.grow_to(CONNECTION_KIB << 10).unwrap();
+        assert_eq!(greedy.take(1).unwrap_err(), Status::BUSY);
+        assert!(other.take(20 << 20).is_ok());
+        drop(taken);
+        assert!(greedy.take(CONNECTION_KIB << 10).is_ok());
+    }
+}

@@ -1,0 +1,111 @@
+//! What `fuzzing.rs` checks of gRPC: frames, envelopes, and the JSON of every type of message.
+
+use prost::bytes::Bytes;
+
+use super::answer::Object;
+use super::envelope::{Message, encode};
+use super::framing::Decoder;
+use super::requests::{Request, route};
+use super::{naming, stream, watch};
+use crate::store::machine::State;
+use crate::store::naming::holds::{Hold, Holder};
+use crate::store::naming::hosts::Query;
+use crate::store::naming::state::Change;
+
+/// The bytes of a stream give the same messages in one piece as byte by byte.
+pub(crate) fn frames(data: &[u8]) {
+    let decode = |piece_bytes: usize| {
+        let (mut decoder, mut messages) = (Decoder::new(4 << 10), Vec::new());
+        for piece in data.chunks(piece_bytes) {
+            let mut piece = Bytes::copy_from_slice(piece);
+            while !piece.is_empty() {
+                match decoder.feed(&mut piece) {
+                    Ok(message) => messages.extend(message),
+                    Err(status) => return (messages, Some(status)),
+                }
+            }
+        }
+        (messages, None)
+    };
+    let whole = decode(usize::MAX);
+    assert_eq!(whole, decode(1));
+    let messages = whole
+        .0
+        .into_iter()
+        .filter_map(|it| Message::decode(it).ok());
+    messages.for_each(|message| check(&message));
+}
+
+/// The type of a message, a space, and its JSON.
+pub(crate) fn message(text: &str) {
+    let message = Message::decode(framed(text).slice(5..));
+    message.iter().for_each(check);
+}
+
+pub(crate) fn framed(text: &str) -> Bytes {
+    let (kind, json) = text.split_once(' ').unwrap_or((text, ""));
+    encode(kind, json.into())
+}
+
+fn check(message: &Message) {
+    let _ = (
+        stream::read_setup(message, String::new()),
+        stream::acknowledged(message),
+    );
+    let Some((_, parse)) = route(&message.kind) else {
+        return;
+    };
+    let mut state = State::default();
+    match parse(message) {
+        Ok(Request::Naming(naming::Request::Hold(service, claims, _))) => {
+            let holder = Holder {
+                run: 1,
+                connection: 1,
+            };
+            let hold = Hold {
+                holder,
+                sequence: 1,
+                service: service.clone(),
+                claims: claims.clone(),
+            };
+            state.naming.apply(Change::Hold(hold), 0);
+            state.naming.check().expect("a consistent state");
+            let query = Query {
+                service: &service,
+                clusters: "",
+                healthy_only: false,
+            };
+            let list = json(&query.answer(&state.naming, &Default::default(), 1));
+            let enabled = claims.values().filter(|it| it.description.is_enabled);
+            assert_eq!(
+                list["hosts"].as_array().map(Vec::len),
+                Some(enabled.count())
+            );
+            state.naming.apply(Change::Release(vec![holder]), 0);
+            assert!(state.naming.ephemeral.is_empty());
+        }
+        Ok(Request::Naming(naming::Request::Subscribe((service, clusters)))) => {
+            let query = Query {
+                service: &service,
+                clusters: &clusters,
+                healthy_only: false,
+            };
+            assert_eq!(
+                json(&query.answer(&state.naming, &Default::default(), 1))["clusters"],
+                *clusters
+            );
+        }
+        Ok(Request::Watch(watch::Request::Watch { pattern, known, .. })) => {
+            known.iter().for_each(|name| _ = pattern.matches(name));
+        }
+        Ok(_) => {}
+        Err(failure) => {
+            let answer = json(&Object::failure(failure.code, &failure.message).finish());
+            assert_ne!(answer["errorCode"], 0);
+        }
+    }
+}
+
+fn json(text: &str) -> serde_json::Value {
+    serde_json::from_str(text).expect("an answer is JSON")
+}

@@ -1,0 +1,239 @@
+//! The one stream of a connection: the client sends its set-up and acknowledgements, and the server its pushes. The connection ends
+//! with it.
+
+use std::time::{Duration, Instant};
+
+use h2::SendStream;
+use prost::bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use tokio::time::{sleep, timeout, timeout_at};
+
+use super::answer::{ERROR_RESPONSE, Object, abilities};
+use super::envelope::{Message, encode};
+use super::fields::{Texts, given};
+use super::framing::{self, Budget, Reader, SEND_BUFFER, Status};
+use super::pushes;
+use crate::app::App;
+use crate::app::connections::connection::{Connection, Setup};
+use crate::store::config::listeners::Client;
+use crate::store::naming::clock::now_ms;
+
+/// The longest set-up or acknowledgement.
+pub(super) const MAX_MESSAGE: usize = 32 << 10;
+/// How long a client may leave a message unread, or take to send a request.
+pub(super) const TRANSFER_LIMIT: Duration = Duration::from_secs(30);
+/// A client that was silent for this time is asked whether it is there, as in Nacos.
+const SILENCE: Duration = Duration::from_secs(20);
+/// It has this time to answer.
+const DETECTION_LIMIT: Duration = Duration::from_secs(5);
+/// A long push for which there is no memory waits for this time.
+const MEMORY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why a stream ends: the fault of the client, or `None` if it has left.
+pub(super) type End = Option<&'static str>;
+
+/// Serves the stream until it ends.
+pub(super) async fn serve(
+    app: &App,
+    connection: &Connection,
+    budget: &Budget,
+    mut reader: Reader,
+    mut stream: SendStream<Bytes>,
+) -> End {
+    let served = async {
+        let (setup, negotiates) =
+            read_setup(&next(&mut reader).await?, connection.peer.ip().to_string())?;
+        let setup = connection.set_up(setup);
+        connection.hear();
+        if negotiates {
+            let ack = Object::push(0, "internal").with("abilityTable", abilities());
+            send(&mut stream, encode("SetupAckRequest", ack.finish())).await?;
+        }
+        tokio::select! {
+            ended = receive(connection, &mut reader) => ended,
+            ended = push(app, connection, &setup.client, budget, &mut stream) => ended,
+        }
+    };
+    served.await.err().flatten()
+}
+
+async fn next(reader: &mut Reader) -> Result<Message, End> {
+    match reader.next(None).await {
+        Ok(Some(bytes)) => {
+            Message::decode(bytes).map_err(|_| Some("it has sent what is no message"))
+        }
+        Ok(None) | Err(Status::RESET) => Err(None),
+        Err(status) => Err(Some(status.1)),
+    }
+}
+
+/// Also returns whether the client waits for the server's abilities.
+pub(super) fn read_setup(message: &Message, peer_ip: String) -> Result<(Setup, bool), End> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Fields {
+        client_version: Option<String>,
+        labels: Option<Texts>,
+        ability_table: Option<IgnoredAny>,
+    }
+
+    let fields =
+        (message.json::<Fields>().ok()).filter(|_| message.kind == "ConnectionSetupRequest");
+    let fields = fields.ok_or(Some("its stream does not begin with a set-up"))?;
+    let labels = fields.labels.unwrap_or_default().0;
+    let stated_ip = Some(&message.client_ip).filter(|ip| (1..=64).contains(&ip.len()));
+    let client = Client {
+        ip: stated_ip.cloned().unwrap_or(peer_ip),
+        tag: labels
+            .get("Vipserver-Tag")
+            .filter(|tag| !tag.is_empty())
+            .cloned(),
+    };
+    let version = given(&fields.client_version).unwrap_or_default().into();
+    Ok((
+        Setup {
+            client,
+            version,
+            labels,
+        },
+        fields.ability_table.is_some(),
+    ))
+}
+
+/// The id of the push that a message acknowledges.
+pub(super) fn acknowledged(message: &Message) -> Option<u64> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Fields {
+        request_id: String,
+    }
+
+    let fields = (message.json::<Fields>().ok()).filter(|_| message.kind != ERROR_RESPONSE);
+    fields?.request_id.parse().ok()
+}
+
+async fn receive(connection: &Connection, reader: &mut Reader) -> Result<(), End> {
+    loop {
+        let message = next(reader).await?;
+        connection.hear();
+        if let Some(id) = acknowledged(&message) {
+            connection.interests().acknowledge(id);
+        }
+        tokio::task::consume_budget().await;
+    }
+}
+
+/// Sends the pushes that are due, one at a time, and looks after a silent client.
+async fn push(
+    app: &App,
+    connection: &Connection,
+    client: &Client,
+    budget: &Budget,
+    stream: &mut SendStream<Bytes>,
+) -> Result<(), End> {
+    let mut detection = Detection::default();
+    loop {
+        let now = Instant::now();
+        if detection.is_due(connection.heard(), now)? {
+            let question = Object::push(connection.interests().next_id(), "internal");
+            send(stream, encode("ClientDetectionRequest", question.finish())).await?;
+        }
+        let (due, next_time) = {
+            let (mut interests, state) = (connection.interests(), app.shared.state());
+            let due = interests.take_push(client, &state, (now, now_ms()))?;
+            (
+                due.map(|due| (due, state.naming.clone())),
+                interests.next_time(),
+            )
+        };
+        let Some(((id, push), state)) = due else {
+            let check = detection.next_time(connection.heard());
+            let until = next_time.map_or(check, |time| time.min(check));
+            let _ = timeout_at(until.into(), connection.wake.notified()).await;
+            continue;
+        };
+        // Boxed, so that an idle connection does not keep room for it.
+        Box::pin(async {
+            loop {
+                let message = pushes::message(id, &push, &state);
+                let counted = if message.len() > SEND_BUFFER {
+                    message.len()
+                } else {
+                    0
+                };
+                if let Ok(_memory) = budget.take(counted) {
+                    return send(stream, message).await;
+                }
+                drop(message);
+                if now.elapsed() > TRANSFER_LIMIT {
+                    return Err(Some("there is no memory for a push to it"));
+                }
+                sleep(MEMORY_PAUSE).await;
+            }
+        })
+        .await?;
+        tokio::task::consume_budget().await;
+    }
+}
+
+async fn send(stream: &mut SendStream<Bytes>, message: Bytes) -> Result<(), End> {
+    match timeout(TRANSFER_LIMIT, framing::send(stream, message)).await {
+        Ok(sent) => sent.map_err(|_| None),
+        Err(_) => Err(Some("it does not read")),
+    }
+}
+
+/// Finds clients that are frozen, or gone without a word.
+#[derive(Debug, Default)]
+struct Detection {
+    asked: Option<Instant>,
+}
+
+impl Detection {
+    /// Whether the client has to be asked now. Its time runs from the question, so a server that was stalled loses no client.
+    fn is_due(&mut self, heard: Instant, now: Instant) -> Result<bool, &'static str> {
+        if now < heard + SILENCE {
+            self.asked = None;
+            return Ok(false);
+        }
+        match self.asked {
+            Some(asked) if heard + SILENCE <= asked && asked + DETECTION_LIMIT <= now => {
+                Err("it does not answer")
+            }
+            Some(asked) if heard + SILENCE <= asked => Ok(false),
+            _ => {
+                self.asked = Some(now);
+                Ok(true)
+            }
+        }
+    }
+
+    fn next_time(&self, heard: Instant) -> Instant {
+        self.asked
+            .map_or(heard + SILENCE, |asked| asked + DETECTION_LIMIT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_client_is_asked_and_then_given_up() {
+        let (mut detection, begin) = (Detection::default(), Instant::now());
+        let at = |second| begin + Duration::from_secs(second);
+        for (heard, now, expected) in [
+            (0, 19, Ok(false)),
+            (0, 20, Ok(true)),
+            (21, 25, Ok(false)),
+            // The server was stalled.
+            (21, 100, Ok(true)),
+            (101, 200, Ok(true)),
+            (101, 204, Ok(false)),
+            (101, 205, Err("it does not answer")),
+        ] {
+            assert_eq!(detection.is_due(at(heard), at(now)), expected, "{now}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! A TCP connection of a gRPC client: HTTP/2 without an upgrade, its two methods, and its limits.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use common::clients;
+use h2::RecvStream;
+use h2::server::{Builder, SendResponse};
+use prost::bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::framing::{self, Budget, Memory, Reader, SEND_BUFFER, Status};
+use super::requests;
+use super::stream::{self, End, TRANSFER_LIMIT};
+use crate::app::App;
+use crate::app::connections::connection::{Connection, Ending};
+
+/// The longest request, as in Nacos.
+const MAX_MESSAGE: usize = 10 << 20;
+/// Most calls in flight on a connection. Clients hold further ones back.
+const MAX_STREAMS: u32 = 256;
+/// The memory that a call counts as, with a short request and a short answer.
+const CALL_BYTES: usize = 2 << 10;
+/// A connection has this time to send its set-up.
+const SETUP_LIMIT: Duration = Duration::from_secs(20);
+
+/// Serves a client until its connection ends.
+pub(crate) async fn serve(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    peer: SocketAddr,
+    app: Arc<App>,
+) {
+    app.shared.feed.open();
+    let connection = app.connections.open(peer);
+    let unset = async {
+        sleep(SETUP_LIMIT).await;
+        if connection.setup().is_some() {
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        // A stream that ends alone would leave some clients without their instances: they only notice a closed socket.
+        () = connection.until_ended() => {}
+        () = unset => clients::cut_off(peer, "it has sent no set-up in time"),
+        served = accept(socket, &app, &connection) => match served {
+            Ok(()) => {}
+            Err(error) => match error.get_io() {
+                Some(error) => clients::failed(peer, error),
+                None if error.is_remote() => {}
+                None => clients::cut_off_with(peer, "it has broken the rules of HTTP/2", error),
+            },
+        },
+    }
+    app.connections.remove(&connection);
+}
+
+async fn accept(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    app: &Arc<App>,
+    connection: &Arc<Connection>,
+) -> Result<(), h2::Error> {
+    let handshake = Builder::new()
+        .max_concurrent_streams(MAX_STREAMS)
+        // After a stall, all calls that have timed out arrive together with their resets.
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        .max_header_list_size(16 << 10)
+        .initial_window_size(256 << 10)
+        .initial_connection_window_size(256 << 10)
+        .max_send_buffer_size(SEND_BUFFER)
+        .handshake::<_, Bytes>(socket);
+    let mut http = Box::pin(handshake).await?;
+    let budget = Budget::new(app.bodies.clone());
+    // They end with the connection.
+    let (mut tasks, mut has_stream) = (JoinSet::new(), false);
+    loop {
+        let (request, mut respond) = tokio::select! {
+            biased;
+            Some(_) = tasks.join_next() => continue,
+            accepted = http.accept() => match accepted {
+                Some(accepted) => accepted?,
+                None => return Ok(()),
+            },
+        };
+        let (head, body) = request.into_parts();
+        let (app, connection, budget) = (app.clone(), connection.clone(), budget.clone());
+        match head.uri.path() {
+            // A call that its client has reset no longer counts for HTTP/2, but may still wait for the log.
+            "/Request/request" if tasks.len() >= 2 * MAX_STREAMS as usize => {
+                refuse(respond, Status::BUSY)
+            }
+            "/Request/request" => match budget.take(CALL_BYTES) {
+                Ok(memory) => drop(tasks.spawn(async move {
+                    if let Some(fault) = call(&app, &connection, memory, body, respond).await {
+                        end(&connection, Some(fault));
+                    }
+                })),
+                Err(status) => refuse(respond, status),
+            },
+            "/BiRequestStream/requestBiStream" if has_stream => {
+                refuse(respond, Status::SECOND_STREAM)
+            }
+            "/BiRequestStream/requestBiStream" => {
+                has_stream = true;
+                let sender = respond.send_response(framing::head(), false)?;
+                let reader = Reader::new(body, stream::MAX_MESSAGE);
+                tasks.spawn(async move {
+                    let fault = stream::serve(&app, &connection, &budget, reader, sender).await;
+                    end(&connection, fault);
+                });
+            }
+            _ => refuse(respond, Status::NO_METHOD),
+        }
+    }
+}
+
+fn end(connection: &Connection, fault: End) {
+    if let Some(fault) = fault {
+        clients::cut_off(connection.peer, fault);
+    }
+    connection.end(Ending::Gone);
+}
+
+fn refuse(mut respond: SendResponse<Bytes>, status: Status) {
+    let mut head = framing::head();
+    head.headers_mut().extend(status.trailers());
+    let _ = respond.send_response(head, true); // It may be reset already.
+}
+
+/// Answers one request. Returns the client's fault if the connection has to end.
+async fn call(
+    app: &App,
+    connection: &Connection,
+    mut memory: Memory,
+    body: RecvStream,
+    mut respond: SendResponse<Bytes>,
+) -> End {
+    let mut reader = Reader::new(body, MAX_MESSAGE);
+    let read = async {
+        let request = reader
+            .next(Some(&mut memory))
+            .await?
+            .ok_or(Status::NOT_ONE)?;
+        reader.expect_end().await.map(|()| request)
+    };
+    let request = timeout(TRANSFER_LIMIT, read)
+        .await
+        .unwrap_or(Err(Status::TIMEOUT));
+    let answer = async {
+        let request = request?;
+        connection.hear();
+        let answer = requests::answer(app, connection, request).await;
+        memory.grow_to(answer.len()).map(|()| answer)
+    };
+    let answer = match answer.await {
+        Ok(answer) => answer,
+        Err(status) => {
+            refuse(respond, status);
+            return None;
+        }
+    };
+    let mut sender = respond.send_response(framing::head(), false).ok()?;
+    match timeout(TRANSFER_LIMIT, framing::send(&mut sender, answer)).await {
+        Ok(sent) => drop(sent.map(|()| sender.send_trailers(Status::OK.trailers()))),
+        Err(_) => return Some("it does not read"),
+    }
+    None
+}

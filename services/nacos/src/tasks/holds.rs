@@ -1,0 +1,271 @@
+//! Compares what this server's connections want with what the state says they hold, and proposes the difference until there is none.
+//! That releases closed connections, and repairs a proposal that has failed or came late, and a run that has expired wrongly.
+//!
+//! A connection that the server has ended, or that has closed while the server was stalled or cut off, is released only after
+//! [`GRACE`]: its client is probably on its way to another server.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use imbl::ordmap::DiffItem;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::runs::GRACE;
+use crate::app::App;
+use crate::app::connections::Notice;
+use crate::app::connections::connection::{Connection, Ending};
+use crate::store::naming::holds::{Connections, Held};
+use crate::store::naming::service::ServiceKey;
+use crate::store::naming::state::Change;
+
+/// The run is reported, and the holds are compared, so often.
+const PERIOD: Duration = Duration::from_millis(500);
+/// Clients may give up a server that has not run, or had no leader, for this time.
+const STALL: Duration = Duration::from_secs(3);
+/// After this time without a leader, connections with instances are closed, so that they move before the run expires.
+const MAX_ALONE: Duration = Duration::from_secs(10);
+/// Most connections in one release, and most repairs in flight.
+const MAX_BATCH: usize = 4096;
+
+/// Decides which connections have to be compared.
+#[derive(Debug)]
+struct Suspects {
+    /// The holds of this run at the last look.
+    known: Connections,
+    numbers: HashSet<u64>,
+    /// Closed connections, and when they are released.
+    graces: HashMap<u64, Instant>,
+    looked: Instant,
+    had_leader: Instant,
+    /// Connections that close before this time get a grace.
+    unsettled_until: Instant,
+}
+
+impl Suspects {
+    fn new(now: Instant) -> Self {
+        Self {
+            known: Connections::default(),
+            numbers: HashSet::new(),
+            graces: HashMap::new(),
+            looked: now,
+            had_leader: now,
+            unsettled_until: now,
+        }
+    }
+
+    /// Adds the connections with a notice, with changed holds, or whose grace is over.
+    fn look(
+        &mut self,
+        held: Connections,
+        notices: &[(u64, Notice)],
+        has_leader: bool,
+        now: Instant,
+    ) {
+        if self.looked.min(self.had_leader) + STALL < now {
+            self.unsettled_until = now + STALL;
+            // Without a majority nobody can register again, so nothing expires.
+            self.graces.retain(|number, _| held.contains_key(number));
+            self.graces.values_mut().for_each(|end| *end = now + GRACE);
+        }
+        self.looked = now;
+        if has_leader {
+            self.had_leader = now;
+        }
+        for &(number, notice) in notices {
+            self.numbers.insert(number);
+            if let Notice::Ended(ending) = notice
+                && (ending == Ending::SentAway || now < self.unsettled_until)
+            {
+                self.graces.insert(number, now + GRACE);
+            }
+        }
+        let changed = self.known.diff(&held).map(|item| match item {
+            DiffItem::Add(number, _) | DiffItem::Remove(number, _) => *number,
+            DiffItem::Update { new, .. } => *new.0,
+        });
+        self.numbers.extend(changed);
+        self.known = held;
+        let over = self.graces.extract_if(|_, end| *end <= now);
+        self.numbers.extend(over.map(|(number, _)| number));
+    }
+
+    fn take(&mut self) -> Vec<u64> {
+        let numbers = std::mem::take(&mut self.numbers).into_iter();
+        numbers.filter(|it| !self.graces.contains_key(it)).collect()
+    }
+}
+
+/// Runs as long as the server.
+pub(crate) async fn keep(app: Arc<App>) {
+    let (connections, watch) = (&app.connections, app.node.watch());
+    let mut suspects = Suspects::new(Instant::now());
+    let mut reported = suspects.looked;
+    let (mut repairs, mut in_repair) = (JoinSet::new(), HashSet::new());
+    let is_heard = Arc::new(AtomicBool::new(true));
+    tokio::spawn(probe(app.clone(), is_heard.clone()));
+    loop {
+        let _ = timeout(PERIOD, connections.holder_ended.notified()).await;
+        let now = Instant::now();
+        let has_leader = watch.state().leader.is_some() && is_heard.load(Ordering::Relaxed);
+        let held = app
+            .shared
+            .state()
+            .naming
+            .holds
+            .runs
+            .get(&connections.run)
+            .cloned();
+        suspects.look(
+            held.unwrap_or_default(),
+            &connections.take_notices(),
+            has_leader,
+            now,
+        );
+        if !suspects.known.is_empty() && reported + PERIOD / 2 <= now {
+            app.report_run();
+            reported = now;
+        }
+        if !has_leader {
+            if suspects.had_leader + MAX_ALONE < now {
+                send_holders_away(&app, now);
+            }
+            continue;
+        }
+        while let Some(repaired) = repairs.try_join_next() {
+            repaired
+                .iter()
+                .for_each(|number| _ = in_repair.remove(number));
+        }
+        let mut closed = Vec::new();
+        for number in suspects.take() {
+            let held = suspects.known.get(&number);
+            let Some(connection) = connections.get(number) else {
+                // If it has closed just now, its notice may ask for a grace.
+                match connections.has_just_ended(number) {
+                    true => _ = suspects.numbers.insert(number),
+                    false => closed.extend(held.map(|_| number)),
+                }
+                continue;
+            };
+            let services = differences(&connection, held);
+            if services.is_empty() {
+                continue;
+            }
+            if in_repair.len() < MAX_BATCH && in_repair.insert(number) {
+                repairs.spawn(repair(app.clone(), connection, services));
+            } else {
+                suspects.numbers.insert(number);
+            }
+        }
+        for batch in closed.chunks(MAX_BATCH) {
+            tokio::spawn(release(app.clone(), batch.to_vec()));
+        }
+    }
+}
+
+/// Finds out whether the leader hears this server, while that has holds. A server may know a leader that gets none of its reports.
+async fn probe(app: Arc<App>, is_heard: Arc<AtomicBool>) {
+    loop {
+        sleep(PERIOD).await;
+        let has_holds = (app.shared.state().naming.holds.runs).contains_key(&app.connections.run);
+        let is_well = !has_holds || matches!(timeout(STALL, app.read_barrier()).await, Ok(Ok(())));
+        is_heard.store(is_well, Ordering::Relaxed);
+    }
+}
+
+fn send_holders_away(app: &App, now: Instant) {
+    for connection in app.connections.all() {
+        if connection.opened + MAX_ALONE < now && !connection.wanted().services.is_empty() {
+            common::clients::cut_off(
+                connection.peer,
+                "it has instances, and this server has no leader",
+            );
+            connection.end(Ending::SentAway);
+        }
+    }
+}
+
+/// The services in which a connection holds other instances than it wants.
+fn differences(connection: &Connection, held: Option<&Held>) -> Vec<ServiceKey> {
+    let held = held.cloned().unwrap_or_default().services;
+    let wanted = &connection.wanted().services;
+    let wrong =
+        (wanted.iter()).filter(|(key, claims)| held.get(*key).map(|it| &it.1) != Some(claims));
+    let surplus = held.keys().filter(|key| !wanted.contains_key(key));
+    wrong.map(|(key, _)| key).chain(surplus).cloned().collect()
+}
+
+async fn repair(app: Arc<App>, connection: Arc<Connection>, services: Vec<ServiceKey>) -> u64 {
+    for service in services {
+        if app.hold(&connection, &service).await.is_err() {
+            break; // It has left a notice.
+        }
+    }
+    connection.number
+}
+
+async fn release(app: Arc<App>, numbers: Vec<u64>) {
+    let holders = numbers.iter().map(|number| app.holder(*number)).collect();
+    if app.propose(Change::Release(holders)).await.is_err() {
+        (numbers.into_iter()).for_each(|number| app.connections.report_failure(number));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A server whose connection 1 holds something.
+    struct Server(Suspects, u64, Instant);
+
+    impl Server {
+        fn new() -> Self {
+            let now = Instant::now();
+            let mut server = Self(Suspects::new(now), 0, now);
+            assert_eq!(server.second(None, true), [1], "its holds have changed");
+            server
+        }
+
+        /// Lets a second pass, and returns the connections to compare.
+        fn second(&mut self, ending: Option<Ending>, has_leader: bool) -> Vec<u64> {
+            self.1 += 1;
+            let notices = ending.map(|ending| (1, Notice::Ended(ending)));
+            let (held, now) = (
+                Connections::unit(1, Held::default()),
+                self.2 + Duration::from_secs(self.1),
+            );
+            self.0.look(held, notices.as_slice(), has_leader, now);
+            self.0.take()
+        }
+
+        fn seconds_until_release(&mut self) -> Option<u64> {
+            (1..100).find(|_| self.second(None, true) == [1])
+        }
+    }
+
+    #[test]
+    fn an_idle_connection_is_not_compared_and_a_closed_one_at_once() {
+        let mut server = Server::new();
+        assert_eq!(server.seconds_until_release(), None);
+        assert_eq!(server.second(Some(Ending::Gone), true), [1]);
+    }
+
+    #[test]
+    fn a_client_that_has_left_a_stalled_server_has_time_to_register_elsewhere() {
+        let mut server = Server::new();
+        server.1 += 10;
+        assert!(server.second(Some(Ending::Gone), true).is_empty());
+        assert_eq!(server.seconds_until_release(), Some(GRACE.as_secs()));
+    }
+
+    #[test]
+    fn a_grace_begins_again_when_the_server_has_a_leader_again() {
+        let mut server = Server::new();
+        assert!(server.second(Some(Ending::SentAway), true).is_empty());
+        assert!((0..100).all(|_| server.second(None, false).is_empty()));
+        assert_eq!(server.seconds_until_release(), Some(GRACE.as_secs() + 1));
+    }
+}
