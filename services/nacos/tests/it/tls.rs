@@ -8,6 +8,7 @@ use rcgen::DnType;
 use rustix::process::Signal;
 use test_support::authority::Authority;
 
+use crate::grpc_client::{CALL, frame};
 use crate::servers::Servers;
 
 /// Writes `ca.pem`, and a certificate for `localhost` with its key to `NAME.pem` and `NAME.key`.
@@ -69,6 +70,22 @@ fn clients_use_https_and_certificates_change_while_the_server_runs() {
         Some("1")
     );
     assert_eq!(files.curl(&format!("http://{address}"), &[]), None);
+
+    // The port for gRPC has the same certificate, and agrees on HTTP/2.
+    let check = b"\x12\x14\x1a\x12ServerCheckRequest";
+    fs::write(files.path("check"), frame(check)).expect("a writable directory");
+    let (request, answer) = (format!("@{}", path("check")), path("answer"));
+    let call = ["--http2", "--data-binary", &request, "--output", &answer];
+    let grpc = format!("localhost:{}{CALL}", servers.port(0) + 1_000);
+    assert_eq!(
+        files.curl(&format!("http://{grpc}"), &["--http2-prior-knowledge"]),
+        None
+    );
+    files
+        .curl(&format!("https://{grpc}"), &call)
+        .expect("an answer");
+    let answer = fs::read(answer).expect("the answer");
+    assert!(String::from_utf8_lossy(&answer).contains("ServerCheckResponse"));
 
     // Files that cannot be used change nothing.
     fs::write(files.path("server.pem"), "nothing").expect("a writable directory");

@@ -57,7 +57,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 
 impl App {
     /// Servers of the earlier version store TOML as text. So does this one, while the cluster has one of them.
-    async fn storable(&self, kind: Kind) -> Kind {
+    pub(crate) async fn storable(&self, kind: Kind) -> Kind {
         match kind == Kind::Toml && self.until_version(Version::GRPC).await.is_err() {
             true => Kind::Text,
             false => kind,

@@ -70,9 +70,11 @@ impl Pattern {
 
     /// Up to `most` names that it matches.
     pub(crate) fn search(&self, state: &State, most: usize) -> Vec<Name> {
+        let [namespace, ..] = self.parts();
         let all: Box<dyn Iterator<Item = Name>> = match self.module {
             Module::Config => {
-                Box::new((state.config.configs()).map(|(key, _)| Name::Config(key.clone())))
+                let keys = (state.config.index()).starting_at(Key::new(namespace, "", ""));
+                Box::new(keys.cloned().map(Name::Config))
             }
             Module::Naming => Box::new(state.naming.services.keys().cloned().map(Name::Service)),
         };
