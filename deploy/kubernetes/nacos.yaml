@@ -50,6 +50,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
           ports:
             - {name: clients, containerPort: 8848}
+            - {name: grpc, containerPort: 9848}
             - {name: raft, containerPort: 7848}
             - {name: metrics, containerPort: 9101}
           readinessProbe:
@@ -86,6 +87,8 @@ spec:
   selector: {app.kubernetes.io/name: nacos}
   ports:
     - {name: clients, port: 8848, targetPort: clients}
+    # Not HTTP/2 for a mesh: the requests of a client belong to one TCP connection.
+    - {name: tcp-grpc, port: 9848, targetPort: grpc}
 ---
 # The names by which the pods find each other, which they must do to become ready.
 apiVersion: v1
@@ -116,7 +119,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: nacos}
       ports: [{port: 7848}]
     # Clients and metrics, from anywhere.
-    - ports: [{port: 8848}, {port: 9101}]
+    - ports: [{port: 8848}, {port: 9848}, {port: 9101}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
