@@ -1,5 +1,7 @@
 // Requests to the server, and data that stays current while it is shown.
 
+import { ofServer, t } from "./language.js";
+
 const BASE = new URL("v1/", document.baseURI);
 const REFRESH_MS = 2000;
 const TOKEN = "nacos.accessToken";
@@ -24,29 +26,33 @@ export const token = {
   },
 };
 
-/** Sends a request and returns the text of its answer. */
-export async function send(method, path, parameters = {}, signal) {
+/** Sends a request and returns the text of its answer. `more` may have `headers`, a `body`, and `save`, which takes the answer as a file. */
+export async function send(method, path, parameters = {}, signal, more = {}) {
   const given = Object.entries(parameters).filter(([, value]) => value != null);
   const form = new URLSearchParams(given);
   const url = new URL(path, BASE);
-  const inBody = method === "POST" || method === "PUT";
+  const inBody = !more.body && (method === "POST" || method === "PUT");
   if (!inBody) url.search = form;
-  const headers = token.get() ? { Authorization: `Bearer ${token.get()}` } : {};
+  // With this header, the user's permissions also count for requests that clients may send without a login.
+  const headers = { "Request-Source": "console", ...more.headers };
+  if (token.get()) headers.Authorization = `Bearer ${token.get()}`;
   let answer, text;
   try {
-    answer = await fetch(url, { method, headers, body: inBody ? form : undefined, signal, cache: "no-store" });
-    text = await answer.text();
+    answer = await fetch(url, { method, headers, body: inBody ? form : more.body, signal, cache: "no-store" });
+    const isFile = more.save && answer.ok;
+    if (isFile) more.save(await answer.blob());
+    text = isFile ? "" : await answer.text();
   } catch (error) {
     if (signal?.aborted) throw error;
     connection.isLost = true;
-    throw new Failure(0, "The server does not answer.");
+    throw new Failure(0, t`The server does not answer.`);
   }
   connection.isLost = false;
   connection.lastAnswer = Date.now();
   if (answer.ok) return text;
   const reason = readable(answer.status, text);
   if (answer.status === 403 && /^(user not found|token (expired|invalid))!/.test(reason)) connection.needsLogin = true;
-  throw new Failure(answer.status, reason);
+  throw new Failure(answer.status, ofServer(reason));
 }
 
 /** Nacos's texts without their frame, or the message of an answer in JSON. */
@@ -60,7 +66,7 @@ function readable(status, text) {
   } catch {
     // It is plain text.
   }
-  return plain || `The server answers with status ${status}.`;
+  return plain || t`The server answers with status ${status}.`;
 }
 
 /** The value in JSON that a request returns; `null` if the answer is empty. */

@@ -1,9 +1,10 @@
 // The servers of the cluster.
 
 import { h } from "./dom.js";
+import { t } from "./language.js";
 import { bytes, duration, facts, failure, number, pending } from "./parts.js";
 
-const ROLES = { leader: "Leader", follower: "Follower", candidate: "Candidate", learner: "Learner" };
+const ROLES = { leader: t`Leader`, follower: t`Follower`, candidate: t`Candidate`, learner: t`Learner` };
 
 /** What a cluster can do now: it needs a leader for changes, and all servers to survive as many failures as it should. */
 export function summary(source) {
@@ -12,7 +13,7 @@ export function summary(source) {
   const leader = servers.find((server) => server.role === "leader");
   const isOut = source.data?.notMember;
   const state = !source.data ? "none" : isOut || !leader ? "bad" : up < servers.length ? "some" : "good";
-  const text = !source.data ? "Connecting" : isOut ? "Not a member" : !leader ? "No leader" : `${up} of ${servers.length} up`;
+  const text = !source.data ? t`Connecting` : isOut ? t`Not a member` : !leader ? t`No leader` : t`${up} of ${servers.length} up`;
   return { servers, up, leader, state, text };
 }
 
@@ -38,9 +39,9 @@ export function cluster(source) {
   const lost = servers.length - up;
   const needed = Math.floor(servers.filter((server) => server.votes).length / 2) + 1;
   const verdict = {
-    good: "All servers are up.",
-    some: `${lost === 1 ? "One server is" : `${lost} servers are`} down. Changes are still possible while ${needed} are up.`,
-    bad: "There is no leader: nothing can be changed now. Reads are answered from each server's own state.",
+    good: t`All servers are up.`,
+    some: lost === 1 ? t`One server is down. Changes are still possible while ${needed} are up.` : t`${lost} servers are down. Changes are still possible while ${needed} are up.`,
+    bad: t`There is no leader: nothing can be changed now. Reads are answered from each server's own state.`,
   };
   return h(
     "main",
@@ -50,10 +51,10 @@ export function cluster(source) {
           failure(source.failure),
           h("p", { class: `verdict ${state}`, role: "status" }, source.data.notMember ?? verdict[state]),
           facts([
-            ["Leader", leader?.address ?? "none"],
-            ["Term", number(Math.max(...servers.map((server) => server.term ?? 0)))],
-            ["Log entries", number(last)],
-            ["Changes per second", rate()],
+            [t`Leader`, leader?.address ?? t`none`],
+            [t`Term`, number(Math.max(...servers.map((server) => server.term ?? 0)))],
+            [t`Log entries`, number(last)],
+            [t`Changes per second`, rate()],
           ]),
           h(
             "div",
@@ -61,7 +62,7 @@ export function cluster(source) {
             h(
               "div",
               { class: "head" },
-              ["Server", "Role", "For", "Term", "Applied", "Behind", "Snapshot"].map((name) => h("span", null, name)),
+              [t`Server`, t`Role`, t`For`, t`Term`, t`Applied`, t`Behind`, t`Snapshot`].map((name) => h("span", null, name)),
             ),
             servers.map((server) => line(server, last)),
           ),
@@ -90,14 +91,14 @@ function line(server, last) {
     "span",
     { class: "name mono" },
     address,
-    isAsked && h("span", { class: "chip", title: "The server that has sent this page" }, "this one"),
+    isAsked && h("span", { class: "chip", title: t`The server that has sent this page` }, t`this one`),
   );
   if (!role) {
     return h(
       "div",
       { class: "row", key: id },
       name,
-      h("span", { class: "state bad" }, "Down"),
+      h("span", { class: "state bad" }, t`Down`),
       h("span", { class: "quiet wide" }, problem),
     );
   }
@@ -107,14 +108,14 @@ function line(server, last) {
     { class: "row", key: id },
     name,
     h("span", { class: `state ${role === "candidate" ? "some" : "good"} ${role}` }, ROLES[role] ?? role),
-    cell("For", duration(server.stateForMs)),
-    cell("Term", number(server.term)),
-    cell("Applied", number(server.applied)),
-    cell("Behind", behind === 0 ? h("span", { class: "quiet" }, "0") : h("b", { class: "some" }, number(behind))),
+    cell(t`For`, duration(server.stateForMs)),
+    cell(t`Term`, number(server.term)),
+    cell(t`Applied`, number(server.applied)),
+    cell(t`Behind`, behind === 0 ? h("span", { class: "quiet" }, "0") : h("b", { class: "some" }, number(behind))),
     cell(
-      "Snapshot",
+      t`Snapshot`,
       server.snapshotIndex == null
-        ? h("span", { class: "quiet" }, "none")
+        ? h("span", { class: "quiet" }, t`none`)
         : `${number(server.snapshotIndex)} (${bytes(server.snapshotBytes)})`,
     ),
     problem && h("p", { class: "failure" }, problem),

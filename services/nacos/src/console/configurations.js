@@ -1,37 +1,48 @@
 // Configurations: the list, and one with its editor and its history.
 
 import { live, read, send } from "./api.js";
+import { listeners } from "./audience.js";
+import { beta, betaOf } from "./beta.js";
 import { change, problem } from "./changes.js";
 import { h } from "./dom.js";
 import { editor, hasDraft } from "./editor.js";
 import { versions } from "./history.js";
+import { t } from "./language.js";
 import { address, adjust, ago, careful, facts, failure, limit, more, notFound, number, pending, search } from "./parts.js";
+import { cloner, closeTools, exporter, importer } from "./transfer.js";
 
 /** What the text of a search is looked for in: the server's parameter, and whether it takes a part of the value. */
 const FIELDS = [
-  ["dataId", "Data ID", true],
-  ["group", "Group", true],
-  ["content", "Content", true],
-  ["appName", "Application", false],
-  ["config_tags", "Tag", false],
+  ["dataId", t`Data ID`, true],
+  ["group", t`Group`, true],
+  ["content", t`Content`, true],
+  ["appName", t`Application`, false],
+  ["config_tags", t`Tag`, false],
 ];
 
-/** `revision` changes with each change of a configuration: lists are loaded only then, because they have contents. */
-export function configurations(shown, revision) {
+/** The parameters of the pane beside the list. */
+const CLOSED = { group: null, new: null, show: null, version: null, tool: null };
+const TOOLS = { import: t`Import`, export: t`Export`, clone: t`Clone` };
+
+/** `revision` changes with each change of a configuration: lists are loaded only then. */
+export function configurations(shown, revision, namespaces) {
   const tenant = shown.get("namespace");
   const [field, , isPart] = FIELDS.find(([name]) => name === shown.get("by")) ?? FIELDS[0];
   const text = shown.get("q").trim();
-  const parameters = { search: "blur", dataId: "", group: "", tenant, pageNo: 1, pageSize: limit(shown) };
+  const parameters = { search: "blur", withContent: false, dataId: "", group: "", tenant, pageNo: 1, pageSize: limit(shown) };
   if (text) parameters[field] = isPart ? `*${text}*` : text;
   const load = (signal) => read("cs/configs", parameters, signal);
   const source = live("configurations", JSON.stringify([parameters, revision]), load, { keeps: true, once: true });
-  const isOpen = shown.item || shown.get("new");
+  const tool = Object.keys(TOOLS).find((name) => name === shown.get("tool"));
+  if (!tool) closeTools();
+  const isOpen = shown.item || shown.get("new") || tool;
+  const opener = (changes, label) => h("a", { class: "button", href: address("configurations", null, { ...CLOSED, ...changes }) }, label);
   return h(
     "main",
     { key: "configurations", class: isOpen ? "panes open" : "panes" },
     h(
       "section",
-      { class: "pane", "aria-label": "Configurations" },
+      { class: "pane", "aria-label": t`Configurations` },
       h(
         "div",
         { class: "tools" },
@@ -40,29 +51,34 @@ export function configurations(shown, revision) {
           { class: "joined" },
           h(
             "select",
-            { "aria-label": "Search in", value: field, onchange: (event) => adjust({ by: event.target.value, limit: null }) },
+            { "aria-label": t`Search in`, value: field, onchange: (event) => adjust({ by: event.target.value, limit: null }) },
             FIELDS.map(([name, label]) => h("option", { value: name }, label)),
           ),
-          search(shown, "q", "Search configurations"),
+          search(shown, "q", t`Search configurations`),
         ),
         source.data && h("span", { class: "quiet total" }, number(source.data.totalCount)),
-        h("a", { class: "button", href: address("configurations", null, { new: "yes", group: null, show: null, version: null }) }, "New"),
+        h(
+          "span",
+          { class: "joined" },
+          Object.entries(TOOLS).map(([tool, label]) => opener({ tool }, label)),
+        ),
+        opener({ new: "yes" }, t`New`),
       ),
       source.data ? [failure(source.failure), list(source.data, shown)] : pending(source),
     ),
-    shown.item ? detail(shown, tenant, revision) : isOpen && create(shown, tenant),
+    shown.item ? detail(shown, tenant, revision) : tool ? transfer(tool, parameters, namespaces) : isOpen && create(shown, tenant),
   );
 }
 
 function list({ pageItems, totalCount }, shown) {
   if (totalCount === 0) {
-    return notFound(shown.get("q").trim() ? "Nothing found." : "No configurations in this namespace yet.");
+    return notFound(shown.get("q").trim() ? t`Nothing found.` : t`No configurations in this namespace yet.`);
   }
   return [
     h(
       "nav",
-      { class: "list configurations", "aria-label": "Configurations" },
-      h("div", { class: "head" }, h("span", null, "Data ID"), h("span", null, "Group"), h("span", null, "Type")),
+      { class: "list configurations", "aria-label": t`Configurations` },
+      h("div", { class: "head" }, h("span", null, t`Data ID`), h("span", null, t`Group`), h("span", null, t`Type`)),
       pageItems.map((item) => row(item, shown)),
     ),
     more(totalCount, shown),
@@ -71,7 +87,7 @@ function list({ pageItems, totalCount }, shown) {
 
 function row({ dataId, group, tenant, type }, shown) {
   const isOpen = shown.item === dataId && shown.get("group") === group;
-  const href = address("configurations", dataId, { group, new: null, show: null, version: null });
+  const href = address("configurations", dataId, { ...CLOSED, group });
   return h(
     "a",
     { key: `${group}/${dataId}`, class: "row", "aria-current": isOpen && "true", href },
@@ -79,30 +95,35 @@ function row({ dataId, group, tenant, type }, shown) {
       "span",
       { class: "name" },
       dataId,
-      hasDraft({ dataId, group, tenant }) && h("span", { class: "draft", title: "Has changes that are not published" }),
+      hasDraft({ dataId, group, tenant }) && h("span", { class: "draft", title: t`Has changes that are not published` }),
     ),
     h("span", { class: "quiet" }, group),
     h("span", { class: "quiet" }, type === "unset" ? "" : type),
   );
 }
 
-const closed = () => address("configurations", null, { group: null, new: null, show: null, version: null });
+const closed = () => address("configurations", null, CLOSED);
 
 function title(name, ...more) {
   return h(
     "header",
     null,
-    h("a", { class: "back", href: closed(), "aria-label": "Close", title: "Close (Esc)" }),
+    h("a", { class: "back", href: closed(), "aria-label": t`Close`, title: t`Close (Esc)` }),
     h("h1", null, name),
     more,
   );
 }
 
+function transfer(tool, search, namespaces) {
+  const panes = { import: () => importer(search.tenant), export: () => exporter(search), clone: () => cloner(search, namespaces) };
+  return h("section", { class: "pane detail", key: tool, "aria-label": TOOLS[tool] }, title(TOOLS[tool]), panes[tool]());
+}
+
 function create(shown, tenant) {
   return h(
     "section",
-    { class: "pane detail", key: "new", "aria-label": "New configuration" },
-    title("New configuration"),
+    { class: "pane detail", key: "new", "aria-label": t`New configuration` },
+    title(t`New configuration`),
     editor({ dataId: "", group: "DEFAULT_GROUP", tenant }, null),
   );
 }
@@ -113,13 +134,19 @@ function detail(shown, tenant, revision) {
   const load = (signal) => read("cs/configs", { ...key, show: "all" }, signal);
   const source = live(`configuration ${name}`, revision, load, { keeps: true, once: true });
   const current = source.data;
-  const isHistory = shown.get("show") === "history";
+  const ofBeta = betaOf(key);
+  const views = {
+    history: () => versions(shown, key, current, revision),
+    beta: () => beta(key, current, ofBeta),
+    listeners: () => listeners(shown, key, current?.md5, ofBeta.data?.md5),
+  };
+  const open = Object.keys(views).find((name) => name === shown.get("show")) ?? null;
   const tab = (label, show) =>
     h(
       "a",
       {
         href: address("configurations", shown.item, { show, version: null }),
-        "aria-current": (isHistory ? "history" : null) === show && "page",
+        "aria-current": open === show && "page",
       },
       label,
     );
@@ -128,7 +155,7 @@ function detail(shown, tenant, revision) {
   return h(
     "section",
     { class: "pane detail", key: name, "aria-label": shown.item },
-    title(shown.item, current && careful(removal, "Delete", "Delete it now?", remove)),
+    title(shown.item, current && careful(removal, t`Delete`, t`Delete it now?`, remove)),
     problem(removal),
     current === undefined
       ? pending(source)
@@ -136,19 +163,26 @@ function detail(shown, tenant, revision) {
           failure(source.failure),
           current &&
             facts([
-              ["Group", current.group],
-              ["Changed", ago(current.modifyTime)],
+              [t`Group`, current.group],
+              [t`Changed`, ago(current.modifyTime)],
               ["MD5", h("span", { class: "mono" }, current.md5)],
             ]),
-          h("nav", { class: "tabs", "aria-label": "Views of this configuration" }, tab("Content", null), tab("History", "history")),
-          isHistory
-            ? versions(shown, key, current, revision)
+          h(
+            "nav",
+            { class: "tabs", "aria-label": t`Views of this configuration` },
+            tab(t`Content`, null),
+            tab(t`History`, "history"),
+            tab([t`Beta`, ofBeta.data && h("span", { class: "draft", title: t`Some clients get a beta` })], "beta"),
+            tab(t`Listeners`, "listeners"),
+          ),
+          open
+            ? views[open]()
             : current || hasDraft(key)
               ? editor(key, current)
               : h(
                   "div",
                   { class: "pad" },
-                  h("p", { class: "quiet" }, "This configuration does not exist. If it was deleted, its history has the earlier contents."),
+                  h("p", { class: "quiet" }, t`This configuration does not exist. If it was deleted, its history has the earlier contents.`),
                 ),
         ],
   );

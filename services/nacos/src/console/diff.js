@@ -1,6 +1,7 @@
 // Differences between two texts, line by line.
 
 import { h } from "./dom.js";
+import { t } from "./language.js";
 
 /** Texts that differ in more lines are shown as replaced from the first to the last difference. */
 const MAX_EDITS = 1000;
@@ -80,7 +81,7 @@ export function count(compared) {
 export function counted({ added, removed }) {
   return h(
     "span",
-    { class: "counts", title: `${added} lines added, ${removed} removed` },
+    { class: "counts", title: t`${added} lines added, ${removed} removed` },
     h("span", { class: "added" }, `+${added}`),
     " ",
     h("span", { class: "removed" }, `−${removed}`),
@@ -90,7 +91,7 @@ export function counted({ added, removed }) {
 /** The differences with some lines around them. The others open on a click. */
 export function view(compared) {
   const changes = compared.map((line) => line.kind !== " ");
-  if (!changes.includes(true)) return h("p", { class: "quiet pad" }, "The contents are equal.");
+  if (!changes.includes(true)) return h("p", { class: "quiet pad" }, t`The contents are equal.`);
   const parts = [];
   for (let from = 0; from < compared.length;) {
     let to = from;
@@ -99,7 +100,7 @@ export function view(compared) {
     if (changes[from]) {
       parts.push(
         changed(run.slice(0, MAX_SHOWN)),
-        run.length > MAX_SHOWN && h("p", { class: "quiet pad" }, `${run.length - MAX_SHOWN} more changed lines`),
+        run.length > MAX_SHOWN && h("p", { class: "quiet pad" }, t`${run.length - MAX_SHOWN} more changed lines`),
       );
     } else {
       const head = from === 0 ? 0 : CONTEXT;
@@ -113,7 +114,7 @@ export function view(compared) {
           h(
             "details",
             { key: `from ${rest[0].a}` },
-            h("summary", null, `${hidden} equal lines`),
+            h("summary", null, t`${hidden} equal lines`),
             rest.map((one) => line(one)),
           ),
         );
@@ -122,7 +123,7 @@ export function view(compared) {
     }
     from = to;
   }
-  return h("div", { class: "diff", tabindex: 0, role: "region", "aria-label": "Differences" }, h("div", null, parts));
+  return h("div", { class: "diff", tabindex: 0, role: "region", "aria-label": t`Differences` }, h("div", null, parts));
 }
 
 /** Removed and added lines. If they are as many, the part that differs is marked in each. */
@@ -156,7 +157,7 @@ function line({ kind, text, a, b }, mark) {
       "code",
       null,
       mark ? [shown(text.slice(0, mark[0])), h("mark", null, shown(text.slice(mark[0], to))), shown(text.slice(to))] : shown(text),
-      kind !== " " && !text.endsWith("\n") && h("i", null, " no line break at the end"),
+      kind !== " " && !text.endsWith("\n") && h("i", null, " ", t`no line break at the end`),
     ),
   );
 }

@@ -1,11 +1,14 @@
 // The editor of a configuration. Changes stay here until they are published, also while something else is shown.
 
 import { refresh, send } from "./api.js";
+import { publishBeta } from "./beta.js";
+import { field as contentField, mistake, syntaxOf } from "./code.js";
 import { compare, count, counted, view } from "./diff.js";
 import { h } from "./dom.js";
+import { t } from "./language.js";
 import { address, adjust, failure } from "./parts.js";
 
-const KINDS = ["text", "yaml", "json", "properties", "xml", "html"];
+const KINDS = ["text", "yaml", "json", "properties", "xml", "html", "toml"];
 
 /** The type that the end of a name stands for. */
 export function kindOf(dataId) {
@@ -13,10 +16,9 @@ export function kindOf(dataId) {
   return KINDS.includes(end) ? end : "text";
 }
 
-/** Longer texts have no line numbers, which would slow each key down. */
-const MAX_NUMBERED = 5000;
 /** The parameters of a publication, with their names in a detailed answer. */
 const FIELDS = { content: "content", type: "type", desc: "desc", appName: "appName", config_tags: "configTags" };
+const LABELS = { type: t`Type`, desc: t`Description`, appName: t`Application`, config_tags: t`Tags` };
 
 const drafts = new Map();
 const nameOf = ({ dataId, group, tenant }, isNew) => (isNew ? `new ${tenant}` : JSON.stringify([tenant, group, dataId]));
@@ -57,12 +59,19 @@ export function editor(key, current) {
     drafts.set(name, { ...drafts.get(name), ...changes });
     adjust({});
   };
+  const isBeta = Boolean(draft?.isReviewed && draft.betaIps?.trim());
+  const syntax = syntaxOf(values);
   const publish = async () => {
     set({ isUnderWay: true, error: null });
     try {
-      await send("POST", "cs/configs", { ...target, type: values.type, content: values.content, ...draft.values });
+      const parameters = { ...target, type: values.type, content: values.content, ...draft.values, createOnly: isNew || null };
+      if (isBeta) await publishBeta(key, values.content, draft.betaIps);
+      else if ((await send("POST", "cs/configs", parameters)) !== "true") {
+        throw new Error(t`${target.dataId} exists already in the group ${target.group}, and was not changed. Choose another name, or open it from the list.`);
+      }
       drafts.delete(name);
       if (isNew) location.hash = address("configurations", target.dataId, { group: target.group, new: null });
+      if (isBeta) location.hash = address("configurations", key.dataId, { show: "beta" });
       await refresh();
       adjust({});
     } catch (error) {
@@ -89,25 +98,26 @@ export function editor(key, current) {
         "p",
         { class: "notice", role: "status" },
         current
-          ? "Someone has published another content since you began. The review compares yours with the newest one."
-          : "This configuration was deleted since you began. To publish creates it again.",
+          ? t`Someone has published another content since you began. The review compares yours with the newest one.`
+          : t`This configuration was deleted since you began. To publish creates it again.`,
       ),
-    draft?.isReviewed ? reviewed(current?.content ?? "", values, saved) : [fields(values, edit), text(values, edit)],
-    problem(values),
+    draft?.isReviewed ? reviewed(current?.content ?? "", values, saved) : [fields(values, edit), contentField(values.content, syntax, (content) => edit("content", content))],
+    draft?.isReviewed && audience(draft.betaIps ?? "", (betaIps) => set({ betaIps })),
+    mistake(values.type, syntax),
     failure(draft?.error),
     h(
       "footer",
       null,
-      draft?.isReviewed && h("button", { onclick: () => set({ isReviewed: false }) }, "Edit"),
-      draft && h("button", { onclick: discard }, "Discard"),
-      h("span", { class: "quiet grow" }, !draft && !isNew && "No changes"),
+      draft?.isReviewed && h("button", { onclick: () => set({ isReviewed: false }) }, t`Edit`),
+      draft && h("button", { onclick: discard }, t`Discard`),
+      h("span", { class: "quiet grow" }, !draft && !isNew && t`No changes`),
       draft?.isReviewed || isNew
         ? h(
             "button",
             { key: "publish", class: "primary", focus: !isNew, disabled: !draft || draft.isUnderWay, onclick: publish },
-            "Publish",
+            isBeta ? t`Publish as a beta` : t`Publish`,
           )
-        : h("button", { key: "review", class: "primary", disabled: !draft, onclick: review, title: "Ctrl+S" }, "Review changes"),
+        : h("button", { key: "review", class: "primary", disabled: !draft, onclick: review, title: "Ctrl+S" }, t`Review changes`),
     ),
   );
 }
@@ -126,7 +136,7 @@ function names(target, set) {
         oninput: (event) => set({ [name]: event.target.value.trim() }),
       }),
     );
-  return h("div", { class: "fields" }, field("dataId", "Data ID", true), field("group", "Group"));
+  return h("div", { class: "fields" }, field("dataId", t`Data ID`, true), field("group", t`Group`));
 }
 
 function fields(values, edit) {
@@ -138,55 +148,32 @@ function fields(values, edit) {
     h(
       "label",
       { class: "short" },
-      "Type",
+      t`Type`,
       h(
         "select",
         { value: values.type, onchange: (event) => edit("type", event.target.value) },
         KINDS.map((kind) => h("option", { value: kind }, kind)),
       ),
     ),
-    field("desc", "Description"),
-    field("appName", "Application"),
-    field("config_tags", "Tags"),
+    field("desc", t`Description`),
+    field("appName", t`Application`),
+    field("config_tags", t`Tags`),
   );
 }
 
-function text({ content }, edit) {
-  const lines = content.split("\n").length;
-  const isNumbered = lines <= MAX_NUMBERED;
-  return h(
-    "div",
-    { class: "text" },
-    isNumbered && h("pre", { class: "numbers", "aria-hidden": "true" }, Array.from({ length: lines }, (_, at) => at + 1).join("\n")),
-    h("textarea", {
-      "aria-label": "Content",
-      value: content,
-      rows: isNumbered ? Math.max(lines, 12) : 40,
-      wrap: "off",
-      spellcheck: "false",
-      autocapitalize: "off",
-      oninput: (event) => edit("content", event.target.value),
-    }),
-  );
-}
-
-/** What is wrong with the content for its type, as far as the browser knows. */
-function problem({ type, content }) {
-  if (type !== "json" || content.trim() === "") return null;
-  try {
-    JSON.parse(content);
-    return null;
-  } catch (error) {
-    return h("p", { class: "notice", role: "status" }, `Not valid JSON: ${error.message}`);
-  }
+/** The clients that get the content as a beta. */
+function audience(addresses, set) {
+  const input = { name: "betaIps", value: addresses, placeholder: t`all clients`, autocomplete: "off", spellcheck: "false" };
+  const label = t`Only for the clients at these IP addresses, as a beta. It has only the content`;
+  return h("div", { key: "audience", class: "fields" }, h("label", null, label, h("input", { ...input, oninput: (event) => set(event.target.value) })));
 }
 
 function reviewed(before, values, saved) {
   const compared = compare(before, values.content);
   const others = Object.keys(FIELDS).filter((name) => name !== "content" && values[name] !== saved[name]);
   return [
-    h("p", { class: "compared" }, "These changes will be published ", counted(count(compared))),
-    others.map((name) => h("p", { class: "compared" }, `${name}: ${saved[name] || "none"} → ${values[name] || "none"}`)),
+    h("p", { class: "compared" }, t`These changes will be published`, " ", counted(count(compared))),
+    others.map((name) => h("p", { class: "compared" }, `${LABELS[name]}: ${saved[name] || t`none`} → ${values[name] || t`none`}`)),
     view(compared),
   ];
 }

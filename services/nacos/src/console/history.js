@@ -7,6 +7,7 @@ import { live, read, refresh, send } from "./api.js";
 import { compare, count, counted, view } from "./diff.js";
 import { h } from "./dom.js";
 import { kindOf } from "./editor.js";
+import { t } from "./language.js";
 import { address, adjust, ago, failure, pending } from "./parts.js";
 
 /** The most that the server lists at once. */
@@ -19,7 +20,7 @@ export function versions(shown, key, current, revision) {
   const source = live(`history ${JSON.stringify(key)}`, revision, load, { keeps: true, once: true });
   if (!source.data) return pending(source);
   const { pageItems: records, totalCount } = source.data;
-  if (records.length === 0) return h("p", { class: "quiet pad" }, "There is no change of the last 30 days.");
+  if (records.length === 0) return h("p", { class: "quiet pad" }, t`There is no change of the last 30 days.`);
   return [
     failure(source.failure),
     h(
@@ -27,7 +28,7 @@ export function versions(shown, key, current, revision) {
       { class: "versions" },
       records.map((record, at) => version(shown, key, current, records, record, at)),
     ),
-    totalCount > MAX && h("p", { class: "quiet pad" }, `${totalCount - MAX} earlier changes are not shown.`),
+    totalCount > MAX && h("p", { class: "quiet pad" }, t`${totalCount - MAX} earlier changes are not shown.`),
   ];
 }
 
@@ -43,10 +44,10 @@ function version(shown, key, current, records, record, at) {
       "a",
       { class: "row", href, "aria-expanded": String(isOpen) },
       h("span", { class: `mark ${kind}` }),
-      h("span", { class: "name" }, { I: "Created", U: "Changed", D: "Deleted" }[kind]),
+      h("span", { class: "name" }, { I: t`Created`, U: t`Changed`, D: t`Deleted` }[kind]),
       ago(record.lastModifiedTime.replace("+0000", "Z")),
-      h("span", { class: "quiet" }, [record.srcUser, record.srcIp].filter(Boolean).join(" from ")),
-      isCurrent && h("span", { class: "chip" }, "current"),
+      h("span", { class: "quiet" }, record.srcUser && record.srcIp ? t`${record.srcUser} from ${record.srcIp}` : record.srcUser || record.srcIp),
+      isCurrent && h("span", { class: "chip" }, t`current`),
     ),
     isOpen && changes(shown, key, current, records, record, at, kind, isCurrent),
   );
@@ -81,9 +82,9 @@ function changes(shown, key, current, records, record, at, kind, isCurrent) {
       !isCurrent &&
         h(
           "span",
-          { class: "joined", role: "group", "aria-label": "Compare" },
-          choice("What it changed", null),
-          choice("What a restore would change", "current"),
+          { class: "joined", role: "group", "aria-label": t`Compare` },
+          choice(t`What it changed`, null),
+          choice(t`What a restore would change`, "current"),
         ),
       counted(count(compared)),
       h("span", { class: "grow" }),
@@ -91,7 +92,7 @@ function changes(shown, key, current, records, record, at, kind, isCurrent) {
         h(
           "button",
           { class: "primary", disabled: isUnderWay, onclick: () => restore(key, record, restored, current?.type ?? kindOf(key.dataId)) },
-          kind === "D" ? "Restore the deleted content" : "Restore this version",
+          kind === "D" ? t`Restore the deleted content` : t`Restore this version`,
         ),
     ),
     restoring.id === record.id && failure(restoring.error),

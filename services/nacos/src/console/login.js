@@ -2,6 +2,7 @@
 
 import { live, read, refresh, send, token } from "./api.js";
 import { h } from "./dom.js";
+import { ofServer, t } from "./language.js";
 import { adjust, failure, pending } from "./parts.js";
 
 let state = {};
@@ -25,23 +26,23 @@ export function login() {
       token.set(answer.accessToken);
       await refresh();
     } catch (error) {
-      state = { error: error.message === "unknown user!" ? new Error("The name or the password is wrong.") : error };
+      state = { error: error.message === ofServer("unknown user!") ? new Error(t`The name or the password is wrong.`) : error };
     }
     adjust({});
   };
   const field = (name, label, properties) => h("label", null, label, h("input", { name, required: true, ...properties }));
   const password = { type: "password", autocomplete: isFirst ? "new-password" : "current-password", focus: isFirst };
-  const action = isFirst ? "Set password" : "Log in";
+  const action = isFirst ? t`Set password` : t`Log in`;
   return h(
     "main",
     { key: "login", class: "login" },
     h(
       "form",
       { key: action, onsubmit: submit },
-      h("h1", null, isFirst ? "Choose a password" : "Log in"),
-      isFirst && h("p", { class: "quiet" }, "It is for the first user, nacos, who may do everything."),
-      isFirst ? account("nacos") : field("username", "User", { autocomplete: "username", focus: true }),
-      field("password", "Password", password),
+      h("h1", null, isFirst ? t`Choose a password` : t`Log in`),
+      isFirst && h("p", { class: "quiet" }, t`It is for the first user, nacos, who may do everything.`),
+      isFirst ? account("nacos") : field("username", t`User`, { autocomplete: "username", focus: true }),
+      field("password", t`Password`, password),
       failure(state.error),
       h("button", { class: "primary", disabled: state.isUnderWay }, action),
     ),

@@ -1,7 +1,11 @@
-//! The web page for operators, at the context path. Its files are part of the binary. It uses the requests of Nacos's clients, and one of
-//! its own for the state of the servers (`cluster.rs`).
+//! The web page for operators, at the context path. Its files are part of the binary. It uses the requests of Nacos's clients, and some of
+//! its own ([`routes`]).
 
+mod check;
 mod cluster;
+mod highlight;
+mod session;
+mod syntax;
 
 use std::sync::Arc;
 
@@ -9,7 +13,7 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 
 use crate::app::App;
 
@@ -33,17 +37,23 @@ const FILES: &[(&str, &str, &str)] = files! {
     "icon.svg": "image/svg+xml",
     "api.js": SCRIPT,
     "app.js": SCRIPT,
+    "audience.js": SCRIPT,
+    "beta.js": SCRIPT,
     "changes.js": SCRIPT,
+    "chinese.js": SCRIPT,
     "cluster.js": SCRIPT,
+    "code.js": SCRIPT,
     "configurations.js": SCRIPT,
     "diff.js": SCRIPT,
     "dom.js": SCRIPT,
     "editor.js": SCRIPT,
     "history.js": SCRIPT,
+    "language.js": SCRIPT,
     "login.js": SCRIPT,
     "namespaces.js": SCRIPT,
     "parts.js": SCRIPT,
     "services.js": SCRIPT,
+    "transfer.js": SCRIPT,
     "users.js": SCRIPT,
 };
 
@@ -70,7 +80,10 @@ pub(crate) fn pages(context_path: &str) -> Router<Arc<App>> {
 
 /// Its own requests, below `/v1`.
 pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new().route("/console/cluster", get(cluster::read))
+    Router::new()
+        .route("/console/cluster", get(cluster::read))
+        .route("/console/session", get(session::read))
+        .route("/console/syntax", post(syntax::read))
 }
 
 /// The page names its files relative to its directory. So does this answer: a proxy may use another path.
@@ -96,4 +109,42 @@ fn file(name: &str) -> Response {
         (header::CACHE_CONTROL, "no-cache"),
     ];
     (headers, *text).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// The texts that a script translates, with `{0}`, `{1}` and so on for their values.
+    fn texts(script: &str) -> impl Iterator<Item = String> {
+        let starts = script.match_indices("t`").map(|(at, _)| at);
+        let starts = starts.filter(|at| script[..*at].ends_with([' ', '(', '[', '{']));
+        starts.map(|at| {
+            let template = script[at + 2..].split('`').next().unwrap_or_default();
+            let mut parts = template.split("${");
+            let first = parts.next().unwrap_or_default().to_owned();
+            parts.enumerate().fold(first, |text, (number, part)| {
+                let (_, rest) = part.split_once('}').expect("a closing brace");
+                format!("{text}{{{number}}}{rest}")
+            })
+        })
+    }
+
+    #[test]
+    fn every_text_of_the_console_is_translated_with_all_its_values() {
+        let entries = include_str!("chinese.js").lines();
+        let entries = entries.take_while(|line| *line != "};");
+        let entries = entries.filter_map(|line| line.strip_prefix("  \"")?.split_once("\": "));
+        let mut translated = BTreeSet::new();
+        for (english, chinese) in entries {
+            let values = |text: &str| text.matches('{').count();
+            assert_eq!(values(english), values(chinese), "{english}");
+            assert!(translated.insert(english.to_owned()), "twice: {english}");
+        }
+        let used: BTreeSet<String> = FILES.iter().flat_map(|(.., it)| texts(it)).collect();
+        let difference: Vec<_> = used.symmetric_difference(&translated).collect();
+        assert!(used.len() > 100 && difference.is_empty(), "{difference:#?}");
+    }
 }

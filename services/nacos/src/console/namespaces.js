@@ -3,6 +3,7 @@
 import { live, read, send } from "./api.js";
 import { change, form, isUnderWay, problem } from "./changes.js";
 import { h } from "./dom.js";
+import { t } from "./language.js";
 import { address, careful, facts, failure, notFound, number, pending } from "./parts.js";
 
 /** `source` has the list, which the bar shows, too. */
@@ -14,20 +15,20 @@ export function namespaces(shown, source) {
     { key: "namespaces", class: isOpen ? "panes open" : "panes" },
     h(
       "section",
-      { class: "pane", "aria-label": "Namespaces" },
+      { class: "pane", "aria-label": t`Namespaces` },
       h(
         "div",
         { class: "tools" },
         h("span", { class: "quiet total" }, list && number(list.length)),
-        h("a", { class: "button", href: address("namespaces", null, { new: "yes" }) }, "New"),
+        h("a", { class: "button", href: address("namespaces", null, { new: "yes" }) }, t`New`),
       ),
       list
         ? [
             failure(source.failure),
             h(
               "nav",
-              { class: "list namespaces", "aria-label": "Namespaces" },
-              h("div", { class: "head" }, h("span", null, "Name"), h("span", null, "ID"), h("span", { class: "end" }, "Configurations")),
+              { class: "list namespaces", "aria-label": t`Namespaces` },
+              h("div", { class: "head" }, h("span", null, t`Name`), h("span", null, "ID"), h("span", { class: "end" }, t`Configurations`)),
               list.map((one) => row(one, shown)),
             ),
           ]
@@ -52,13 +53,13 @@ function row({ namespace, namespaceShowName, configCount }, shown) {
 const closed = () => address("namespaces", null, { new: null });
 
 function title(name, ...more) {
-  return h("header", null, h("a", { class: "back", href: closed(), "aria-label": "Close", title: "Close (Esc)" }), h("h1", null, name), more);
+  return h("header", null, h("a", { class: "back", href: closed(), "aria-label": t`Close`, title: t`Close (Esc)` }), h("h1", null, name), more);
 }
 
 function fields(name, description, isNew) {
   return [
-    h("label", null, "Name", h("input", { name: "name", defaultValue: name, required: true, maxlength: 256, focus: isNew, autocomplete: "off" })),
-    h("label", null, "Description", h("input", { name: "description", defaultValue: description, maxlength: 256, autocomplete: "off" })),
+    h("label", null, t`Name`, h("input", { name: "name", defaultValue: name, required: true, maxlength: 256, focus: isNew, autocomplete: "off" })),
+    h("label", null, t`Description`, h("input", { name: "description", defaultValue: description, maxlength: 256, autocomplete: "off" })),
   ];
 }
 
@@ -67,13 +68,13 @@ function create() {
   const add = async ({ id, name, description }) => {
     const given = { customNamespaceId: id.trim(), namespaceName: name, namespaceDesc: description };
     const isAdded = await send("POST", "console/namespaces", given);
-    if (isAdded !== "true") throw new Error(`The ID ${id} is in use, or has other characters than letters, digits, - and _.`);
+    if (isAdded !== "true") throw new Error(t`The ID ${id} is in use, or has other characters than letters, digits, - and _.`);
     location.hash = closed();
   };
   return h(
     "section",
-    { class: "pane detail", key, "aria-label": "New namespace" },
-    title("New namespace"),
+    { class: "pane detail", key, "aria-label": t`New namespace` },
+    title(t`New namespace`),
     form(
       key,
       add,
@@ -82,10 +83,10 @@ function create() {
       h(
         "label",
         null,
-        "ID, which clients use",
-        h("input", { name: "id", class: "mono", maxlength: 128, placeholder: "a random one", autocomplete: "off", spellcheck: "false" }),
+        t`ID, which clients use`,
+        h("input", { name: "id", class: "mono", maxlength: 128, placeholder: t`a random one`, autocomplete: "off", spellcheck: "false" }),
       ),
-      h("button", { class: "primary", disabled: isUnderWay(key) }, "Create"),
+      h("button", { class: "primary", disabled: isUnderWay(key) }, t`Create`),
     ),
   );
 }
@@ -109,29 +110,29 @@ function detail(id, list) {
   };
   const removal = `remove ${key}`;
   if (list && !known) {
-    return h("section", { class: "pane detail", key, "aria-label": id }, title(id), notFound("There is no such namespace."));
+    return h("section", { class: "pane detail", key, "aria-label": id }, title(id), notFound(t`There is no such namespace.`));
   }
   return h(
     "section",
     { class: "pane detail", key, "aria-label": id },
-    title(known?.namespaceShowName ?? id, careful(removal, "Delete", "Delete it now?", () => change(removal, remove))),
+    title(known?.namespaceShowName ?? id, careful(removal, t`Delete`, t`Delete it now?`, () => change(removal, remove))),
     problem(removal),
     found
       ? [
           failure(source.failure),
           facts([
             ["ID", h("span", { class: "mono" }, id)],
-            ["Configurations", number(found.configCount)],
+            [t`Configurations`, number(found.configCount)],
           ]),
           form(
             key,
             edit,
             { class: "fields" },
             fields(found.namespaceShowName, found.namespaceDesc),
-            h("button", { class: "primary", disabled: isUnderWay(key) }, "Save"),
+            h("button", { class: "primary", disabled: isUnderWay(key) }, t`Save`),
           ),
           found.configCount > 0 &&
-            h("p", { class: "quiet pad" }, "Its configurations and services stay when it is deleted, and clients still get them."),
+            h("p", { class: "quiet pad" }, t`Its configurations and services stay when it is deleted, and clients still get them.`),
         ]
       : pending(source),
   );

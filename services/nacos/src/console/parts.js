@@ -1,6 +1,7 @@
 // What several views show in the same way, and the address of what is shown.
 
 import { h } from "./dom.js";
+import { LANGUAGE, t } from "./language.js";
 
 /** How many lines of a list are shown at first, and more on each click. */
 const PAGE = 100;
@@ -37,7 +38,7 @@ export const limit = (shown) => Number(shown.get("limit")) || PAGE;
 export function more(count, shown) {
   const rest = count - limit(shown);
   if (rest <= 0) return null;
-  return h("button", { class: "more", onclick: () => adjust({ limit: limit(shown) + PAGE }) }, `Show more (${rest} left)`);
+  return h("button", { class: "more", onclick: () => adjust({ limit: limit(shown) + PAGE }) }, t`Show more (${rest} left)`);
 }
 
 let typed;
@@ -53,7 +54,7 @@ export function search(shown, name, label) {
     class: "search",
     "aria-label": label,
     placeholder: label,
-    title: "Press / to search",
+    title: t`Press / to search`,
     value: shown.get(name),
     autocomplete: "off",
     spellcheck: "false",
@@ -67,7 +68,7 @@ export function failure(error) {
 
 /** What is shown while there is no data. */
 export function pending(source) {
-  return failure(source.failure) ?? h("p", { class: "quiet pad wait" }, "Loading…");
+  return failure(source.failure) ?? h("p", { class: "quiet pad wait" }, t`Loading…`);
 }
 
 export function notFound(text) {
@@ -97,12 +98,12 @@ export function careful(key, label, question, run) {
   );
 }
 
-const FULL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const FULL = new Intl.DateTimeFormat(LANGUAGE, { dateStyle: "medium", timeStyle: "medium" });
 const UNITS = [
-  ["d", 86_400],
-  ["h", 3600],
-  ["min", 60],
-  ["s", 1],
+  [t`d`, 86_400],
+  [t`h`, 3600],
+  [t`min`, 60],
+  [t`s`, 1],
 ];
 
 /** `3 min`, rounded down. */
@@ -115,7 +116,7 @@ export function duration(ms) {
 export function ago(time) {
   const date = new Date(time);
   const past = Date.now() - date;
-  const text = past < 5000 ? "just now" : `${duration(past)} ago`;
+  const text = past < 5000 ? t`just now` : t`${duration(past)} ago`;
   return h("time", { datetime: date.toISOString(), title: FULL.format(date) }, text);
 }
 

@@ -1,8 +1,10 @@
 // Services, and the instances of one.
 
 import { live, read, send } from "./api.js";
+import { subscribers } from "./audience.js";
 import { change, isUnderWay, problem } from "./changes.js";
 import { h } from "./dom.js";
+import { t } from "./language.js";
 import { address, careful, facts, failure, limit, metadata, more, notFound, number, pending, search } from "./parts.js";
 
 const namespace = (shown) => shown.get("namespace") || "public";
@@ -21,11 +23,11 @@ export function services(shown) {
     { key: "services", class: shown.item ? "panes open" : "panes" },
     h(
       "section",
-      { class: "pane", "aria-label": "Services" },
+      { class: "pane", "aria-label": t`Services` },
       h(
         "div",
         { class: "tools" },
-        search(shown, "q", "Search services"),
+        search(shown, "q", t`Search services`),
         source.data && h("span", { class: "quiet total" }, number(source.data.count)),
       ),
       source.data ? [failure(source.failure), list(source.data, shown)] : pending(source),
@@ -37,13 +39,13 @@ export function services(shown) {
 function list({ serviceList, count }, shown) {
   if (count === 0) {
     const isFiltered = shown.get("q").trim() !== "";
-    return notFound(isFiltered ? "No service has this in its name." : "No services yet. They appear here when their instances register.");
+    return notFound(isFiltered ? t`No service has this in its name.` : t`No services yet. They appear here when their instances register.`);
   }
   return [
     h(
       "nav",
-      { class: "list services", "aria-label": "Services" },
-      h("div", { class: "head" }, h("span", null, "Service"), h("span", null, "Group"), h("span", { class: "end" }, "Healthy")),
+      { class: "list services", "aria-label": t`Services` },
+      h("div", { class: "head" }, h("span", null, t`Service`), h("span", null, t`Group`), h("span", { class: "end" }, t`Healthy`)),
       serviceList.map((service) => row(service, shown)),
     ),
     more(count, shown),
@@ -68,11 +70,11 @@ function row({ name, groupName, ipCount, healthyInstanceCount }, shown) {
 
 /** How many instances are healthy, as a bar and in numbers. */
 function health(healthy, all) {
-  if (all === 0) return h("span", { class: "health none" }, "none");
+  if (all === 0) return h("span", { class: "health none" }, t`none`);
   const state = healthy === all ? "good" : healthy === 0 ? "bad" : "some";
   return h(
     "span",
-    { class: `health ${state}`, title: `${healthy} of ${all} instances are healthy` },
+    { class: `health ${state}`, title: t`${healthy} of ${all} instances are healthy` },
     h("progress", { max: all, value: healthy, "aria-hidden": "true" }),
     h("span", null, healthy, h("span", { class: "quiet" }, `/${all}`)),
   );
@@ -95,7 +97,7 @@ function detail(shown) {
     h(
       "header",
       null,
-      h("a", { class: "back", href: address("services", null, { group: null }), "aria-label": "Close", title: "Close (Esc)" }),
+      h("a", { class: "back", href: address("services", null, { group: null }), "aria-label": t`Close`, title: t`Close (Esc)` }),
       h("h1", null, shown.item),
     ),
     source.data ? [failure(source.failure), about(source.data, service, shown)] : pending(source),
@@ -110,14 +112,23 @@ function about(found, service, shown) {
       await send("DELETE", "ns/service", service);
       location.hash = address("services", null, { group: null });
     });
+  const open = shown.get("show") === "subscribers" ? "subscribers" : null;
+  const tab = (label, show) => h("a", { href: address("services", shown.item, { show }), "aria-current": open === show && "page" }, label);
   return [
     facts([
-      ["Group", found.groupName],
-      ["Protect threshold", found.protectThreshold > 0 && found.protectThreshold],
-      ["Selector", found.selector.expression],
-      ["Metadata", Object.keys(found.metadata).length > 0 && metadata(found.metadata)],
+      [t`Group`, found.groupName],
+      [t`Protect threshold`, found.protectThreshold > 0 && found.protectThreshold],
+      [t`Selector`, found.selector.expression],
+      [t`Metadata`, Object.keys(found.metadata).length > 0 && metadata(found.metadata)],
     ]),
     problem(key),
+    h("nav", { class: "tabs", "aria-label": t`Views of this service` }, tab(t`Instances`, null), tab(t`Subscribers`, "subscribers")),
+    open ? subscribers(shown, service) : hosts(clusters, service, shown, careful(`remove ${key}`, t`Delete service`, t`Delete it now?`, remove)),
+  ];
+}
+
+function hosts(clusters, service, shown, removal) {
+  return [
     h(
       "div",
       { class: "list instances" },
@@ -127,15 +138,15 @@ function about(found, service, shown) {
       h(
         "div",
         { class: "pad" },
-        h("p", { class: "quiet" }, "This service has no instances."),
-        careful(`remove ${key}`, "Delete service", "Delete it now?", remove),
+        h("p", { class: "quiet" }, t`This service has no instances.`),
+        removal,
       ),
     more(Math.max(0, ...clusters.map((cluster) => cluster.count)), shown),
   ];
 }
 
 function instances(cluster, service, isOneOfSeveral) {
-  const title = isOneOfSeveral || cluster.name !== "DEFAULT" ? `Cluster ${cluster.name}` : "Instances";
+  const title = isOneOfSeveral || cluster.name !== "DEFAULT" ? t`Cluster ${cluster.name}` : t`Instances`;
   return [
     h("h2", { key: `cluster ${cluster.name}` }, h("span", null, title, h("span", { class: "quiet" }, ` ${number(cluster.count)}`))),
     cluster.list.map((instance) => line(instance, service)),
@@ -145,23 +156,35 @@ function instances(cluster, service, isOneOfSeveral) {
 function line(instance, service) {
   const { ip, port, clusterName, healthy, enabled, ephemeral, weight } = instance;
   const key = JSON.stringify([service, clusterName, ip, port, ephemeral]);
-  const turn = () => change(key, () => send("PATCH", "ns/instance", { ...service, cluster: clusterName, ip, port, enabled: !enabled }));
+  const patch = (changes) => change(key, () => send("PATCH", "ns/instance", { ...service, cluster: clusterName, ip, port, ...changes }));
+  const turn = () => patch({ enabled: !enabled });
+  const weigh = (event) => {
+    event.preventDefault();
+    patch({ weight: event.target.elements.weight.value });
+  };
+  const weightField = { name: "weight", type: "number", min: 0, max: 10_000, step: "any", required: true, value: String(weight) };
   return h(
     "div",
     { class: enabled ? "row" : "row off", key },
-    h("span", { class: `state ${healthy ? "good" : "bad"}` }, healthy ? "Healthy" : "Unhealthy"),
+    h("span", { class: `state ${healthy ? "good" : "bad"}` }, healthy ? t`Healthy` : t`Unhealthy`),
     h("span", { class: "name mono" }, `${ip}:${port}`),
-    h("span", { class: "quiet about" }, ephemeral ? "" : "persistent ", weight !== 1 && `weight ${weight}`),
+    h("span", { class: "quiet about" }, ephemeral ? "" : t`persistent`),
     h("span", { class: "chips" }, metadata(instance.metadata)),
+    h(
+      "form",
+      { class: "weight", onsubmit: weigh },
+      h("label", null, t`Weight`, h("input", { ...weightField, "aria-label": t`Weight of ${ip}:${port}` })),
+      h("button", { disabled: isUnderWay(key) }, t`Save`),
+    ),
     h(
       "button",
       {
         disabled: isUnderWay(key),
         onclick: turn,
-        "aria-label": `${enabled ? "Disable" : "Enable"} ${ip}:${port}`,
-        title: enabled ? "Clients no longer get this instance" : "Clients get this instance again",
+        "aria-label": `${enabled ? t`Disable` : t`Enable`} ${ip}:${port}`,
+        title: enabled ? t`Clients no longer get this instance` : t`Clients get this instance again`,
       },
-      enabled ? "Disable" : "Enable",
+      enabled ? t`Disable` : t`Enable`,
     ),
     problem(key),
   );

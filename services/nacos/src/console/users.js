@@ -3,6 +3,7 @@
 import { live, read, send } from "./api.js";
 import { change, form, isUnderWay, problem } from "./changes.js";
 import { h } from "./dom.js";
+import { t } from "./language.js";
 import { account } from "./login.js";
 import { address, careful, failure, limit, more, notFound, number, pending, search } from "./parts.js";
 
@@ -11,7 +12,7 @@ const ADMIN = "ROLE_ADMIN";
 /** The most roles or permissions that are shown of one user. */
 const MAX = 1000;
 
-const ACTIONS = { r: "Read", w: "Write", rw: "Read and write" };
+const ACTIONS = { r: t`Read`, w: t`Write`, rw: t`Read and write` };
 
 export function users(shown, namespaces) {
   const text = shown.get("q").trim();
@@ -31,16 +32,16 @@ export function users(shown, namespaces) {
     { key: "users", class: isOpen ? "panes open" : "panes" },
     h(
       "section",
-      { class: "pane", "aria-label": "Users" },
+      { class: "pane", "aria-label": t`Users` },
       h(
         "div",
         { class: "tools" },
-        search(shown, "q", "Search users"),
+        search(shown, "q", t`Search users`),
         source.data && h("span", { class: "quiet total" }, number(source.data.count)),
-        h("a", { class: "button", href: address("users", null, { new: "yes" }) }, "New"),
+        h("a", { class: "button", href: address("users", null, { new: "yes" }) }, t`New`),
       ),
       server.data?.auth_enabled === "false" &&
-        h("p", { class: "notice" }, "Nobody has to log in: users have an effect only when the servers are started with --auth."),
+        h("p", { class: "notice" }, server.data.login_page_enabled === "true" ? t`Clients log in only when the servers are started with --auth.` : t`Nobody has to log in: users have an effect only when the servers are started with --auth.`),
       source.data ? [failure(source.failure), list(source.data, shown)] : pending(source),
     ),
     shown.item ? detail(shown.item, namespaces) : isOpen && create(),
@@ -48,7 +49,7 @@ export function users(shown, namespaces) {
 }
 
 function list({ names, count }, shown) {
-  if (count === 0) return notFound(shown.get("q").trim() ? "No user has this in its name." : "No users yet.");
+  if (count === 0) return notFound(shown.get("q").trim() ? t`No user has this in its name.` : t`No users yet.`);
   const row = (name) =>
     h(
       "a",
@@ -60,13 +61,13 @@ function list({ names, count }, shown) {
       },
       h("span", { class: "name" }, name),
     );
-  return [h("nav", { class: "list", "aria-label": "Users" }, names.map(row)), more(count, shown)];
+  return [h("nav", { class: "list", "aria-label": t`Users` }, names.map(row)), more(count, shown)];
 }
 
 const closed = () => address("users", null, { new: null });
 
 function title(name, ...more) {
-  return h("header", null, h("a", { class: "back", href: closed(), "aria-label": "Close", title: "Close (Esc)" }), h("h1", null, name), more);
+  return h("header", null, h("a", { class: "back", href: closed(), "aria-label": t`Close`, title: t`Close (Esc)` }), h("h1", null, name), more);
 }
 
 function password(name, label) {
@@ -81,8 +82,8 @@ function create() {
   };
   return h(
     "section",
-    { class: "pane detail", key, "aria-label": "New user" },
-    title("New user"),
+    { class: "pane detail", key, "aria-label": t`New user` },
+    title(t`New user`),
     form(
       key,
       add,
@@ -90,11 +91,11 @@ function create() {
       h(
         "label",
         null,
-        "Name",
+        t`Name`,
         h("input", { name: "username", required: true, maxlength: 255, focus: true, autocomplete: "off", spellcheck: "false" }),
       ),
-      password("password", "Password"),
-      h("button", { class: "primary", disabled: isUnderWay(key) }, "Create"),
+      password("password", t`Password`),
+      h("button", { class: "primary", disabled: isUnderWay(key) }, t`Create`),
     ),
   );
 }
@@ -118,18 +119,18 @@ function detail(username, namespaces) {
   return h(
     "section",
     { class: "pane detail", key, "aria-label": username },
-    title(username, source.data && !isAdmin && careful(removal, "Delete", "Delete it now?", () => change(removal, remove))),
+    title(username, source.data && !isAdmin && careful(removal, t`Delete`, t`Delete it now?`, () => change(removal, remove))),
     problem(removal),
     form(
       newPassword,
       (given) => send("PUT", "auth/users", given),
       { class: "fields" },
       account(username),
-      password("newPassword", "New password"),
-      h("button", { disabled: isUnderWay(newPassword) }, "Change password"),
+      password("newPassword", t`New password`),
+      h("button", { disabled: isUnderWay(newPassword) }, t`Change password`),
     ),
     source.data ? [failure(source.failure), roles.map(([role, permissions]) => one(username, role, permissions, namespaces))] : pending(source),
-    source.data && roles.length === 0 && h("p", { class: "quiet pad" }, "Without a role, this user may only log in."),
+    source.data && roles.length === 0 && h("p", { class: "quiet pad" }, t`Without a role, this user may only log in.`),
     source.data &&
       !isAdmin &&
       form(
@@ -139,10 +140,10 @@ function detail(username, namespaces) {
         h(
           "label",
           null,
-          "Role to add",
+          t`Role to add`,
           h("input", { name: "role", required: true, maxlength: 255, autocomplete: "off", spellcheck: "false" }),
         ),
-        h("button", { disabled: isUnderWay(newRole) }, "Add role"),
+        h("button", { disabled: isUnderWay(newRole) }, t`Add role`),
       ),
   );
 }
@@ -150,7 +151,7 @@ function detail(username, namespaces) {
 /** A role of a user, with its permissions. */
 function one(username, role, permissions, namespaces) {
   if (role === ADMIN) {
-    return h("p", { key: role, class: "pad" }, "Administrator: may do everything.");
+    return h("p", { key: role, class: "pad" }, t`Administrator: may do everything.`);
   }
   const key = `role ${role}`;
   const removal = `remove ${key} of ${username}`;
@@ -161,16 +162,16 @@ function one(username, role, permissions, namespaces) {
   };
   return h(
     "section",
-    { key, class: "role", "aria-label": `Role ${role}` },
+    { key, class: "role", "aria-label": t`Role ${role}` },
     h(
       "header",
       null,
-      h("h2", null, "Role ", role),
-      careful(removal, "Remove role", "Remove it now?", () => change(removal, remove)),
+      h("h2", null, t`Role ${role}`),
+      careful(removal, t`Remove role`, t`Remove it now?`, () => change(removal, remove)),
     ),
     problem(removal),
     permissions.length === 0
-      ? h("p", { class: "quiet pad" }, "This role permits nothing yet.")
+      ? h("p", { class: "quiet pad" }, t`This role permits nothing yet.`)
       : h("div", { class: "list permissions" }, permissions.map(permission)),
     form(
       key,
@@ -179,23 +180,23 @@ function one(username, role, permissions, namespaces) {
       h(
         "label",
         null,
-        "Namespace",
+        t`Namespace`,
         h(
           "select",
           { name: "namespace" },
           namespaces.map((one) => h("option", { value: one.namespace || "public" }, one.namespaceShowName)),
-          h("option", { value: "*" }, "All"),
+          h("option", { value: "*" }, t`All`),
         ),
       ),
-      h("label", null, "Group", h("input", { name: "group", placeholder: "all", autocomplete: "off", spellcheck: "false" })),
+      h("label", null, t`Group`, h("input", { name: "group", placeholder: t`all`, autocomplete: "off", spellcheck: "false" })),
       h(
         "label",
         null,
-        "Name",
+        t`Name`,
         h("input", {
           name: "name",
-          placeholder: "all",
-          title: "config/… for configurations, naming/… for services. * stands for any text",
+          placeholder: t`all`,
+          title: t`config/… for configurations, naming/… for services. * stands for any text`,
           autocomplete: "off",
           spellcheck: "false",
         }),
@@ -203,10 +204,10 @@ function one(username, role, permissions, namespaces) {
       h(
         "label",
         null,
-        "May",
+        t`May`,
         h("select", { name: "action" }, Object.entries(ACTIONS).map(([value, label]) => h("option", { value }, label.toLowerCase()))),
       ),
-      h("button", { disabled: isUnderWay(key) }, "Add permission"),
+      h("button", { disabled: isUnderWay(key) }, t`Add permission`),
     ),
   );
 }
@@ -223,9 +224,9 @@ function permission(given) {
       {
         disabled: isUnderWay(key),
         onclick: () => change(key, () => send("DELETE", "auth/permissions", given)),
-        "aria-label": `Remove the permission for ${given.resource}`,
+        "aria-label": t`Remove the permission for ${given.resource}`,
       },
-      "Remove",
+      t`Remove`,
     ),
     problem(key),
   );

@@ -106,29 +106,23 @@ impl Browser {
         }
     }
 
+    /// Whether an expression is true in the page now. One that throws is not.
+    pub(crate) fn is_true(&mut self, expression: &str) -> bool {
+        let script = json!({ "expression": format!("Boolean({expression})") });
+        let outcome = self.call("Runtime.evaluate", script);
+        outcome.is_some_and(|it| it["result"]["value"] == true)
+    }
+
     /// Waits until an expression is true in the page. It is asked from here: a page that may run no script has no timers.
     pub(crate) fn until(&mut self, expression: &str) {
-        let script =
-            json!({ "expression": format!("Boolean({expression})"), "returnByValue": true });
         let end = Instant::now() + DEADLINE / 2;
-        loop {
-            let outcome = self.call("Runtime.evaluate", script.clone());
-            if outcome
-                .as_ref()
-                .is_some_and(|it| it["result"]["value"] == true)
-            {
-                return;
+        while !self.is_true(expression) {
+            if Instant::now() >= end {
+                let page = json!({ "expression": "document.body.innerText" });
+                let page = self.call("Runtime.evaluate", page);
+                panic!("never true: {expression}\n{page:#?}\n{:#?}", self.errors);
             }
-            if outcome.is_some() && Instant::now() < end {
-                std::thread::sleep(Duration::from_millis(20));
-                continue;
-            }
-            let page = json!({ "expression": "document.body.innerText" });
-            let page = self.call("Runtime.evaluate", page);
-            panic!(
-                "never true: {expression}\n{outcome:?}\n{page:#?}\n{:#?}",
-                self.errors
-            );
+            std::thread::sleep(Duration::from_millis(20));
         }
     }
 

@@ -5,6 +5,7 @@ mod browser;
 mod cluster;
 mod config;
 mod console;
+mod daily_work;
 mod encodings;
 mod enveloped;
 mod grpc;

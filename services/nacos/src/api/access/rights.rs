@@ -104,6 +104,7 @@ pub(super) fn need(method: &Method, path: &str) -> Need {
         | "/ns/catalog/services"
         | "/ns/catalog/instances" => Need::Permission,
         "/console/namespaces" | "/console/cluster" if method == Method::GET => Need::AnyUser,
+        "/console/session" | "/console/syntax" => Need::AnyUser,
         // The handler compares the names.
         "/auth/users" if method == Method::PUT => Need::AnyUser,
         _ => Need::Admin,

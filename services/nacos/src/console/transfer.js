@@ -1,0 +1,197 @@
+// Import, export and copies of configurations.
+
+import { live, read, send } from "./api.js";
+import { change, isUnderWay, problem } from "./changes.js";
+import { h } from "./dom.js";
+import { ofServer, t } from "./language.js";
+import { adjust, failure, notFound, number, pending } from "./parts.js";
+
+/** The most configurations in an archive or a copy. */
+const MAX = 10_000;
+
+/**
+ * @typedef {{ id: string, dataId: string, group: string }} Item
+ * @typedef {{ succCount: number, skipData?: Item[], failData?: Item[], unrecognizedData?: { itemName: string, reason: string }[] }} Outcome
+ * @typedef {{ namespace: string, namespaceShowName: string }} Namespace
+ * @typedef {Record<string, string>} Given
+ */
+
+/** What the open tool has done, and the ids that are left out of it. @type {{ key: string, outcome?: Outcome, without: Set<string> }} */
+let state = { key: "", without: new Set() };
+
+/** @param {string} key names the tool and what it shows; with another one it begins anew */
+function open(key) {
+  if (state.key !== key) state = { key, without: new Set() };
+}
+
+export const closeTools = () => open("");
+
+/**
+ * @param {(given: Given, form: FormData) => Promise<unknown>} run
+ * @param {string} label of its button
+ * @param {boolean} isPossible
+ * @param {...unknown} fields
+ */
+function tool(run, label, isPossible, ...fields) {
+  const { key } = state;
+  const submit = (/** @type {SubmitEvent & { target: HTMLFormElement }} */ event) => {
+    event.preventDefault();
+    const form = new FormData(event.target);
+    state.outcome = undefined;
+    change(key, () => run(/** @type {Given} */ (Object.fromEntries(form)), form));
+  };
+  const button = h("button", { class: "primary", disabled: !isPossible || isUnderWay(key) }, label);
+  return [h("form", { key: "tool", class: "fields", onsubmit: submit }, fields, button), problem(key), state.outcome && report(state.outcome)];
+}
+
+/**
+ * @param {string} name
+ * @param {string} label
+ * @param {string[][]} options values with their labels
+ */
+function choice(name, label, options) {
+  const shown = options.map(([value, text]) => h("option", { value }, text));
+  return h("label", null, label, h("select", { name }, shown));
+}
+
+const policy = () =>
+  choice("policy", t`If one exists`, [
+    ["SKIP", t`Skip it`],
+    ["OVERWRITE", t`Replace it`],
+    ["ABORT", t`Stop there`],
+  ]);
+
+/** @param {string} answer of an import or a copy */
+function take(answer) {
+  const { code, data } = JSON.parse(answer);
+  if (code === 200 || data.unrecognizedData) {
+    state.outcome = data;
+    return;
+  }
+  /** @type {Record<number, string>} */
+  const reasons = {
+    100_001: t`The namespace does not exist. Create it first.`,
+    100_002: t`The file with the metadata in the archive cannot be read.`,
+    100_004: t`This is no zip file, or it has more than 10,000 files or 64 MiB.`,
+  };
+  throw new Error(reasons[code] ?? t`There is no configuration in it.`);
+}
+
+/** @param {Outcome} outcome */
+function report({ succCount, skipData = [], failData = [], unrecognizedData = [] }) {
+  const name = (/** @type {Item} */ item) => `${item.group}/${item.dataId}`;
+  const skipped = [
+    ...failData.map((item) => [name(item), t`It exists, and nothing after it was published`]),
+    ...skipData.map((item) => [name(item), failData.length > 0 ? t`It comes after that one` : t`It exists`]),
+    ...unrecognizedData.map(({ itemName, reason }) => [itemName.replace(/^未在.*?中找到: /, ""), ofServer(reason)]),
+  ];
+  const row = (/** @type {string[]} */ [name, reason]) =>
+    h("div", { class: "row" }, h("span", { class: "name" }, name), h("span", { class: "quiet" }, reason));
+  const summary = t`${number(succCount)} published, ${number(skipped.length)} skipped`;
+  return [
+    h("p", { class: "outcome", role: "status" }, h("span", { class: `state ${skipped.length > 0 ? "some" : "good"}` }, summary)),
+    h("div", { class: "list skipped" }, skipped.map(row)),
+  ];
+}
+
+/** @param {string} namespace */
+export function importer(namespace) {
+  open(`import ${namespace}`);
+  const run = async (/** @type {Given} */ _, /** @type {FormData} */ body) =>
+    take(await send("POST", "cs/configs", { import: true, namespace }, undefined, { body }));
+  return tool(
+    run,
+    t`Import`,
+    true,
+    h("label", { class: "wide" }, t`An archive that Nacos or this server has exported`, h("input", { name: "file", type: "file", accept: ".zip", required: true })),
+    policy(),
+    choice("charset", t`Files that are not in UTF-8`, [
+      ["", t`Skip them`],
+      ["GBK", t`Read them as ${"GBK"}`],
+      ["Big5", t`Read them as ${"Big5"}`],
+      ["ISO-8859-1", t`Read them as ${"ISO 8859-1"}`],
+    ]),
+  );
+}
+
+/**
+ * The results of the search, each of which can be left out, below the tool that `make` gives.
+ * @param {string} name
+ * @param {Record<string, unknown>} search
+ * @param {(chosen: Item[], isAll: boolean) => unknown} make
+ */
+function withChoice(name, search, make) {
+  const parameters = { ...search, pageSize: MAX };
+  open(`${name} ${JSON.stringify(parameters)}`);
+  const source = live("choice", state.key, (/** @type {AbortSignal} */ signal) => read("cs/configs", parameters, signal), { once: true });
+  if (!source.data) return pending(source);
+  /** @type {{ pageItems: Item[], totalCount: number }} */
+  const { pageItems, totalCount } = source.data;
+  if (totalCount === 0) return notFound(t`Nothing found.`);
+  const chosen = pageItems.filter(({ id }) => !state.without.has(id));
+  const box = (/** @type {Item[]} */ items) => {
+    const checked = items.every(({ id }) => !state.without.has(id));
+    const onchange = () => {
+      for (const { id } of items) state.without[checked ? "add" : "delete"](id);
+      adjust({});
+    };
+    return h("input", { type: "checkbox", checked, onchange });
+  };
+  const row = (/** @type {Item} */ item) =>
+    h("label", { key: item.id, class: "row" }, box([item]), h("span", { class: "name" }, item.dataId), h("span", { class: "quiet" }, item.group));
+  return [
+    make(chosen, chosen.length === totalCount),
+    failure(totalCount > MAX && new Error(t`Only the first ${number(MAX)} are listed. Search for fewer.`)),
+    h(
+      "div",
+      { key: "choice", class: "list choice" },
+      h("label", { class: "head" }, box(pageItems), h("span", { class: "quiet" }, t`${number(chosen.length)} of ${number(totalCount)} selected`)),
+      pageItems.map(row),
+    ),
+  ];
+}
+
+/** @param {Record<string, unknown>} search */
+export function exporter(search) {
+  return withChoice("export", search, (chosen, isAll) => {
+    const save = (/** @type {Blob} */ archive) => {
+      const link = document.createElement("a");
+      link.href = URL.createObjectURL(archive);
+      link.download = `nacos_${search.tenant || "public"}_${new Date().toISOString().slice(0, 10)}.zip`;
+      link.click();
+      setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+    };
+    // All ids would not fit into an address.
+    const which = isAll ? { ...search, search: null } : { ids: chosen.map(({ id }) => id).join(",") };
+    const run = () => send("GET", "cs/configs", { ...which, exportV2: true }, undefined, { save });
+    return tool(run, t`Download the archive`, chosen.length > 0);
+  });
+}
+
+/**
+ * @param {Record<string, unknown>} search
+ * @param {Namespace[]} namespaces
+ */
+export function cloner(search, namespaces) {
+  return withChoice("clone", search, (chosen) => {
+    const run = async (/** @type {Given} */ { tenant, policy, group, dataId }) => {
+      const body = JSON.stringify(chosen.map(({ id }) => ({ cfgId: id, group, dataId })));
+      const headers = { "Content-Type": "application/json" };
+      take(await send("POST", "cs/configs", { clone: true, tenant, policy }, undefined, { body, headers }));
+    };
+    const text = (/** @type {string} */ name, /** @type {string} */ label) =>
+      h("label", null, label, h("input", { name, placeholder: t`the same`, autocomplete: "off", spellcheck: "false" }));
+    const isOwn = (/** @type {Namespace} */ one) => Number(one.namespace === search.tenant);
+    // Most copies go to another namespace.
+    const targets = [...namespaces].sort((a, b) => isOwn(a) - isOwn(b)).map((one) => [one.namespace, one.namespaceShowName]);
+    return tool(
+      run,
+      t`Copy`,
+      chosen.length > 0,
+      choice("tenant", t`To the namespace`, targets),
+      policy(),
+      text("group", t`Group`),
+      chosen.length === 1 && text("dataId", t`Data ID`),
+    );
+  });
+}
