@@ -1,6 +1,7 @@
 // The console: draws what its address names, and keeps it current.
 
 import { connection, live, read, start, sweep, token } from "./api.js";
+import { connections } from "./audience.js";
 import { cluster, summary } from "./cluster.js";
 import { configurations } from "./configurations.js";
 import { h, render } from "./dom.js";
@@ -14,13 +15,14 @@ import { users } from "./users.js";
 const VIEWS = [
   ["services", t`Services`],
   ["configurations", t`Configurations`],
+  ["connections", t`Connections`],
   ["namespaces", t`Namespaces`],
   ["users", t`Users`],
   ["cluster", t`Cluster`],
 ];
 /** Those that show one namespace. */
 const IN_NAMESPACE = ["services", "configurations"];
-const FOR_ADMINS = ["namespaces", "users"];
+const FOR_ADMINS = ["connections", "namespaces", "users"];
 
 function draw() {
   const shown = route();
@@ -38,6 +40,7 @@ function draw() {
     if (!session.data) return h("main", { key: "waiting", class: "single" }, pending(session));
     if (permitted?.length === 0) return h("main", { key: "waiting", class: "single" }, notFound(t`This user may read nothing yet. Ask an administrator for a role.`));
     if (shown.view === "configurations") return configurations(shown, revision, listed);
+    if (shown.view === "connections") return connections(shown);
     if (shown.view === "namespaces") return namespaces(shown, all);
     if (shown.view === "users") return users(shown, listed);
     return services(shown);

@@ -3,7 +3,7 @@
 import { live, read } from "./api.js";
 import { h } from "./dom.js";
 import { t } from "./language.js";
-import { failure, limit, more, notFound, pending } from "./parts.js";
+import { duration, failure, limit, more, notFound, number, pending, search } from "./parts.js";
 
 /** @typedef {ReturnType<typeof import("./parts.js").route>} Shown */
 
@@ -64,4 +64,40 @@ export function subscribers(shown, service) {
     more(count, shown),
     scope(),
   ];
+}
+
+/**
+ * @typedef {{ address: string, app: string, version: string, module: string, openForMs: number }} Peer
+ * @typedef {Peer & { listeners: number, subscriptions: number, instances: number }} Connection
+ */
+
+/** @param {Shown} shown */
+export function connections(shown) {
+  const parameters = { search: shown.get("q").trim(), pageSize: limit(shown) };
+  const load = (/** @type {AbortSignal} */ signal) => read("console/connections", parameters, signal);
+  const source = live("connections", JSON.stringify(parameters), load, { keeps: true });
+  /** @type {{ connections: Connection[], count: number }} */
+  const { connections, count } = source.data ?? { connections: [], count: 0 };
+  const heads = [t`Client`, t`Application`, t`Version`, t`For what`, t`Connected for`, t`Listens to`, t`Subscribes to`, t`Registers`];
+  const rows = connections.map((one) => [
+    mono(one.address),
+    one.app,
+    one.version,
+    one.module,
+    duration(one.openForMs),
+    ...[one.listeners, one.subscriptions, one.instances].map(number),
+  ]);
+  const none = () => notFound(parameters.search ? t`Nothing found.` : t`No client is connected by gRPC.`);
+  return h(
+    "main",
+    { key: "connections", class: "panes" },
+    h(
+      "section",
+      { class: "pane", "aria-label": t`Connections` },
+      h("div", { class: "tools" }, search(shown, "q", t`Search connections`), h("span", { class: "quiet total" }, number(count))),
+      source.data ? [failure(source.failure), count === 0 ? none() : table("connections", heads, rows)] : pending(source),
+      more(count, shown),
+      scope(),
+    ),
+  );
 }

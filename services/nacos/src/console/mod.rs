@@ -3,6 +3,7 @@
 
 mod check;
 mod cluster;
+mod connections;
 mod highlight;
 mod session;
 mod syntax;
@@ -82,6 +83,7 @@ pub(crate) fn pages(context_path: &str) -> Router<Arc<App>> {
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
         .route("/console/cluster", get(cluster::read))
+        .route("/console/connections", get(connections::read))
         .route("/console/session", get(session::read))
         .route("/console/syntax", post(syntax::read))
 }

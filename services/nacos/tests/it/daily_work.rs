@@ -6,10 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use crate::access;
 use crate::browser::Browser;
 use crate::encodings::archive;
 use crate::servers::{Servers, form};
+use crate::{access, grpc};
 
 fn open(servers: &Servers, language: &str, place: &str) -> Option<Browser> {
     let url = format!("http://127.0.0.1:{}/nacos/#/{place}", servers.port(0));
@@ -212,4 +212,19 @@ fn a_user_of_one_namespace_lands_there_and_sets_a_weight() {
         .then_some(())
     });
     page.until("!document.querySelector('.failure')");
+}
+
+#[test]
+fn an_operator_finds_the_connection_of_an_application() {
+    let servers = grpc::start(1);
+    let client = grpc::connect(&servers, 0);
+    assert!(client.register("s", 1));
+    let Some(mut page) = open(&servers, "en-US", "connections?q=shop") else {
+        return;
+    };
+    page.until("/^127.0.0.1:\\d+\\sshop\\s[^]*\\s0\\s0\\s1$/.test(document.querySelector('.connections .row:last-child').innerText)");
+    page.with(".search", "it.select()");
+    page.type_text("nobody");
+    page.shows(".pane", "Nothing found.");
+    assert!(page.errors.is_empty(), "{:#?}", page.errors);
 }

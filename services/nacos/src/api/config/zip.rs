@@ -342,8 +342,10 @@ mod tests {
         super::describe(text, files, Unpacked::default())
     }
 
+    type Files<'a> = &'a [(&'a str, &'a [u8])];
+
     /// The configurations of an archive with these files as `group/dataId=content`, and then the skipped files.
-    fn found(files: &[(&str, &[u8])], charset: Option<&str>) -> String {
+    fn found(files: Files<'_>, charset: Option<&str>) -> String {
         let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
         for (name, content) in files {
             let options = SimpleFileOptions::default();
@@ -367,7 +369,7 @@ mod tests {
     fn an_archive_that_was_zipped_again_gives_its_configurations_and_names_all_other_files() {
         let described =
             "\u{feff}metadata:\r\n- dataId: a\r\n  group: G\r\n  type: yaml\r\n".as_bytes();
-        let cases: [(&[(&str, &[u8])], &str); 10] = [
+        let cases: [(Files<'_>, &str); 10] = [
             (
                 &[("G/a", b"1"), ("G/.DS_Store", b"x"), ("__MACOSX/._G", b"x")],
                 "G/a=1 -G/.DS_Store -__MACOSX/._G",

@@ -124,6 +124,11 @@ fn current_md5(state: &State, client: &Client, key: &Key) -> String {
 }
 
 impl Interests {
+    /// Its listeners, and its subscriptions.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        (self.listeners.len(), self.subscriptions.len())
+    }
+
     /// Adds or renews a listener, and returns whether its content is out of date.
     pub(super) fn listen(
         &mut self,
