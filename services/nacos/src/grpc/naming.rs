@@ -284,15 +284,11 @@ impl Request {
                 size,
             } => {
                 call.authorize(Action::Read, || Resource::service(&namespace, &group, ""))?;
-                let services = call.app.shared.state().naming.services.clone();
-                let first = ServiceKey::new(&namespace, &format!("{group}{SEPARATOR}"));
-                let keys = services.range(first.clone()..).map(|(key, _)| key);
-                let keys = keys.take_while(|key| {
-                    key.namespace == first.namespace && key.name.starts_with(&*first.name)
-                });
-                let names: Vec<&str> = keys.map(|key| short_name(&key.name)).collect();
-                let page: Vec<&str> = names.iter().copied().skip(skipped).take(size).collect();
-                Ok((Object::success().with("count", names.len())).with("serviceNames", page))
+                let state = call.app.shared.state().naming.clone();
+                let (keys, count) = state.listed(&namespace, Some(&group));
+                let page = keys.skip(skipped).take(size);
+                let page: Vec<&str> = page.map(|key| short_name(&key.name)).collect();
+                Ok((Object::success().with("count", count)).with("serviceNames", page))
             }
         }
     }

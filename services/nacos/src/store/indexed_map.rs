@@ -3,7 +3,6 @@
 use std::fmt;
 use std::hash::Hash;
 use std::marker::PhantomData;
-use std::ops::RangeFrom;
 
 use imbl::OrdSet;
 use imbl::hashmap::{Entry, HashMap};
@@ -63,20 +62,16 @@ impl<K: Clone + Eq + Hash + Ord, V: Clone> Named<K, V> {
 
     /// In the order of the keys.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.of(self.keys.iter())
-    }
-
-    /// From this key on, in order.
-    pub(crate) fn range(&self, from: RangeFrom<K>) -> impl Iterator<Item = (&K, &V)> {
-        self.of(self.keys.range(from))
-    }
-
-    fn of<'a>(&'a self, keys: impl Iterator<Item = &'a K>) -> impl Iterator<Item = (&'a K, &'a V)> {
-        keys.map(|key| (key, &self.values[key]))
+        self.keys.iter().map(|key| (key, &self.values[key]))
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
         self.keys.iter()
+    }
+
+    /// From this key on, in order. It looks up no value.
+    pub(crate) fn keys_from(&self, first: K) -> impl Iterator<Item = &K> {
+        self.keys.range(first..)
     }
 
     /// Whether both are clones of one map, and have not changed since. May be `false` for equal ones.
@@ -172,11 +167,7 @@ mod tests {
             .map(|(name, count)| (&**name, *count))
             .collect();
         assert_eq!(all, [("a", 1), ("b", 2), ("d", 7)]);
-        let later: Vec<_> = named
-            .range("b".to_owned()..)
-            .map(|(_, count)| *count)
-            .collect();
-        assert_eq!(later, [2, 7]);
+        assert!(named.keys_from("b".into()).eq(["b", "d"]));
         let bytes = postcard::to_stdvec(&named).expect("memory takes it");
         let read: Named<String, u32> = postcard::from_bytes(&bytes).expect("it was written");
         assert_eq!(read, named);

@@ -50,3 +50,36 @@ fn a_page_has_the_next_names_of_its_namespace_also_after_removals() {
         assert_eq!(found.replace('"', ""), expected, "{query}");
     }
 }
+
+#[test]
+fn a_page_of_services_has_those_of_its_group_and_their_number() {
+    let servers = Servers::start(1);
+    for line in [
+        "POST G@@b",
+        "POST G@@a",
+        "POST G.x@@a",
+        "POST GG@@a",
+        "POST G@@gone",
+        "POST H@@gone",
+        "POST G@@c",
+        "POST G@@other&namespaceId=t",
+        "PUT G@@a",
+        "DELETE G@@gone",
+        "DELETE H@@gone",
+    ] {
+        let line = line.replace(' ', " ns/service?protectThreshold=0.5&serviceName=");
+        assert_eq!(servers.request(0, &line, &[]).text, "ok");
+    }
+    for (query, expected) in [
+        ("groupName=G&pageNo=1", r#"3 ["a","b"]"#),
+        ("groupName=G&pageNo=2", r#"3 ["c"]"#),
+        ("groupName=H&pageNo=1", "0 []"),
+        ("groupName=*&pageNo=3", r#"5 ["GG@@a"]"#),
+        ("groupName=*&pageNo=1&namespaceId=t", r#"1 ["G@@other"]"#),
+    ] {
+        let page = servers
+            .request(0, &format!("GET ns/service/list?pageSize=2&{query}"), &[])
+            .json();
+        assert_eq!(format!("{} {}", page["count"], page["doms"]), expected);
+    }
+}

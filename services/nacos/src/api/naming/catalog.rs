@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::fields::Fields;
 use super::json;
-use super::services::{find, of_namespace};
+use super::services::{find, page};
 use crate::app::App;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
@@ -82,7 +82,7 @@ pub(super) async fn services(
     );
     let (instance, only_used) = (fields.text("instance"), fields.is_set("hasIpCount"));
     let state = app.shared.state().naming.clone();
-    let is_wanted = |(full, service): &(&str, &Service)| {
+    let is_wanted = |full: &str, service: &Service| {
         let mut instances = service.instances.keys();
         short_name(full).contains(name)
             && group_name(full).contains(group)
@@ -92,15 +92,15 @@ pub(super) async fn services(
                     *key.ip == *instance || format!("{}:{}", key.ip, key.port) == instance
                 }))
     };
-    let all = of_namespace(&state, fields.listed_namespace()?);
-    let all: Vec<_> = all.filter(is_wanted).collect();
-    let page = all[fields.page(all.len())?].iter();
+    let is_filtered = only_used || [name, group, instance].iter().any(|it| !it.is_empty());
+    let (page, count) = page(&state, fields, None, is_filtered.then_some(is_wanted))?;
+    let page = page.iter();
     if fields.is_set("withInstances") {
         return json(&page.map(Detail::new).collect::<Vec<_>>());
     }
     json(&Page {
         service_list: page.map(Line::new).collect(),
-        count: all.len(),
+        count,
     })
 }
 

@@ -116,14 +116,27 @@ pub(super) async fn checksum(
     })
 }
 
-/// The services of a namespace, in the order of their names.
-pub(super) fn of_namespace<'a>(
+/// Services with their full names.
+pub(super) type Listed<'a> = Vec<(&'a str, &'a Service)>;
+
+/// The requested page of the services of a group or of all groups, and the number on all pages. Without a filter, it looks only at the
+/// services on the page.
+pub(super) fn page<'a>(
     state: &'a NamingState,
-    namespace: &'a str,
-) -> impl Iterator<Item = (&'a str, &'a Service)> {
-    let from = state.services.range(ServiceKey::new(namespace, "")..);
-    from.take_while(move |(key, _)| &*key.namespace == namespace)
-        .map(|(key, service)| (&*key.name, &**service))
+    fields: Fields<'_>,
+    group: Option<&str>,
+    filter: Option<impl Fn(&str, &Service) -> bool>,
+) -> Result<(Listed<'a>, usize), Refusal> {
+    let (keys, count) = state.listed(fields.listed_namespace()?, group);
+    let with_service = |key: &'a ServiceKey| Some((&*key.name, &**state.services.get(key)?));
+    let Some(is_wanted) = filter else {
+        let page = fields.page(count)?;
+        let keys = keys.take(page.end).skip(page.start);
+        return Ok((keys.filter_map(with_service).collect(), count));
+    };
+    let all = keys.filter_map(with_service);
+    let all: Listed<'a> = all.filter(|(name, it)| is_wanted(name, it)).collect();
+    Ok((all[fields.page(all.len())?].into(), all.len()))
 }
 
 pub(super) async fn list(
@@ -139,28 +152,19 @@ pub(super) async fn list(
     let fields = Fields(&parameters);
     fields.required("pageNo")?;
     fields.required("pageSize")?;
-    let (namespace, group) = (
-        fields.listed_namespace()?,
-        fields.get("groupName").unwrap_or(DEFAULT_GROUP),
-    );
+    let group = Some(fields.get("groupName").unwrap_or(DEFAULT_GROUP)).filter(|it| *it != "*");
     let state = app.shared.state().naming.clone();
-    let label = fields
-        .unless_null("selector")
-        .map(label)
-        .transpose()?
-        .flatten();
-    let services = of_namespace(&state, namespace)
-        .filter(|(_, service)| label.as_ref().is_none_or(|label| label.selects(service)));
-    let names: Vec<&str> = if group == "*" {
-        services.map(|(name, _)| name).collect()
-    } else {
-        let in_group = |name: &'_ str| Some(name.strip_prefix(group)?.starts_with("@@"));
-        let services = services.filter(|(name, _)| in_group(name) == Some(true));
-        services.map(|(name, _)| short_name(name)).collect()
-    };
+    let label = fields.unless_null("selector").map(label).transpose()?;
+    let filter = label
+        .flatten()
+        .map(|label| move |_: &str, it: &Service| label.selects(it));
+    let (page, count) = page(&state, fields, group, filter)?;
+    let names = page
+        .iter()
+        .map(|(name, _)| group.map_or(*name, |_| short_name(name)));
     json(&Names {
-        doms: &names[fields.page(names.len())?],
-        count: names.len(),
+        doms: &names.collect::<Vec<_>>(),
+        count,
     })
 }
 

@@ -1,6 +1,7 @@
 //! Services and their instances.
 
 pub(crate) mod clock;
+mod counts;
 pub(crate) mod holds;
 pub(crate) mod hosts;
 pub(crate) mod names;

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::counts::Counts;
 use super::holds::{Claim, Hold, Holder, Holds, Order, Run};
-use super::names::{Rejection, usable_weight};
+use super::names::{Rejection, SEPARATOR, usable_weight};
 use super::service::{Cluster, Instance, InstanceKey, Metadata, Service, ServiceKey};
 pub(crate) use super::service::{Description, Place};
 use super::switches::Switches;
@@ -128,6 +129,8 @@ pub(crate) struct State {
     pub(crate) ephemeral: OrdMap<u64, Place>,
     #[serde(skip)]
     pub(crate) persistent: OrdMap<u64, Place>,
+    #[serde(skip)]
+    pub(super) counts: Counts,
     /// Of the heads of all services, and of all instances.
     #[serde(skip)]
     sum: Sum,
@@ -171,6 +174,7 @@ impl From<Stored> for State {
             }
         }
         Self {
+            counts: Counts::of(stored.services.keys()),
             services: stored.services,
             switches: stored.switches,
             last: stored.last,
@@ -186,6 +190,18 @@ impl From<Stored> for State {
 impl State {
     pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<&Arc<Service>> {
         self.services.get(&ServiceKey::new(namespace, name))
+    }
+
+    /// The services of a group or of all groups in the order of their names, and their number.
+    pub(crate) fn listed(
+        &self,
+        namespace: &str,
+        group: Option<&str>,
+    ) -> (impl Iterator<Item = &ServiceKey>, usize) {
+        let start = group.map(|group| format!("{group}{SEPARATOR}"));
+        let first = ServiceKey::new(namespace, &start.unwrap_or_default());
+        let count = self.counts.get(namespace, group);
+        (self.services.keys_from(first).take(count), count)
     }
 
     pub(crate) fn instance(&self, (service, instance): &Place) -> Option<&Arc<Instance>> {
@@ -554,6 +570,7 @@ impl State {
         let Some(removed) = self.services.remove(service) else {
             return;
         };
+        self.counts.remove(service);
         self.changed.push(service.clone());
         self.sum.remove(&(service, removed.head()));
         for (key, instance) in &removed.instances {
@@ -570,6 +587,8 @@ impl State {
         // A service that was created just now has no revision, and is not in the sum.
         if of_service.revision > 0 {
             self.sum.remove(&(&service, of_service.head()));
+        } else {
+            self.counts.add(&service);
         }
         edit(of_service);
         of_service.revision = self.last;
