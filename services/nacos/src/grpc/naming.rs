@@ -23,6 +23,8 @@ use crate::store::naming::state::{Answer, Change};
 /// Most instances of one connection in one service, and most services in which it has some.
 const MAX_INSTANCES: usize = 10_000;
 const MAX_SERVICES: usize = 10_000;
+/// All instances of a batch together.
+const MAX_BATCH_BYTES: usize = 8 << 20;
 /// The longest list of clusters, and the longest id of an instance.
 const MAX_TEXT: usize = 1024;
 
@@ -187,7 +189,10 @@ impl Request {
             ));
         }
         let claims = instances.into_iter().map(|it| it.check(true, message));
-        let claims = Arc::new(claims.collect::<Result<_, _>>()?);
+        let claims: Claims = Arc::new(claims.collect::<Result<_, _>>()?);
+        // Checked here, because a hold that the log refuses would be proposed again and again.
+        let bytes = postcard::experimental::serialized_size(&claims).unwrap_or(usize::MAX);
+        limit("instances", bytes, MAX_BATCH_BYTES)?;
         Ok(Self::Hold(service, claims, operation))
     }
 

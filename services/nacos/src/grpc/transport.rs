@@ -78,7 +78,11 @@ async fn accept(
     loop {
         let (request, mut respond) = tokio::select! {
             biased;
-            Some(_) = tasks.join_next() => continue,
+            Some(ended) = tasks.join_next() => match ended {
+                Ok(()) => continue,
+                // It has panicked. The connection must not outlive its stream.
+                Err(_) => return Ok(()),
+            },
             accepted = http.accept() => match accepted {
                 Some(accepted) => accepted?,
                 None => return Ok(()),
