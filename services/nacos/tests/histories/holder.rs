@@ -1,6 +1,6 @@
 //! A client of gRPC that keeps an instance registered while servers fail, and checks that no server loses it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,15 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const MAX_ABSENCE: Duration = Duration::from_secs(20);
 const SERVICE: &str = "held";
 
-/// Works until `is_over`, with the servers' addresses for gRPC. Returns how many lists it has checked.
-pub(crate) fn hold(servers: &[String], is_over: &AtomicBool) -> Result<u64, String> {
+/// Works until `is_over`, with the servers' addresses for gRPC. Counts the lists that it has `checked`.
+pub(crate) fn hold(
+    servers: &[String],
+    is_over: &AtomicBool,
+    checked: &AtomicU64,
+) -> Result<(), String> {
     let (mut own, mut confirmed) = (None::<Client>, Instant::now());
     // Each server, and whether it has shown the instance. It may be behind until then.
     let mut readers: Vec<(Option<Client>, bool)> = servers.iter().map(|_| (None, false)).collect();
-    let mut checked = 0;
     for at in (0..servers.len()).cycle() {
         if is_over.load(Ordering::Relaxed) {
             break;
@@ -38,17 +41,17 @@ pub(crate) fn hold(servers: &[String], is_over: &AtomicBool) -> Result<u64, Stri
                     servers[at]
                 ));
             }
-            checked += u64::from(*has_shown);
+            checked.fetch_add((*has_shown).into(), Ordering::Relaxed);
             *has_shown |= ports == [1];
         }
         if confirmed.elapsed() >= MAX_ABSENCE {
             // It may have been removed, and a server that is behind may show that at any later time.
-            return Ok(checked);
+            return Ok(());
         }
         if is_held {
             confirmed = Instant::now();
         }
         sleep(Duration::from_millis(10));
     }
-    Ok(checked)
+    Ok(())
 }

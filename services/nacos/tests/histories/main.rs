@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use test_support::error::{Error, Fallible};
@@ -41,11 +41,12 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
     let game = Arc::new(Game::new(addresses.collect(), options.clients));
     let grpc_addresses = (1..=SERVERS).map(|id| format!("{}:{}", addr(id), CLIENT_PORT + 1_000));
     let grpc_addresses: Vec<String> = grpc_addresses.collect();
-    let (faults, operations, lists) = thread::scope(|scope| {
+    let lists = AtomicU64::new(0);
+    let (faults, operations, held) = thread::scope(|scope| {
         let players = (0..options.clients).map(|number| Player::new(&game, seed, number));
         let players = players.map(|player| scope.spawn(|| player.play()));
         let players: Vec<_> = players.collect();
-        let holder = scope.spawn(|| holder::hold(&grpc_addresses, &game.is_over));
+        let holder = scope.spawn(|| holder::hold(&grpc_addresses, &game.is_over, &lists));
         let has_ended = || players.iter().any(|one| one.is_finished());
         let faults = options.inject(seed, &mut servers, &mut network, has_ended);
         game.is_over.store(true, Ordering::Relaxed);
@@ -53,13 +54,14 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
             let ended = player.join();
             ended.unwrap_or_else(|_| Err("a client has panicked".into()))
         });
-        let lists = holder
+        let held = holder
             .join()
             .unwrap_or_else(|_| Err("the holder has panicked".into()));
-        (faults, played.collect::<Result<Vec<_>, String>>(), lists)
+        (faults, played.collect::<Result<Vec<_>, String>>(), held)
     });
     let (faults, operations) = (faults?, operations.map_err(Error::Violation)?);
-    let lists = lists.map_err(Error::Violation)?;
+    held.map_err(Error::Violation)?;
+    let lists = lists.into_inner();
     servers.check()?;
     let operations: Vec<Operation> = operations.into_iter().flatten().collect();
     let known = operations.iter().filter(|it| it.end != u64::MAX).count();

@@ -1,7 +1,7 @@
 //! Clients at work while servers are killed and paused. `tests/histories` does the same for longer, and cuts connections.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use rustix::process::Signal;
@@ -22,11 +22,12 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
     let grpc_addresses: Vec<_> = (0..3).map(|at| grpc::address(&servers, at)).collect();
     let addresses = (0..3).map(|at| format!("127.0.0.1:{}", servers.port(at)));
     let game = Arc::new(Game::new(addresses.collect(), CLIENTS));
+    let lists = AtomicU64::new(0);
     let operations: Result<Vec<_>, String> = thread::scope(|scope| {
         let players = (0..CLIENTS).map(|number| Player::new(&game, 0, number));
         let players = players.map(|player| scope.spawn(|| player.play()));
         let players: Vec<_> = players.collect();
-        let holder = scope.spawn(|| hold(&grpc_addresses, &game.is_over));
+        let holder = scope.spawn(|| hold(&grpc_addresses, &game.is_over, &lists));
         let go_on = |servers: &Servers| {
             let until = game.acknowledged() + CHANGES;
             servers.until("clients can work", || {
@@ -34,6 +35,9 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
                 (has_failed || game.acknowledged() >= until).then_some(())
             });
         };
+        servers.until("the holder has checked a list", || {
+            (holder.is_finished() || lists.load(Ordering::Relaxed) > 0).then_some(())
+        });
         go_on(&servers);
         let leader = servers.leader();
         servers.kill(leader);
@@ -49,8 +53,7 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
         (0..3).for_each(|at| servers.restart(at));
         go_on(&servers);
         game.is_over.store(true, Ordering::Relaxed);
-        let checked = holder.join().expect("no panic");
-        assert!(checked.is_ok(), "{checked:?}");
+        assert_eq!(holder.join().expect("no panic"), Ok(()));
         let played = players
             .into_iter()
             .map(|player| player.join().expect("no panic"));
