@@ -1,4 +1,4 @@
-//! A server for Nacos's clients, on ringraft: configurations and services behind Nacos's HTTP interface (version 1), replicated and
+//! A server for Nacos's clients, on ringraft: configurations and services behind Nacos's interfaces for gRPC and HTTP, replicated and
 //! durable.
 //!
 //! A change is a command in the log (`store/command.rs`). Every server applies it to its state (`store/machine.rs`), and answers reads
