@@ -1,9 +1,10 @@
-//! What clients send, whatever bytes it has: a form, a beat, the list of a listener, an archive, or a message of gRPC.
+//! What clients send, whatever bytes it has: a form, a beat, the list of a listener, an archive, a content in the editor, or a message of gRPC.
 //!
 //! Checked: nothing panics, what was accepted has one meaning wherever it is read again, and the state stays consistent. `fuzz/run nacos`
 //! makes the inputs, and a test replays those of `fuzz/corpus/nacos`.
 
 use crate::api::{config, naming};
+use crate::console;
 use crate::grpc;
 use crate::http::parameters;
 
@@ -17,6 +18,7 @@ pub fn check(data: &[u8]) {
         b'b' => naming::fuzzing::beat(&String::from_utf8_lossy(data)),
         b'g' => grpc::fuzzing::frames(data),
         b'j' => grpc::fuzzing::message(&String::from_utf8_lossy(data)),
+        b's' => console::fuzzing::syntax(&String::from_utf8_lossy(data)),
         b'l' => config::fuzzing::listener(&String::from_utf8_lossy(data)),
         _ => {
             let Some(parameters) = parameters::fuzzing::form(data) else {
@@ -67,6 +69,10 @@ mod tests {
                 "a\u{2}g\u{2}\u{2}t\u{1}b\u{2}g\u{2}c4ca4238a0b923820dcc509a6f75849b\u{1}",
             ),
             text('l', "a%02g%02%02public%01b&c%02g%02%01"),
+            text(
+                's',
+                "# ä\na: &x {b: 'c'}\nd=\\u00e4\n<e f=\"g\"><!-- h -->\t[1]",
+            ),
             archive(false),
             archive(true),
         ];

@@ -4,6 +4,8 @@
 mod check;
 mod cluster;
 mod connections;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing;
 mod highlight;
 mod session;
 mod syntax;

@@ -10,13 +10,9 @@ use crate::enveloped::has;
 use crate::servers::Servers;
 
 /// Whether the import has succeeded, and all that it has printed.
-fn import(from: u16, to: &Servers, more: &[&str]) -> (bool, String) {
+pub(crate) fn import(from: &str, to: &Servers, more: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_ringraft-nacos"))
-        .args([
-            "import",
-            "--from",
-            &format!("http://127.0.0.1:{from}/nacos"),
-        ])
+        .args(["import", "--from", from])
         .args(["--to", &format!("127.0.0.1:{}", to.port(0))])
         .args(more)
         .env("NACOS_FROM_PASSWORD", "pw")
@@ -26,11 +22,15 @@ fn import(from: u16, to: &Servers, more: &[&str]) -> (bool, String) {
     (output.status.success(), text.expect("a text"))
 }
 
-fn assert_says((has_succeeded, text): (bool, String), succeeds: bool, parts: &[&str]) {
+pub(crate) fn assert_says((has_succeeded, text): (bool, String), succeeds: bool, parts: &[&str]) {
     assert_eq!(has_succeeded, succeeds, "{text}");
     for part in parts {
         assert!(text.contains(part), "{part}\n{text}");
     }
+}
+
+fn url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}/nacos")
 }
 
 fn change(servers: &Servers, lines: &str, token: &str) {
@@ -93,7 +93,7 @@ fn an_import_copies_what_differs_and_compares_both_servers() {
             "",
         );
     }
-    let import = |more: &[&str]| import(source.port(0), &target, more);
+    let import = |more: &[&str]| import(&url(source.port(0)), &target, more);
     let lacks = ["lacks this namespace", "lacks G/a.yaml", "lacks G/db"];
     assert_says(import(&["--check"]), false, &lacks);
     assert_says(import(&[]), true, &["2 persistent instances", "are equal"]);
@@ -174,7 +174,7 @@ fn an_import_logs_in_and_reads_a_server_that_has_only_v3() {
         CONTENTS,
         &crate::access::token(&source, 0, "nacos", "pw"),
     );
-    let from = without_v1(source.port(0));
+    let from = &url(without_v1(source.port(0)));
     assert_says(import(from, &target, &[]), false, &["403", "--from-user"]);
     assert_says(
         import(from, &target, &["--from-user", "ann"]),
@@ -187,9 +187,13 @@ fn an_import_logs_in_and_reads_a_server_that_has_only_v3() {
 
     source.kill(0);
     assert_says(
-        import(source.port(0), &target, &[]),
+        import(&url(source.port(0)), &target, &[]),
         false,
         &["Check that it runs"],
     );
-    assert_says(import(target.port(0), &target, &[]), false, &["are both"]);
+    assert_says(
+        import(&url(target.port(0)), &target, &[]),
+        false,
+        &["are both"],
+    );
 }

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use test_support::authority::Authority;
 
 use crate::grpc_client::{CALL, frame};
+use crate::migration::{assert_says, import};
 use crate::servers::Servers;
 
 /// Writes `ca.pem`, and a certificate for `localhost` with its key to `NAME.pem` and `NAME.key`.
@@ -70,6 +71,21 @@ fn clients_use_https_and_certificates_change_while_the_server_runs() {
         Some("1")
     );
     assert_eq!(files.curl(&format!("http://{address}"), &[]), None);
+
+    // An import reads from it only if it trusts the authority.
+    let (target, from) = (
+        Servers::start(1),
+        format!("https://localhost:{}", servers.port(0)),
+    );
+    assert_says(import(&from, &target, &["--ca", &ca]), true, &["1 created"]);
+    let others = tempfile::tempdir().expect("a directory");
+    write(&Authority::new(), others.path(), "other");
+    let other_ca = others.path().join("ca.pem").display().to_string();
+    assert_says(
+        import(&from, &target, &["--ca", &other_ca]),
+        false,
+        &["certificate"],
+    );
 
     // The port for gRPC has the same certificate, and agrees on HTTP/2.
     let check = b"\x12\x14\x1a\x12ServerCheckRequest";

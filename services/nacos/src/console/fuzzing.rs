@@ -1,0 +1,22 @@
+//! What `fuzzing.rs` checks of the editor's contents.
+
+use super::check::check;
+use super::highlight::highlight;
+use crate::store::config::content::Kind;
+
+/// As any type, a content is checked without a panic, and its spans cover each line exactly.
+pub(crate) fn syntax(content: &str) {
+    for kind in [
+        Kind::Yaml,
+        Kind::Json,
+        Kind::Xml,
+        Kind::Properties,
+        Kind::Toml,
+    ] {
+        check(kind, content);
+        let lines = highlight(kind, content).into_iter();
+        let covered = lines.map(|spans| spans.iter().map(|(length, _)| length).sum::<usize>());
+        let lengths = content.split('\n').map(|line| line.encode_utf16().count());
+        assert!(covered.eq(lengths), "{kind:?}: {content:?}");
+    }
+}
