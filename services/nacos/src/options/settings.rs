@@ -44,8 +44,8 @@ const TOKEN_KEY: &str = "nacos.core.auth.plugin.nacos.token.secret.key";
 const TOKEN_SECONDS: &str = "nacos.core.auth.plugin.nacos.token.expire.seconds";
 const DATA: &str = "nacos.data.dir";
 
-/// The options that have an effect, each with its names in all versions of Nacos, of which the first in the file counts. Then the
-/// variable of the image, which counts if the file has none of them.
+/// The options that have an effect, each with its names in all versions of Nacos. If a file has several, the first name counts, but for
+/// tokens the last line. Then the variable of the image, which counts if the file has none of them.
 const SETTINGS: [(&[&str], Option<&str>); 12] = [
     (
         &[PORT, "nacos.server.main.port"],
@@ -129,7 +129,12 @@ impl Options {
         }
         let given = |name| variables(name).filter(|value| !value.trim().is_empty());
         for (names, variable) in SETTINGS {
-            if let Some(entry) = names.iter().find_map(|name| last(entries, name)) {
+            let mut found = names.iter().filter_map(|name| last(entries, name));
+            let entry = match names[0] {
+                TOKEN_KEY | TOKEN_SECONDS => found.max_by_key(|entry| entry.line),
+                _ => found.next(),
+            };
+            if let Some(entry) = entry {
                 let set = match value(entry, entries, variables) {
                     // The file of the image has `${NACOS_AUTH_TOKEN}`. Without a key the servers agree on one.
                     Err(_) if names[0] == TOKEN_KEY => options.set(TOKEN_KEY, SHIPPED_KEY),

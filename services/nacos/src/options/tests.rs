@@ -61,6 +61,14 @@ fn a_weak_key_for_tokens_is_refused_and_no_key_is_printed() {
     ] {
         assert_eq!(with(&same).expect(&same).token_key, options.token_key);
     }
+    let after_an_empty_one = format!(
+        "nacos.core.auth.plugin.nacos.token.secret.key=\nnacos.core.auth.default.token.secret.key={}",
+        STANDARD.encode([b'k'; 32])
+    );
+    assert_eq!(
+        checked(&after_an_empty_one).expect("valid").token_key,
+        options.token_key
+    );
     let phrase = "no Base64, but a long enough phrase";
     let key = with(phrase).expect(phrase).token_key;
     assert_eq!(key.as_ref().map(TokenKey::bytes), Some(phrase.as_bytes()));
