@@ -200,7 +200,9 @@ impl Client {
                     let reason: String = reason.unwrap_or(text.trim()).chars().take(200).collect();
                     Failure {
                         status: Some(status),
-                        text: format!("{method} {self}/{path}: status {status}: {reason}"),
+                        text: format!("{method} {self}/{path}: {status} {reason}")
+                            .trim_end()
+                            .into(),
                     }
                 }
                 Err(error) => Failure {

@@ -81,7 +81,7 @@ async fn run(options: &ImportOptions, report: &mut Report<'_>) -> Result<(), Str
     let namespaces = selected(source.namespaces().await?, &options.namespace);
     let present = target.namespaces().await?;
     report.line(format_args!(
-        "from {} (interface {}) to {}: {} namespaces",
+        "from {} (interface {}) to {}; namespaces: {}",
         source.client,
         source.api,
         target.client,
