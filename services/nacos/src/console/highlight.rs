@@ -1,17 +1,19 @@
 //! Divides the lines of a content into spans, which the console colours by their classes.
+//!
+//! The crates for highlighting do not fit: `synoptic` needs one with a licence that `deny.toml` does not allow, `syntect` needs the
+//! unmaintained `bincode`, and `tree-sitter` would parse what users send in C, within the server.
 
-use std::sync::OnceLock;
+use std::ops::Range;
+use std::sync::{LazyLock, OnceLock};
 
-use synoptic::{Highlighter, TokOpt};
+use regex::Regex;
 
 use crate::store::config::content::Kind;
 
 /// A length in UTF-16, as JavaScript counts, and a class. That of plain text is empty.
-pub(super) type Span = (usize, String);
+pub(super) type Span = (usize, &'static str);
 
-/// Classes and their patterns. The last group of a pattern is the span, and of two spans at one place the first rule wins.
-///
-/// The library has rules of its own, but none for properties, and those for YAML take each apostrophe for the start of a string.
+/// Classes and their patterns within a line. The last group of a pattern is the span, and of two spans at one place the first rule wins.
 type Rules = &'static [(&'static str, &'static str)];
 
 const STRING: (&str, &str) = ("string", r#"(?:^|[ \[{,:=])("(?:[^"\\]|\\.)*"|'[^']*')"#);
@@ -55,9 +57,12 @@ const TOML: Rules = &[
     ("literal", r"= *(-?[0-9][0-9._]*|true|false) *(?:$| #)"),
 ];
 
+/// The only span that continues over lines.
+static XML_COMMENT: LazyLock<Regex> = LazyLock::new(|| compile(r"(?s)<!--.*?(?:-->|$)"));
+
 /// The spans of each line; nothing for a type without rules.
 pub(super) fn highlight(kind: Kind, content: &str) -> Vec<Vec<Span>> {
-    static HIGHLIGHTERS: [OnceLock<Highlighter>; 5] = [const { OnceLock::new() }; 5];
+    static PATTERNS: [OnceLock<Vec<Regex>>; 5] = [const { OnceLock::new() }; 5];
     let (place, rules) = match kind {
         Kind::Yaml => (0, YAML),
         Kind::Json => (1, JSON),
@@ -66,30 +71,60 @@ pub(super) fn highlight(kind: Kind, content: &str) -> Vec<Vec<Span>> {
         Kind::Toml => (4, TOML),
         Kind::Text | Kind::Unset => return Vec::new(),
     };
-    let build = || {
-        let mut highlighter = Highlighter::new(1);
-        if rules == XML {
-            highlighter.bounded("comment", "<!--", "-->", false);
-        }
-        for (class, pattern) in rules {
-            highlighter.keyword(*class, pattern);
-        }
-        highlighter
-    };
-    let mut highlighter = HIGHLIGHTERS[place].get_or_init(build).clone();
+    let compile_all = || rules.iter().map(|(_, pattern)| compile(pattern)).collect();
+    let patterns = PATTERNS[place].get_or_init(compile_all);
     // The rules know only spaces. A tab has the same length.
-    let lines = content
-        .split('\n')
-        .map(|line| line.replace(['\t', '\r'], " "));
-    let lines: Vec<String> = lines.collect();
-    highlighter.run(&lines);
-    let span = |token| match token {
-        TokOpt::Some(text, class) => (text.encode_utf16().count(), class),
-        TokOpt::None(text) => (text.encode_utf16().count(), String::new()),
+    let text = content.replace(['\t', '\r'], " ");
+    let mut found = Vec::new();
+    if rules == XML {
+        found.extend(
+            XML_COMMENT
+                .find_iter(&text)
+                .map(|it| (it.range(), "comment")),
+        );
+    }
+    let mut start = 0;
+    for line in text.split('\n') {
+        for (pattern, (class, _)) in patterns.iter().zip(rules) {
+            let spans = pattern
+                .captures_iter(line)
+                .filter_map(|it| it.iter().flatten().last());
+            found.extend(spans.map(|it| (start + it.start()..start + it.end(), *class)));
+        }
+        start += line.len() + 1;
+    }
+    divide(&text, found)
+}
+
+fn compile(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("a pattern of this file")
+}
+
+/// Cuts a text into lines of spans. A span that begins within an earlier one is dropped.
+fn divide(text: &str, mut found: Vec<(Range<usize>, &'static str)>) -> Vec<Vec<Span>> {
+    found.sort_by_key(|(range, _)| range.start);
+    let (mut lines, mut line) = (Vec::new(), Vec::new());
+    let mut add = |range: Range<usize>, class| {
+        for (at, part) in text[range].split('\n').enumerate() {
+            if at > 0 {
+                lines.push(std::mem::take(&mut line));
+            }
+            if !part.is_empty() {
+                line.push((part.encode_utf16().count(), class));
+            }
+        }
     };
-    let spans =
-        |(at, line): (usize, &String)| highlighter.line(at, line).into_iter().map(span).collect();
-    lines.iter().enumerate().map(spans).collect()
+    let mut end = 0;
+    for (range, class) in found {
+        if end <= range.start {
+            add(end..range.start, "");
+            end = range.end;
+            add(range, class);
+        }
+    }
+    add(end..text.len(), "");
+    lines.push(line);
+    lines
 }
 
 #[cfg(test)]
