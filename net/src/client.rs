@@ -55,7 +55,7 @@ impl Client {
         let deadline = Instant::now() + limit;
         let socket = TcpStream::connect_timeout(&addr, limit)?;
         socket.set_nodelay(true)?;
-        let guard = guard.loaded();
+        let guard = guard.for_dialing();
         let tls = match &guard {
             Loaded::Tls(tls) => Some(Box::new(tls.dial())),
             _ => None,

@@ -18,7 +18,7 @@ use mio::net::TcpStream;
 
 use crate::event::Reason;
 use crate::frame::{HEADER_BYTES, Label, header};
-use crate::guard::{KeyExchange, Loaded};
+use crate::guard::{Guard, KeyExchange, Loaded};
 use crate::hello::{MAX_HANDSHAKE_BYTES, REFUSE, Refusal};
 use crate::receive_buffer::ReceiveBuffer;
 use crate::send_queue::{MAX_SLICES, SendQueue};
@@ -100,8 +100,9 @@ impl Conn {
     }
 
     /// Protects an accepted connection.
-    pub(crate) fn expect(&mut self, guard: Loaded) {
-        self.stream.accepted(&guard);
+    pub(crate) fn expect(&mut self, guard: &Guard) {
+        let (accepts_plain, guard) = (guard.accepts_plain(), guard.loaded());
+        self.stream.accepted(&guard, accepts_plain);
         if let Loaded::Keys(keys) = &guard {
             self.exchange = Some(Box::new(KeyExchange::accepting(keys.clone())));
         }
@@ -147,6 +148,9 @@ impl Conn {
         match self.stream.read(spare) {
             Ok(0) => Err(self.closed()),
             Ok(count) => {
+                if matches!(self.guard, Loaded::Tls(_)) && self.stream.reads_all() {
+                    self.guard = Loaded::None; // The other side had the choice.
+                }
                 self.buffer.received(count);
                 self.last_received = now;
                 // A short read means that the socket is empty and the next bytes raise a new edge.

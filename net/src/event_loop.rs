@@ -289,7 +289,7 @@ impl<B: AsRef<[u8]>> Net<B> {
                         return;
                     };
                     let mut conn = Conn::new(stream, remote, State::Unidentified, self.now);
-                    conn.expect(self.config.guard.loaded());
+                    conn.expect(&self.config.guard);
                     self.conns.insert(key, conn);
                     self.wake_by(self.now + self.config.hello_timeout);
                 }

@@ -17,6 +17,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
+#[cfg(feature = "tls")]
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -39,9 +41,23 @@ const MAX_KEYS: usize = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Guard(Option<Arc<Secrets>>);
 
+/// Which connections have TLS. To turn it on while a cluster runs, restart all nodes in turn with each mode, from the last to the first.
+#[cfg(feature = "tls")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsMode {
+    /// All.
+    Required,
+    /// Those that this side dials. It accepts connections without TLS too, so it keeps nobody out.
+    Preferred,
+    /// Only those that the other side begins with TLS.
+    Allowed,
+}
+
 #[derive(Debug)]
 struct Secrets {
     source: Source,
+    /// Set if connections are accepted with TLS and without: whether this side dials with TLS.
+    mixed: Option<bool>,
     loaded: RwLock<Loaded>,
     /// The nodes that use the secrets. Locked during a check or a reload, so that nothing unchecked is put in place.
     nodes: Mutex<BTreeSet<u64>>,
@@ -53,6 +69,24 @@ enum Source {
     Keys(PathBuf),
     #[cfg_attr(not(feature = "tls"), expect(dead_code))]
     Tls(tls::TlsFiles),
+    #[cfg(feature = "tls")]
+    Program(Loader),
+}
+
+/// A program's own way from files to TLS.
+#[cfg(feature = "tls")]
+struct Loader {
+    /// The first has the certificate.
+    files: Vec<PathBuf>,
+    load:
+        Box<dyn Fn() -> Result<tls::TlsConfigs, String> + Send + Sync + RefUnwindSafe + UnwindSafe>,
+}
+
+#[cfg(feature = "tls")]
+impl fmt::Debug for Loader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.files.fmt(f)
+    }
 }
 
 /// What protects connections that begin now.
@@ -74,7 +108,7 @@ impl Guard {
     /// # Errors
     /// The file cannot be read, or does not contain one or two such lines.
     pub fn shared_key(file: impl Into<PathBuf>) -> Result<Self, GuardError> {
-        Self::load(Source::Keys(file.into()))
+        Self::load(Source::Keys(file.into()), None)
     }
 
     /// TLS 1.3, in which both sides present a certificate.
@@ -83,14 +117,40 @@ impl Guard {
     /// A file cannot be read or used.
     #[cfg(feature = "tls")]
     pub fn tls(files: tls::TlsFiles) -> Result<Self, GuardError> {
-        Self::load(Source::Tls(files))
+        Self::load(Source::Tls(files), None)
     }
 
-    fn load(source: Source) -> Result<Self, GuardError> {
+    /// TLS as `load` configures it, now and at each [`reload`](Guard::reload): for key stores in other formats, or another verifier.
+    /// `files` are those that it reads, and begin with that of the certificate.
+    ///
+    /// # Errors
+    /// The error of `load`, which should name the file.
+    #[cfg(feature = "tls")]
+    pub fn tls_with(
+        files: Vec<PathBuf>,
+        mode: TlsMode,
+        load: impl Fn() -> Result<tls::TlsConfigs, String>
+        + Send
+        + Sync
+        + RefUnwindSafe
+        + UnwindSafe
+        + 'static,
+    ) -> Result<Self, GuardError> {
+        let mixed = match mode {
+            TlsMode::Required => None,
+            TlsMode::Preferred => Some(true),
+            TlsMode::Allowed => Some(false),
+        };
+        let load = Box::new(load);
+        Self::load(Source::Program(Loader { files, load }), mixed)
+    }
+
+    fn load(source: Source, mixed: Option<bool>) -> Result<Self, GuardError> {
         let loaded = RwLock::new(source.load()?);
         let nodes = Mutex::default();
         Ok(Self(Some(Arc::new(Secrets {
             source,
+            mixed,
             loaded,
             nodes,
         }))))
@@ -137,6 +197,7 @@ impl Guard {
             Some(Source::Tls(files)) => [&files.certificate, &files.key, &files.authorities]
                 .map(PathBuf::clone)
                 .into(),
+            Some(Source::Program(loader)) => loader.files.clone(),
         }
     }
 
@@ -147,6 +208,19 @@ impl Guard {
             Loaded::None | Loaded::Keys(_) => Vec::new(),
             Loaded::Tls(tls) => tls.chain.iter().map(|der| der.to_vec()).collect(),
         }
+    }
+
+    /// What protects a connection that this side dials now.
+    pub(crate) fn for_dialing(&self) -> Loaded {
+        match self.0.as_ref().and_then(|secrets| secrets.mixed) {
+            Some(false) => Loaded::None,
+            Some(true) | None => self.loaded(),
+        }
+    }
+
+    /// Whether the other side chooses between TLS and no protection.
+    pub(crate) fn accepts_plain(&self) -> bool {
+        (self.0.as_ref()).is_some_and(|secrets| secrets.mixed.is_some())
     }
 
     pub(crate) fn loaded(&self) -> Loaded {
@@ -163,6 +237,12 @@ impl Source {
         Ok(match self {
             Self::Keys(file) => Loaded::Keys(Arc::new(Keys::read(file)?)),
             Self::Tls(files) => Loaded::Tls(Arc::new(tls::Tls::load(files)?)),
+            #[cfg(feature = "tls")]
+            Self::Program(Loader { files, load }) => {
+                let configs = load().map_err(GuardError::without_file)?;
+                let file = files.first().cloned().unwrap_or_default();
+                Loaded::Tls(Arc::new(tls::Tls::of(configs, &file)))
+            }
         })
     }
 }

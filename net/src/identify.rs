@@ -14,9 +14,7 @@ use crate::hello::{
 };
 use crate::net::{Net, find};
 use crate::send_queue::Lane;
-
-/// What every connection that begins with a TLS handshake begins with.
-const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
+use crate::stream::TLS_HANDSHAKE;
 
 impl<B: AsRef<[u8]>> Net<B> {
     pub(crate) fn hello_to(&self, target: u64, guard: &Loaded) -> Hello {
@@ -39,7 +37,7 @@ impl<B: AsRef<[u8]>> Net<B> {
 
     /// Sends the hello after a successful connect.
     pub(crate) fn start_handshake(&mut self, conn: &mut Conn, peer: u64) {
-        let guard = self.config.guard.loaded();
+        let guard = self.config.guard.for_dialing();
         conn.state = State::HelloSent { peer };
         conn.stream.dialed(&guard);
         let hello = self.hello_to(peer, &guard).encode();

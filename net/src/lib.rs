@@ -114,6 +114,8 @@ pub use crate::config::Config;
 pub use crate::event::{Event, Foreign, Reason, SendError, Stats, TlsProblem};
 pub use crate::frame::{FIRST_RESERVED_KIND, FrameError, HEADER_BYTES, MAX_HEAD_BYTES};
 pub use crate::guard::Guard;
+#[cfg(feature = "tls")]
+pub use crate::guard::TlsMode;
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
 pub use crate::local::{all_addresses, wait_for_own_address};
 pub use crate::names::Resolver;
@@ -124,7 +126,7 @@ pub use crate::secrets::GuardError;
 pub use crate::send_queue::{Lane, MAX_SMALL_FRAME_BYTES};
 pub use crate::stream::Stream;
 #[cfg(feature = "tls")]
-pub use crate::tls::TlsFiles;
+pub use crate::tls::{TlsConfigs, TlsFiles};
 #[cfg(feature = "tls")]
 pub use crate::tls_server::TlsServer;
 pub use crate::waker::Waker;

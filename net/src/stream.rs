@@ -21,9 +21,21 @@ pub struct Stream {
     /// The socket, to register it with a poll.
     pub socket: TcpStream,
     tls: Option<Box<Session>>,
-    /// Nothing was read yet, and the other side may not know that it has to use TLS.
-    is_new: bool,
+    first: First,
 }
+
+/// What happens to the first bytes of a connection with TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum First {
+    Read,
+    /// They may be the hello of a node that does not know that it has to use TLS.
+    Checked,
+    /// They decide whether the connection has TLS.
+    Decide,
+}
+
+/// What a client of TLS sends first.
+pub(crate) const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
 
 /// Bytes of a frame with a hello up to its guard. See `hello.rs`.
 const HELLO_TO_GUARD: usize = HEADER_BYTES + 50;
@@ -34,7 +46,7 @@ impl Stream {
         Self {
             socket,
             tls: None,
-            is_new: false,
+            first: First::Read,
         }
     }
 
@@ -46,10 +58,13 @@ impl Stream {
     }
 
     /// Begins to protect a connection that this side has accepted.
-    pub(crate) fn accepted(&mut self, guard: &Loaded) {
+    pub(crate) fn accepted(&mut self, guard: &Loaded, accepts_plain: bool) {
         if let Loaded::Tls(tls) = guard {
             self.tls = Some(Box::new(tls.accept()));
-            self.is_new = true;
+            self.first = match accepts_plain {
+                true => First::Decide,
+                false => First::Checked,
+            };
         }
     }
 
@@ -58,8 +73,15 @@ impl Stream {
         Self {
             socket,
             tls: Some(Box::new(session)),
-            is_new: false,
+            first: First::Read,
         }
+    }
+
+    /// Drops the protection if the other side does not begin with a handshake of TLS. Call it before the first read.
+    #[must_use]
+    pub fn or_plain(mut self) -> Self {
+        self.first = First::Decide;
+        self
     }
 
     /// Whether a short read means that nothing is left to read.
@@ -72,19 +94,28 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` if there are none now; otherwise an error of the system or of TLS.
     pub fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        if self.is_new {
-            let mut first = [0; HELLO_TO_GUARD];
-            self.is_new = self.socket.peek(&mut first)? == 0;
-            let hello = &first[HEADER_BYTES..];
-            if hello.starts_with(MAGIC) {
-                let guard = u16::from_le_bytes([hello[48], hello[49]]);
-                return Err(io::Error::other(TlsProblem::Plain { guard }));
-            }
+        if self.first != First::Read {
+            self.look_at_first_bytes()?;
         }
         match &mut self.tls {
             None => (&self.socket).read(to),
             Some(tls) => tls.read(&self.socket, to),
         }
+    }
+
+    fn look_at_first_bytes(&mut self) -> io::Result<()> {
+        let mut first = [0; HELLO_TO_GUARD];
+        let count = self.socket.peek(&mut first)?;
+        let hello = &first[HEADER_BYTES..];
+        match std::mem::replace(&mut self.first, First::Read) {
+            First::Decide if !TLS_HANDSHAKE.starts_with(&first[..count.min(2)]) => self.tls = None,
+            First::Checked if hello.starts_with(MAGIC) => {
+                let guard = u16::from_le_bytes([hello[48], hello[49]]);
+                return Err(io::Error::other(TlsProblem::Plain { guard }));
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Writes as much as the connection accepts.

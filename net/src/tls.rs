@@ -42,6 +42,19 @@ pub struct TlsFiles {
     pub cluster: Option<String>,
 }
 
+/// TLS as a program has configured it with rustls, for [`Guard::tls_with`](crate::Guard::tls_with).
+#[derive(Clone, Debug)]
+pub struct TlsConfigs {
+    /// For the connections that this side dials. Its verifier gets no usable name of the other side.
+    pub client: Arc<ClientConfig>,
+    /// For those that it accepts. It has to demand a certificate.
+    pub server: Arc<ServerConfig>,
+    /// The certificates that both present, in DER.
+    pub certificates: Vec<Vec<u8>>,
+    /// The authorities that both accept, in DER.
+    pub authorities: Vec<Vec<u8>>,
+}
+
 /// What sessions begin with.
 #[derive(Debug)]
 pub(crate) struct Tls {
@@ -52,9 +65,26 @@ pub(crate) struct Tls {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     cluster: Option<Arc<str>>,
+    /// The program verifies certificates, and may accept some that rustls does not.
+    has_own_verifier: bool,
 }
 
 impl Tls {
+    /// `file`: that of the certificate.
+    pub(crate) fn of(configs: TlsConfigs, file: &Path) -> Self {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(configs.authorities.into_iter().map(Into::into));
+        Self {
+            client: configs.client,
+            server: configs.server,
+            file: file.into(),
+            chain: configs.certificates.into_iter().map(Into::into).collect(),
+            roots: Arc::new(roots),
+            cluster: None,
+            has_own_verifier: true,
+        }
+    }
+
     pub(crate) fn load(files: &TlsFiles) -> Result<Self, GuardError> {
         let unusable = |error: &dyn fmt::Display| GuardError::new(&files.certificate, error);
         if let Some(cluster) = &files.cluster {
@@ -95,6 +125,7 @@ impl Tls {
             chain,
             roots,
             cluster: files.cluster.as_deref().map(Arc::from),
+            has_own_verifier: false,
         })
     }
 
@@ -105,11 +136,25 @@ impl Tls {
             .as_ref()
             .and_then(|cluster| name_of(node, cluster));
         let trust = tls_check::of_node(&self.chain, &self.roots, name.as_ref());
-        if trust.map_err(|problem| GuardError::new(&self.file, problem))? == Trust::UnknownAuthority
-        {
-            tracing::warn!(target: crate::event::LOG_TARGET, node, file = %self.file.display(), "certificate not signed by an authority of this node: peers with the same authorities refuse it");
+        let unusable = |problem| GuardError::new(&self.file, problem);
+        match trust.map_err(unusable)? {
+            Trust::Unsupported(problem) if !self.has_own_verifier => return Err(unusable(problem)),
+            Trust::Trusted | Trust::Unsupported(_) => {}
+            Trust::UnknownAuthority => {
+                tracing::warn!(target: crate::event::LOG_TARGET, node, file = %self.file.display(), "certificate not signed by an authority of this node: peers with the same authorities refuse it");
+            }
         }
         Ok(())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn configs(self) -> TlsConfigs {
+        TlsConfigs {
+            client: self.client,
+            server: self.server,
+            certificates: self.chain.iter().map(|der| der.to_vec()).collect(),
+            authorities: Vec::new(),
+        }
     }
 
     pub(crate) fn dial(&self) -> Session {

@@ -17,6 +17,8 @@ pub(crate) enum Trust {
     Trusted,
     /// The node's own authorities have not signed it. The peers may have others.
     UnknownAuthority,
+    /// rustls refuses certificates of its kind, for this reason.
+    Unsupported(String),
 }
 
 /// Checks the certificate of a node: dates, key usage, and the `name` that it must have.
@@ -38,12 +40,11 @@ pub(crate) fn of_node(
                 trust = Trust::UnknownAuthority;
             }
             Err(error) => {
-                return Err(dates_or_usage(&error, usage).unwrap_or_else(|| {
-                    format!(
-                        "peers would refuse the certificate ({error}). A node needs one of X.509 version 3 with \
-                         basicConstraints=CA:FALSE"
-                    )
-                }));
+                let unsupported = Trust::Unsupported(format!(
+                    "peers would refuse the certificate ({error}). A node needs one of X.509 version 3 with \
+                     basicConstraints=CA:FALSE"
+                ));
+                return dates_or_usage(&error, usage).map_or(Ok(unsupported), Err);
             }
         }
     }

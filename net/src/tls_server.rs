@@ -114,6 +114,23 @@ impl TlsServer {
         })))
     }
 
+    /// TLS as the program has configured it with rustls. `certificates`: those that `config` presents, in DER.
+    ///
+    /// # Errors
+    /// The certificate has expired, is not valid yet, or its key usage is not that of a server.
+    pub fn from_config(
+        config: Arc<ServerConfig>,
+        certificates: Vec<Vec<u8>>,
+    ) -> Result<Self, GuardError> {
+        let chain: Vec<_> = certificates.iter().map(|der| der[..].into()).collect();
+        tls_check::of_server(&chain).map_err(GuardError::without_file)?;
+        let chain = certificates.into();
+        Ok(Self(Arc::new(Inner {
+            files: None,
+            loaded: RwLock::new(Loaded { config, chain }),
+        })))
+    }
+
     /// Reads the files again, for connections that begin from now on. Without files, nothing changes.
     ///
     /// # Errors
@@ -126,7 +143,7 @@ impl TlsServer {
     }
 
     /// Takes over the certificate and the authorities of `other`, for connections that begin from now on. This is the reload of a server
-    /// that was made by [`from_der`](TlsServer::from_der).
+    /// that was made by [`from_der`](TlsServer::from_der) or [`from_config`](TlsServer::from_config).
     pub fn replace(&self, other: &Self) {
         self.set(other.loaded());
     }

@@ -20,7 +20,9 @@ use test_support::authority::Authority;
 
 use super::harness::{Raw, World, assert_same, frame, hello, hello_frame};
 use crate::hello::PROOF;
-use crate::{Client, Config, Guard, Lane, Reason, Refusal, TlsFiles, TlsProblem, TlsServer};
+use crate::{
+    Client, Config, Guard, Lane, Reason, Refusal, TlsFiles, TlsMode, TlsProblem, TlsServer,
+};
 
 /// Files that are removed at the end.
 struct Files(PathBuf);
@@ -504,4 +506,29 @@ fn another_server_learns_the_certificate_of_its_client() {
     assert_eq!(stream.certificate(), Some(&*others));
     stream.write(&[IoSlice::new(b"hello")]).expect("room");
     client.join().expect("no panic").expect("an answer");
+}
+
+#[test]
+fn tls_is_turned_on_one_mode_at_a_time() {
+    let (files, authority) = (Files::new(), Authority::new());
+    let guard = |name, mode| {
+        let mut files = certify(&authority, &files, name, |_| {});
+        files.cluster = None;
+        let load = move || {
+            crate::tls::Tls::load(&files)
+                .map(|tls| tls.configs())
+                .map_err(|error| error.to_string())
+        };
+        Guard::tls_with(Vec::new(), mode, load).expect("valid files")
+    };
+    let modes = [TlsMode::Allowed, TlsMode::Preferred, TlsMode::Required];
+    let [allowed, preferred, required] = modes.map(|mode| guard("node", mode));
+    let steps = [Guard::default(), allowed, preferred, required];
+    for pair in steps.windows(2) {
+        for (one, two) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
+            let mut world = nodes(one, two);
+            until_connected(&mut world);
+            exchange(&mut world);
+        }
+    }
 }

@@ -72,8 +72,14 @@ impl Monitor {
 
     /// Lets the endpoint answer for the node.
     pub fn report(&self, endpoint: &Endpoint) {
-        let node = self.node.clone();
-        endpoint.report(self.registry(), move || readiness(&node));
+        self.report_with(endpoint, |_| {});
+    }
+
+    /// [`report`](Self::report), with the metrics that `register` adds.
+    pub fn report_with(&self, endpoint: &Endpoint, register: impl FnOnce(&mut Registry)) {
+        let (mut registry, node) = (self.registry(), self.node.clone());
+        register(&mut registry);
+        endpoint.report(registry, move || readiness(&node));
     }
 
     /// The metrics as text of the [`CONTENT_TYPE`]. Reads the data directory, so it may block.

@@ -24,6 +24,8 @@ pub struct Listener {
     socket: TcpListener,
     addr: SocketAddr,
     tls: Option<TlsServer>,
+    /// A client may do without TLS.
+    is_unified: bool,
     /// Its queue may contain clients. Set by its event, which does not repeat for clients already queued.
     is_ready: bool,
 }
@@ -40,8 +42,16 @@ impl Listener {
             addr: socket.local_addr()?,
             socket: TcpListener::from_std(socket),
             tls,
+            is_unified: false,
             is_ready: true,
         })
+    }
+
+    /// Takes clients without TLS too. Their first bytes tell them apart.
+    #[must_use]
+    pub fn unified(mut self) -> Self {
+        self.is_unified = true;
+        self
     }
 
     /// The address on which it listens.
@@ -59,6 +69,7 @@ impl Listener {
     fn socket_of(&self, stream: TcpStream, peer: SocketAddr) -> Socket {
         match &self.tls {
             None => Socket::new(Stream::plain(stream), peer),
+            Some(tls) if self.is_unified => Socket::new(tls.accept(stream).or_plain(), peer),
             Some(tls) => Socket::new(tls.accept(stream), peer),
         }
     }
