@@ -101,6 +101,9 @@ pub struct Status {
     /// The highest format level that all members have announced to this node since its start, and that the group may use. Lower
     /// than `format_level` while a member is not upgraded, or has not connected.
     pub common_format_level: u32,
+    /// The lowest format level that a member has announced to this node since its start. A member that has not connected does not
+    /// count. So it is lower than `format_level` only if a member is known to run an earlier version.
+    pub lowest_format_level: u32,
     /// The members of the group.
     pub members: Members,
     /// The change of the members that is in progress, if there is one.

@@ -36,6 +36,15 @@ impl PeerLevels {
         others.fold(Level::OWN, |level, member| level.min(self.of(member.id)))
     }
 
+    /// Like [`common`](Self::common), without the members that have not connected.
+    pub(crate) fn lowest(&self, members: &Membership) -> Level {
+        let levels = self.locked();
+        let announced = levels
+            .iter()
+            .filter(|(id, _)| members.member(*id).is_some());
+        announced.fold(Level::OWN, |lowest, (_, level)| lowest.min(*level))
+    }
+
     fn locked(&self) -> MutexGuard<'_, Vec<(u64, Level)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -54,10 +63,13 @@ mod tests {
         let levels = PeerLevels::default();
         levels.set(2, Level::from_bits(9));
         assert_eq!(levels.common(&members, 1), Level::BASE, "3 is unknown");
+        assert_eq!(levels.lowest(&members), Level::OWN);
         levels.set(3, Level::BASE);
+        assert_eq!(levels.lowest(&members), Level::BASE);
         assert_eq!(levels.common(&members, 1), Level::BASE);
         levels.set(3, Level::from_bits(9));
         levels.set(4, Level::BASE); // No member.
         assert_eq!(levels.common(&members, 1), Level::OWN);
+        assert_eq!(levels.lowest(&members), Level::OWN);
     }
 }

@@ -71,6 +71,7 @@ impl Shared {
                 .collect(),
             format_level: Level::OWN.bits() as u32,
             common_format_level: self.common_level().bits() as u32,
+            lowest_format_level: self.levels.lowest(&self.report.members.get()).bits() as u32,
             founding: self.report.members.get().founding,
             members,
             change,
