@@ -93,9 +93,11 @@ const LAYERS: &[Layers] = &[
         order: &[
             "protocol",
             "store tls",
+            "auth",
             "clients config",
             "admin own_address pod start",
-            "migration server",
+            "migration ports",
+            "server",
             "fuzzing main",
         ],
         exceptions: &[],

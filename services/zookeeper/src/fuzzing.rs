@@ -1,4 +1,4 @@
-//! Requests of clients, whatever bytes they have, against one state machine.
+//! Requests of clients, whatever bytes they have, against one state machine; and the same bytes as each other input of a server.
 //!
 //! Checked: none panics; every answer is made of complete packets; a change gets the next zxid; the tree stays consistent, and its
 //! snapshot is read as the same state. `fuzz/run zookeeper` makes the inputs, and a test replays those of `fuzz/corpus/zookeeper`.
@@ -6,8 +6,12 @@
 use ringraft::{NodeId, StateMachine};
 
 use crate::admin::http;
+use crate::auth::digest_md5::Challenge;
+use crate::auth::jaas;
+use crate::auth::principal::Names;
+use crate::migration::snapshot;
 use crate::protocol::jute::Input;
-use crate::protocol::records::{Ids, OwnedIds, op};
+use crate::protocol::records::{Edition, Ids, OwnedIds, op};
 use crate::protocol::update::Update;
 use crate::store::acl;
 use crate::store::command::{Command, Policy, Reply, Request};
@@ -15,6 +19,7 @@ use crate::store::machine::{Machine, Place};
 use crate::store::notifications::Shared;
 use crate::store::query::Query;
 use crate::store::state::State;
+use crate::tls::key_store;
 
 /// The session that the first command opens.
 const SESSION: i64 = (1 << 56) | 1;
@@ -32,6 +37,7 @@ impl Client {
         let place = Place {
             time_us: self.index * 1_000_000,
             origin: NodeId(1),
+            is_local: true,
         };
         let mut reply = Vec::new();
         self.machine.decide(place, command, &mut reply);
@@ -66,6 +72,8 @@ impl Client {
             policy: Policy {
                 enforces_quotas: true,
                 refuses_time_limits: false,
+                edition: Edition::Second,
+                accepts_sasl: true,
             },
             xid: 1,
             operation,
@@ -91,9 +99,28 @@ fn check_packets(mut packets: &[u8]) {
     }
 }
 
+/// Any answer is right, except that a login succeeds: no input knows the password.
+fn check_decoders(data: &[u8]) {
+    let _ = http::Request::read(data);
+    let _ = key_store::decode(data, "");
+    let users = [("bob".into(), "no input has this".into())].into();
+    assert!(
+        Challenge { nonce: "n".into() }
+            .verify(data, &users)
+            .is_err()
+    );
+    let text = String::from_utf8_lossy(data);
+    let _ = jaas::parse(&text, &[("a".into(), "b".into())].into());
+    let (principal, rules) = text.split_once(' ').unwrap_or_default();
+    let _ = Names::new(rules, "R".into()).map(|names| names.of(principal));
+    // With the checksum that lets it reach the rest.
+    let sum = i64::from(adler2::adler32_slice(data)).to_be_bytes();
+    let _ = snapshot::read_alone(&[data, &sum].concat());
+}
+
 /// Panics if something does not hold.
 pub fn check(data: &[u8]) {
-    let _ = http::path(data).map(|path| path.map(http::word)); // Any answer is right.
+    check_decoders(data);
     let mut client = Client {
         machine: Machine::new(Shared::default()),
         index: 0,
@@ -109,12 +136,9 @@ pub fn check(data: &[u8]) {
     while let (Ok(operation), Ok(len)) = (input.byte(), input.byte()) {
         let body = input.take(usize::from(len)).unwrap_or(input.0);
         match i32::from(operation) {
-            op::AUTH => {
-                let id = std::str::from_utf8(body).ok().and_then(acl::digest);
-                id.iter().for_each(|id| client.ids.add(id));
-            }
-            // A command as another server may send it. An import has its own checks.
-            0 if body.first() != Some(&7) => {
+            op::AUTH => client.ids.add(&acl::digest(body)),
+            // A command as another server may send it. An import and a restore have their own checks.
+            0 if !matches!(body.first(), Some(7 | 8)) => {
                 client.propose(body);
                 let session = client.machine.state().sessions.get(&SESSION);
                 if session.is_none_or(|session| session.connection != 0) {
@@ -182,6 +206,9 @@ mod tests {
         let a = part(op::CREATE, create("/a", "x", 0));
         let mut ttl = create("/t", "", 5);
         ttl.long(1);
+        let mut without_seals = Vec::new();
+        snapshot::write(&State::new(), &mut without_seals).expect("memory takes all");
+        without_seals.truncate(without_seals.len() - 67);
         vec![
             [
                 &a[..],
@@ -218,6 +245,12 @@ mod tests {
             ]
             .concat(),
             b"GET /commands/wchc HTTP/1.1\r\n\r\n".to_vec(),
+            br#"username="bob",realm="zk-sasl-md5",nonce="n",nc=00000001,cnonce="c",digest-uri="zookeeper/zk-sasl-md5",response=0"#.to_vec(),
+            br#"Server { a.B required /* c */ user_d="${a}\n" e=f; };"#.to_vec(),
+            b"a/h@R RULE:[2:$1@$0](.*@R)s/(.)@R/$1/g DEFAULT".to_vec(),
+            include_bytes!("../tests/golden/stores/ca.pem").to_vec(),
+            include_bytes!("../tests/golden/stores/keytool.jks").to_vec(),
+            without_seals,
         ]
     }
 

@@ -10,7 +10,7 @@ use common::monitor::MonitorOptions;
 use common::pod::PodOptions;
 use common::process;
 use tracing::Level;
-use zookeeper::{Config, Moved, Setup};
+use zookeeper::{Config, Moved, Setup, Sources};
 
 /// A server for ZooKeeper's clients: durable, and replicated if its configuration names several servers
 #[derive(Parser)]
@@ -53,28 +53,48 @@ enum Work {
 
 #[derive(clap::Args)]
 struct Server {
-    /// A configuration file of ZooKeeper; without one, a single server with its data in --data
+    /// A configuration file of ZooKeeper; without one, the ZOO_* variables of its image, or a single server with its data in --data
     config: Option<PathBuf>,
     /// Where a server without a configuration file stores its data
     #[arg(long, default_value = "./data", conflicts_with = "config")]
     data: PathBuf,
-    /// Where it listens for clients
-    #[arg(long, default_value = "127.0.0.1:2181", conflicts_with = "config")]
-    listen: String,
+    /// Where it listens for clients [default: 127.0.0.1:2181]
+    #[arg(long, conflicts_with = "config")]
+    listen: Option<String>,
+    /// A property of Java, such as -Dzookeeper.skipACL=yes; also read from JVMFLAGS and SERVER_JVMFLAGS
+    #[arg(short = 'D', value_name = "NAME=VALUE")]
+    defined: Vec<String>,
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if let Some(file) = args
+        .server
+        .sources()
+        .properties()
+        .get("java.security.krb5.conf")
+    {
+        // SAFETY: The process has no other thread yet. The library of Kerberos takes the name of its file only from here.
+        unsafe { std::env::set_var("KRB5_CONFIG", file) };
+    }
     let log = args.log.clone();
     log.run("ringraft-zookeeper", Level::INFO, |_| run(args))
 }
 
 impl Server {
+    fn sources(&self) -> Sources {
+        let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+        let mut sources = Sources::default();
+        sources.variables = std::env::vars_os()
+            .map(|(name, value)| (text(name), text(value)))
+            .collect();
+        (sources.file, sources.defined) = (self.config.clone(), self.defined.clone());
+        (sources.data, sources.listen) = (self.data.clone(), self.listen.clone());
+        sources
+    }
+
     fn setup(self) -> Result<Setup, String> {
-        match &self.config {
-            Some(file) => Setup::read(file),
-            None => Ok(Config::alone(self.data, self.listen).into()),
-        }
+        Setup::load(&self.sources())
     }
 }
 
@@ -83,7 +103,8 @@ fn run(args: Args) -> Result<(), String> {
         None => return serve(args.server.setup()?, &args.metrics, &args.pod),
         Some(Work::Import { from, log, server }) => {
             let configured = server.config.as_deref().map(Config::read_log_dir);
-            let configured = configured.transpose()?.flatten();
+            let of_image = std::env::var_os("ZOO_DATA_LOG_DIR").filter(|dir| !dir.is_empty());
+            let configured = configured.transpose()?.unwrap_or(of_image.map(Into::into));
             let log =
                 log.map_or_else(|| zookeeper::find_log_dir(&from, configured.as_deref()), Ok)?;
             ("imported", server.setup()?.import(&from, &log)?)

@@ -21,9 +21,9 @@ use net::Net;
 use ringraft::admin::{Answer, Client, Command, Request};
 use ringraft::{Guard, StoredNode};
 
-use crate::config::{Config, Setup};
+use crate::config::{Config, Settings, Setup};
 use crate::protocol::reconfiguration::lines;
-use crate::protocol::server_line::{ServerLine, is_ipv6, is_wildcard};
+use crate::protocol::server_line::{ServerLine, is_wildcard, node_id};
 
 /// How long another server may take.
 const LIMIT: Duration = Duration::from_secs(1);
@@ -38,64 +38,47 @@ const MAX_REQUEST_BYTES: usize = 64 << 10;
 
 /// Puts this server's address into its line, and waits for the names on which it is to listen. `None`: `stop` was set meanwhile.
 pub(crate) fn settle(mut setup: Setup, stop: &AtomicBool) -> Result<Option<Setup>, String> {
-    let config = &mut setup.config;
     let mut listening = Vec::new();
+    let config = &setup.config;
     if let Some(at) = config.servers.iter().position(|line| line.id == config.id) {
         if is_wildcard(&config.servers[at].addr) {
             let port = config.servers[at].port();
-            let Some(addr) = learn(config, port, stop)? else {
+            let Some(addr) = learn(&setup, port, stop)? else {
                 return Ok(None);
             };
             tracing::info!("own address: the other servers reach this one at {addr}");
-            config.servers[at] = config.servers[at].with_addr(&addr);
+            setup.config.servers[at] = config.servers[at].with_addr(&addr);
             setup.wildcard_port = Some(port);
         } else if setup.listens_on_all_addresses {
             setup.wildcard_port = Some(config.servers[at].port());
         } else {
             listening.push(config.servers[at].addr.clone());
         }
-        if is_ipv6(&config.servers[at].addr) {
-            let secure = config.tls.as_mut().map(|tls| &mut tls.addr);
-            let addrs = [
-                config.client_addr.as_mut(),
-                secure,
-                config.admin_addr.as_mut(),
-            ];
-            addrs.into_iter().flatten().for_each(accept_ipv6);
-        }
     }
+    let config = &setup.config;
     listening.extend(config.client_addr.clone());
     listening.extend(config.tls.as_ref().map(|tls| tls.addr.clone()));
     Ok(wait_for_names(listening, stop).then_some(setup))
 }
 
-/// Where the server answers probes. It listens there before it knows its own address, so the other lines stand in for a wildcard.
-pub(crate) fn metrics_addr(config: &Config) -> Option<String> {
-    let mut addr = config.metrics_addr.clone()?;
-    let has_wildcard = config.servers.iter().any(|line| is_wildcard(&line.addr));
-    let mut lines = config.servers.iter();
-    if lines.any(|line| (has_wildcard || line.id == config.id) && is_ipv6(&line.addr)) {
-        accept_ipv6(&mut addr);
-    }
-    Some(addr)
-}
-
-/// In Java `0.0.0.0` includes IPv6, and the files of an ensemble on IPv6 rely on that.
-fn accept_ipv6(addr: &mut String) {
-    if let Some(Ok(port)) = addr.strip_prefix("0.0.0.0:").map(str::parse) {
-        *addr = net::all_addresses(port).to_string();
+/// The address on which to listen. In Java `0.0.0.0` includes IPv6, and clients that resolve `localhost` to `::1` rely on that.
+pub(crate) fn with_ipv6(addr: &str, settings: &Settings) -> String {
+    match addr.strip_prefix("0.0.0.0:").map(str::parse) {
+        Some(Ok(port)) if !settings.prefers_ipv4 => net::all_addresses(port).to_string(),
+        _ => addr.into(),
     }
 }
 
 /// The rules at the head of this file.
-fn learn(config: &Config, port: u16, stop: &AtomicBool) -> Result<Option<String>, String> {
+fn learn(setup: &Setup, port: u16, stop: &AtomicBool) -> Result<Option<String>, String> {
+    let config = &setup.config;
     if config.servers.len() == 1 {
         return Ok(Some(format!("127.0.0.1:{port}")));
     }
     let directory = StoredNode::read(config.node_dir(), GROUP);
     let survey = Survey {
         config,
-        guard: config.peer_guard()?,
+        guard: setup.peer_guard()?,
         cluster: directory
             .as_ref()
             .filter(|it| it.has_entries)
@@ -195,7 +178,7 @@ impl Survey<'_> {
     fn ask(&self, other: &ServerLine) -> Option<String> {
         let mut client = Client::connect(&other.addr, &self.guard, LIMIT).ok()?;
         let is_foreign = |own| ![own, WAITING].contains(&client.cluster());
-        if client.node().0 != other.id || self.cluster.is_some_and(is_foreign) {
+        if client.node() != node_id(other.id) || self.cluster.is_some_and(is_foreign) {
             return None;
         }
         let mut request = Request::new(Command::Status { detail: false }).of_group(GROUP);
@@ -205,7 +188,9 @@ impl Survey<'_> {
             Answer::Status(host) => {
                 let group = host.groups.into_iter().find(|it| it.group == GROUP)?;
                 let mut dialed = group.listed.into_iter().chain(group.members.list);
-                dialed.find(|line| line.id == own).map(|line| line.addr)
+                dialed
+                    .find(|line| line.id == node_id(own).0)
+                    .map(|line| line.addr)
             }
             Answer::TryAgain { why } if client.cluster() == WAITING => {
                 let mut lines = why.lines().filter_map(|line| ServerLine::parse(line).ok());
@@ -217,7 +202,7 @@ impl Survey<'_> {
 
     fn listen(&self, listener: TcpListener) -> std::io::Result<Net<Vec<u8>>> {
         let nonce = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?;
-        let mut config = net::Config::new(WAITING, self.config.id.into(), nonce.max(1));
+        let mut config = net::Config::new(WAITING, node_id(self.config.id).0.into(), nonce.max(1));
         config.guard = self.guard.clone();
         config.max_client_message_bytes = MAX_REQUEST_BYTES;
         Net::new(config, listener)
@@ -270,41 +255,26 @@ mod tests {
     }
 
     #[test]
-    fn probes_are_answered_on_ipv6_if_the_own_address_may_be_there() {
-        for (own, other, has_ipv6) in [
-            ("[fd00::1]", "b", true),
-            ("0.0.0.0", "[fd00::2]", true),
-            ("0.0.0.0", "b", false),
-            ("a", "[fd00::2]", false),
-        ] {
-            let line =
-                |(id, host)| ServerLine::parse(&format!("server.{id}={host}:1:2")).expect(host);
-            let config = Config {
-                servers: [(1, own), (2, other)].map(line).into(),
-                metrics_addr: Some("0.0.0.0:7000".into()),
-                ..Config::alone("unused", "0.0.0.0:2181")
-            };
-            let expected = match has_ipv6 {
-                true => Some(net::all_addresses(7000).to_string()),
-                false => config.metrics_addr.clone(),
-            };
-            assert_eq!(metrics_addr(&config), expected, "{own} {other}");
-        }
+    fn the_wildcard_includes_ipv6_unless_that_is_turned_off() {
+        let mut settings = Settings::default();
+        assert_eq!(
+            with_ipv6("0.0.0.0:1", &settings),
+            net::all_addresses(1).to_string()
+        );
+        assert_eq!(with_ipv6("127.0.0.1:1", &settings), "127.0.0.1:1");
+        settings.prefers_ipv4 = true;
+        assert_eq!(with_ipv6("0.0.0.0:1", &settings), "0.0.0.0:1");
     }
 
     #[test]
-    fn only_a_server_on_ipv6_takes_clients_there_by_default() {
-        let setup = settled("server.1=[fd00::1]:2888:3888", true);
-        let all = net::all_addresses(2181).to_string();
+    fn a_server_listens_for_the_others_on_all_addresses_only_if_it_is_told_to() {
         assert_eq!(
-            (setup.config.client_addr, setup.wildcard_port),
-            (Some(all), Some(2888))
+            settled("server.1=[fd00::1]:2888:3888", true).wildcard_port,
+            Some(2888)
         );
-        let setup = settled("server.1=127.0.0.1:2888:3888", false);
-        let ipv4 = "0.0.0.0:2181".to_owned();
         assert_eq!(
-            (setup.config.client_addr, setup.wildcard_port),
-            (Some(ipv4), None)
+            settled("server.1=127.0.0.1:2888:3888", false).wildcard_port,
+            None
         );
     }
 }

@@ -2,17 +2,17 @@
 
 use std::net::TcpListener;
 
-use ringraft::{Guard, Member, Node, NodeId, StartOptions, StateMachine};
+use ringraft::{Guard, Member, Node, StartOptions, StateMachine};
 
 use crate::config::{self, Config, Setup};
-use crate::protocol::server_line::ServerLine;
+use crate::protocol::server_line::{ServerLine, node_id};
 
 /// Starts the node of this server.
 pub(crate) fn start_node(setup: &Setup, machine: impl StateMachine) -> Result<Node, String> {
-    start_guarded(setup, setup.config.peer_guard()?, machine)
+    start_guarded(setup, setup.peer_guard()?, machine)
 }
 
-/// [`start_node`] with the result of [`Config::peer_guard`], for a caller that reloads it.
+/// [`start_node`] with the result of [`Setup::peer_guard`], for a caller that reloads it.
 pub(crate) fn start_guarded(
     setup: &Setup,
     guard: Guard,
@@ -49,7 +49,7 @@ pub(crate) fn start_guarded(
 }
 
 fn node_config(config: &Config) -> Result<ringraft::Config, String> {
-    let id = NodeId(config.id);
+    let id = node_id(config.id);
     let mut members: Vec<Member> = config.servers.iter().map(ServerLine::member).collect();
     if members.is_empty() {
         members.push(Member::voter(id, "127.0.0.1:2888"));

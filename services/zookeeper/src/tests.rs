@@ -127,9 +127,17 @@ fn servers_without_others_run_beside_each_other() {
 fn a_server_does_not_begin_beside_the_data_of_zookeeper() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::create_dir(dir.path().join("version-2")).expect("a new directory");
-    let config = Config::alone(dir.path(), "127.0.0.1:0");
-    let refused = crate::serve(config, &AtomicBool::new(true));
-    assert!(refused.is_err_and(|why| why.contains("Import it first")));
+    let serve = || {
+        crate::serve(
+            Config::alone(dir.path(), "127.0.0.1:0"),
+            &AtomicBool::new(true),
+        )
+    };
+    let snapshot = dir.path().join("version-2/snapshot.0");
+    std::fs::write(&snapshot, "").expect("written");
+    assert!(serve().is_err_and(|why| why.contains("Import it first")));
+    std::fs::remove_file(snapshot).expect("removed");
+    assert_eq!(serve(), Ok(()), "an empty folder holds no data");
 }
 
 /// Makes a directory for a service with this name.

@@ -1,30 +1,32 @@
 //! Sends the same random requests to this server and to another one, such as ZooKeeper's own, and compares every packet that comes back.
+//! `tests/clients/run differential` starts both servers and this program.
 //!
-//! ```text
-//! cargo run --release -p ringraft-zookeeper --example differential -- --ours 127.0.0.1:2181 --theirs 127.0.0.1:2182 --seconds 60
-//! ```
-//!
-//! Both servers have to be new, alone, and configured with `extendedTypesEnabled`. Times, epochs and the ids of sessions differ, and
-//! the order of children; all else has to be equal. Watches are neither checked nor removed: ZooKeeper 3.8 takes those of other clients
-//! for the client's own. A difference is shown with the requests before it.
+//! Both have to be new and alone, with `extendedTypesEnabled`, all four-letter words, the provider for SASL, and the super user
+//! `super:test`. Times, epochs and the ids of sessions differ, and the order of children; all else has to be equal. Watches are neither
+//! checked nor removed: ZooKeeper 3.8 takes those of other clients for the client's own. A difference is shown with the requests before it.
+
+mod replies;
+mod requests;
+mod words;
 
 use std::collections::VecDeque;
+use std::io;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use test_support::zookeeper::{Client, Packet, Session};
+use test_support::zookeeper::{CLOSE, Client, EXISTS, GET, PING, Packet, Session};
 
-/// Clients of each server.
+use crate::replies::normalized;
+use crate::requests::{Random, Request, SET_WATCHES, credentials, joined, request};
+
+/// Clients that stay. The place after them is that of a guest, who logs in with odd credentials and leaves soon.
 const CLIENTS: usize = 3;
 /// Requests shown with a difference.
 const SHOWN: usize = 60;
-const PING: i32 = 11;
 const AUTH: i32 = 100;
 const SET_ACL: i32 = 7;
-const SET_WATCHES: i32 = 105;
-/// Who the first client is, with the hash of its password.
-const OF_FIRST: &str = "first:2dHcgc5zv0ON9V5JRV3NRJq+904=";
+const TIMEOUT_MS: i32 = 30_000;
 
 #[derive(Parser)]
 struct Args {
@@ -41,348 +43,150 @@ struct Args {
     /// Requests that a client sends at once, at most
     #[arg(long, default_value_t = 30)]
     at_once: usize,
+    /// The other server is ZooKeeper 3.9: its events have a zxid, and its `exists` needs the right to read, so none is sent
+    #[arg(long)]
+    theirs_is_3_9: bool,
 }
 
-/// A small generator of numbers: the same for the same seed.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        ((self.0 >> 33) % limit as u64) as usize
-    }
-
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.below(from.len())]
-    }
-
-    fn path(&mut self) -> String {
-        let parts = ["a", "b", "c"];
-        match self.below(40) {
-            0 => "/".into(),
-            1 => "/a//b".into(),
-            2 => "/a/".into(),
-            3 => "a".into(),
-            4 => "/zookeeper".into(),
-            _ => (0..=self.below(3))
-                .map(|_| format!("/{}", self.pick(&parts)))
-                .collect(),
-        }
-    }
-
-    fn version(&mut self) -> i32 {
-        self.pick(&[-1, -1, -1, 0, 1, 2])
-    }
+/// What happens on both servers, one after the other.
+enum Step {
+    /// A client sends requests all at once, each with an xid.
+    Ask {
+        by: usize,
+        requests: Vec<(i32, Request)>,
+    },
+    /// A guest connects, sends these `addauth` and then these requests, and closes its session.
+    Visit {
+        logins: Vec<(i32, Request)>,
+        requests: Vec<(i32, Request)>,
+    },
+    Words,
 }
 
-/// A request: its operation and body.
-type Request = (i32, Packet);
-
-fn everybody(perms: i32) -> Packet {
-    Packet::default()
-        .int(1)
-        .int(perms)
-        .text("world")
-        .text("anyone")
-}
-
-fn joined(mut first: Packet, second: Packet) -> Packet {
-    first.0.extend(second.0);
-    first
-}
-
-/// A list with some of the schemes; `wrong` ones too.
-fn rights(random: &mut Random) -> Packet {
-    let perms = random.pick(&[31, 31, 31, 15, 1, 3, 0]);
-    let (scheme, id) = match random.below(14) {
-        0 => ("auth", ""),
-        1 => ("digest", OF_FIRST),
-        2 => ("digest", "no colon"),
-        3 => ("ip", "127.0.0.1"),
-        4 => ("ip", "10.0.0.0/8"),
-        5 => ("nonsense", "x"),
-        _ => return everybody(perms),
-    };
-    let both = random.below(2) == 0;
-    let first = Packet::default().int(1 + i32::from(both));
-    let first = first.int(perms).text(scheme).text(id);
-    match both {
-        true => first.int(31).text("world").text("anyone"),
-        false => first,
-    }
-}
-
-/// A node that the servers would delete, but not within the time of a run.
-fn mortal(random: &mut Random) -> Request {
-    let create = |path: &str, flags| {
-        let body = Packet::default().text(path).text("x");
-        joined(body, everybody(31)).int(flags)
-    };
-    match random.below(2) {
-        // It never gets a child.
-        0 => {
-            let path = random.pick(&["/container", "/a/container", "/none/container"]);
-            (19, create(path, 4))
-        }
-        _ => {
-            let long = 1 << 39;
-            let some = [
-                (5, long),
-                (5, long),
-                (6, long),
-                (0, long),
-                (5, 0),
-                (5, 1 << 41),
-            ];
-            let (flags, ttl) = random.pick(&some);
-            (21, create(&random.path(), flags).long(ttl))
-        }
-    }
-}
-
-/// Sets a quota, or something else below its path.
-fn quota(random: &mut Random) -> Request {
-    let path = format!("/zookeeper/quota/{}", random.pick(&["a", "b"]));
-    let node = random.pick(&["", "/zookeeper_limits", "/zookeeper_stats"]);
-    let path = Packet::default().text(&(path + node));
-    let text = random.pick(&[
-        "count=3,bytes=20",
-        "count=-1,bytes=-1=;byteHardLimit=12;countHardLimit=3",
-        "nonsense",
-    ]);
-    match random.below(4) {
-        0 => (4, path.bool(false)),
-        1 => (2, path.int(-1)),
-        _ => (1, joined(path.text(text), everybody(31)).int(0)),
-    }
-}
-
-/// A request that changes something.
-fn update(random: &mut Random) -> Request {
-    let path = Packet::default().text(&random.path());
-    match random.below(10) {
-        0..=4 => {
-            let operation = random.pick(&[1, 15]);
-            let data = random.pick(&["", "x", "long data"]);
-            let flags = random.pick(&[0, 0, 0, 1, 2, 3, 4, 9]);
-            (
-                operation,
-                joined(path.text(data), rights(random)).int(flags),
-            )
-        }
-        5 | 6 => (2, path.int(random.version())),
-        7 => (7, joined(path, rights(random)).int(random.version())),
-        _ => (
-            5,
-            path.text(random.pick(&["", "y", "other"]))
-                .int(random.version()),
-        ),
-    }
-}
-
-/// In ZooKeeper 3.8, the last kind of watch that a client sets for a path replaces the others. So each client has its own kind: once,
-/// persistent, and recursive.
-fn watch(random: &mut Random, by: usize) -> Request {
-    let path = random.path();
-    if by > 0 && random.below(2) == 0 {
-        return (106, Packet::default().text(&path).int(by as i32 - 1));
-    }
-    // Each server gets its own number of the change that was so many changes ago.
-    let mut lists = Packet::default().long(random.below(20) as i64);
-    for kind in [0, 0, 0, 1, 2] {
-        let count = if kind == by { random.below(3) } else { 0 };
-        lists = lists.int(count as i32);
-        for _ in 0..count {
-            lists = lists.text(&random.path());
-        }
-    }
-    (SET_WATCHES, lists)
-}
-
-fn request(random: &mut Random, by: usize) -> Request {
-    let path = random.path();
-    let is_watched = random.below(2) == 0 && by == 0;
-    let watched = Packet::default().text(&path).bool(is_watched);
-    let plain = Packet::default().text(&path);
-    match random.below(32) {
-        0..=9 => update(random),
-        10 | 11 => (3, watched),
-        12 | 13 => (4, watched),
-        14 => (6, plain),
-        15 => (8, watched),
-        16 | 17 => (12, watched),
-        18 => (104, plain),
-        19 => (103, plain),
-        20 => (107, Packet::default()),
-        21 => (9, plain),
-        22 | 23 => mortal(random),
-        24 | 25 => watch(random, by),
-        26 => quota(random),
-        27 => {
-            let mut parts = Packet::default();
-            for _ in 0..random.below(4) {
-                let operation = random.pick(&[4, 8]);
-                let part = Packet::default().text(&random.path()).bool(false);
-                parts = joined(parts.int(operation).bool(false).int(-1), part);
-            }
-            (22, parts.int(-1).bool(true).int(-1))
-        }
-        _ => {
-            let mut parts = Packet::default();
-            for _ in 0..1 + random.below(4) {
-                let part = match random.below(5) {
-                    0 => (
-                        13,
-                        Packet::default().text(&random.path()).int(random.version()),
-                    ),
-                    _ => update(random),
-                };
-                // ZooKeeper 3.8 answers `create2` like `create` there, and takes no `setACL`.
-                if ![7, 15].contains(&part.0) {
-                    parts = joined(parts.int(part.0).bool(false).int(-1), part.1);
-                }
-            }
-            (14, parts.int(-1).bool(true).int(-1))
-        }
-    }
-}
-
-/// The data of a node, which may be none.
-fn data(packet: &mut Packet) -> String {
-    match packet.clone().next_int() {
-        -1 => format!("none{}", packet.next_int()),
-        _ => packet.next_text(),
-    }
-}
-
-/// What a packet says, without what may differ.
-fn normalized(operation: i32, mut packet: Packet, sessions: &[i64]) -> String {
-    let (xid, zxid, code) = (packet.next_int(), packet.next_long(), packet.next_int());
-    let zxid = if xid == -1 { zxid } else { zxid & 0xffff_ffff };
-    let mut out = format!("xid {xid} zxid {zxid} code {code}");
-    if xid == -1 {
-        let event = (packet.next_int(), packet.next_int(), packet.next_text());
-        return format!("event {event:?}");
-    }
-    if code == 0 {
-        let stat = |packet: &mut Packet| {
-            let mut fields = [0; 11];
-            for (at, field) in fields.iter_mut().enumerate() {
-                *field = match at {
-                    4..=6 | 8 | 9 => packet.next_int().into(),
-                    _ => packet.next_long(),
-                };
-            }
-            for zxid in [0, 1, 10] {
-                fields[zxid] &= 0xffff_ffff;
-            }
-            (fields[2], fields[3]) = (0, 0);
-            let owner = sessions.iter().position(|session| *session == fields[7]);
-            fields[7] = owner.map_or(-1, |at| at as i64);
-            format!(" stat {fields:?}")
+impl Step {
+    fn draw(random: &mut Random, args: &Args) -> Self {
+        // The others mark events and pings.
+        let xid = |random: &mut Random| {
+            let any = 1 + random.below(1 << 30) as i32;
+            random.pick(&[any, any, any, 0, 7, -4, -8, i32::MAX, i32::MIN])
         };
-        match operation {
-            1 | 9 => out += &packet.next_text(),
-            15 | 19 | 21 => {
-                out += &packet.next_text();
-                out += &stat(&mut packet);
+        let by = if random.below(8) == 0 {
+            CLIENTS
+        } else {
+            random.below(CLIENTS)
+        };
+        let mut requests = Vec::new();
+        for _ in 0..1 + random.below(args.at_once) {
+            let (operation, body) = request(random, by);
+            let operation = if operation == EXISTS && args.theirs_is_3_9 {
+                GET
+            } else {
+                operation
+            };
+            requests.push((xid(random), (operation, body)));
+            // ZooKeeper 3.8 checks what follows at once against the access list from before.
+            if operation == SET_ACL {
+                break;
             }
-            3 | 5 | 7 => out += &stat(&mut packet),
-            4 => {
-                out += &data(&mut packet);
-                out += &stat(&mut packet);
-            }
-            6 => {
-                for _ in 0..packet.next_int() {
-                    let perms = packet.next_int();
-                    out += &format!(" {perms} {} {}", packet.next_text(), packet.next_text());
-                }
-                out += &stat(&mut packet);
-            }
-            8 | 12 => {
-                let mut names: Vec<String> =
-                    (0..packet.next_int()).map(|_| packet.next_text()).collect();
-                names.sort();
-                out += &format!(" {names:?}");
-                if operation == 12 {
-                    out += &stat(&mut packet);
-                }
-            }
-            14 | 22 => loop {
-                let (part, is_last, code) =
-                    (packet.next_int(), packet.take() != [0], packet.next_int());
-                out += &format!(" | {part} {code}");
-                if is_last {
-                    break;
-                }
-                match part {
-                    -1 => out += &format!(" {}", packet.next_int()),
-                    1 => out += &packet.next_text(),
-                    15 => {
-                        out += &packet.next_text();
-                        out += &stat(&mut packet);
-                    }
-                    4 => {
-                        out += &data(&mut packet);
-                        out += &stat(&mut packet);
-                    }
-                    8 => {
-                        let mut names: Vec<String> =
-                            (0..packet.next_int()).map(|_| packet.next_text()).collect();
-                        names.sort();
-                        out += &format!(" {names:?}");
-                    }
-                    5 => out += &stat(&mut packet),
-                    _ => {}
-                }
-            },
-            103 => {
-                let mut paths: Vec<String> =
-                    (0..packet.next_int()).map(|_| packet.next_text()).collect();
-                paths.sort();
-                out += &format!(" {paths:?}");
-            }
-            107 => {
-                let ids = 0..packet.next_int();
-                let ids = ids.map(|_| format!("{} {}", packet.next_text(), packet.next_text()));
-                let mut ids: Vec<String> = ids.collect();
-                ids.sort();
-                out += &format!(" {ids:?}");
-            }
-            _ => {}
+        }
+        if by == CLIENTS {
+            let logins =
+                (0..1 + random.below(3)).map(|_| (xid(random), (AUTH, credentials(random))));
+            return Self::Visit {
+                logins: logins.collect(),
+                requests,
+            };
+        }
+        match random.below(200) {
+            0 => Self::Words,
+            _ => Self::Ask { by, requests },
         }
     }
-    format!("{out} rest {:?}", packet.0)
+
+    fn lines(&self) -> Vec<String> {
+        let (by, all) = match self {
+            Self::Ask { by, requests } => (*by, requests.clone()),
+            Self::Visit { logins, requests } => (CLIENTS, [&logins[..], requests].concat()),
+            Self::Words => return vec!["four-letter words".into()],
+        };
+        let line = |(xid, (operation, body)): (i32, Request)| {
+            let text = String::from_utf8_lossy(&body.0).replace('\0', "");
+            format!("client {by}: xid {xid} operation {operation} {text:?}")
+        };
+        all.into_iter().map(line).collect()
+    }
 }
 
 struct Server {
+    port: u16,
     clients: Vec<Client>,
     /// The last change that it has named.
     zxid: i64,
+    event_zxids: bool,
+    /// Since the last comparison.
+    heard: Vec<String>,
 }
 
 impl Server {
-    fn connect(port: u16) -> std::io::Result<Self> {
-        let clients = (0..CLIENTS).map(|_| Client::connect(port, Session::default(), 30_000));
+    fn connect(port: u16, event_zxids: bool) -> io::Result<Self> {
+        let clients = (0..CLIENTS).map(|_| Client::connect(port, Session::default(), TIMEOUT_MS));
         let mut clients: Vec<Client> = clients.collect::<Result<_, _>>()?;
         // Two of them are known by a password.
         for (client, user) in clients.iter_mut().zip(["first:1", "second:2"]) {
-            let proof = Packet::default().int(0).text("digest").text(user);
-            let mut packet = Packet::default().int(-4).int(AUTH);
-            packet.0.extend(proof.0);
-            client.send(&packet)?;
-            client.receive()?;
+            client.call(AUTH, Packet::default().int(0).text("digest").text(user))?;
         }
-        Ok(Self { clients, zxid: 0 })
+        Ok(Self {
+            port,
+            clients,
+            zxid: 0,
+            event_zxids,
+            heard: Vec::new(),
+        })
     }
 
-    /// Sends requests for one client, all at once. Returns the number and the operation of each.
-    fn send(&mut self, by: usize, requests: &[Request]) -> std::io::Result<Vec<(i32, i32)>> {
-        let mut sent = Vec::new();
-        for (operation, body) in requests {
+    fn take(&mut self, step: &Step) -> io::Result<()> {
+        match step {
+            Step::Ask { by, requests } => drop(self.ask(*by, requests)?),
+            Step::Visit { logins, requests } => self.visit(logins, requests)?,
+            Step::Words => self.heard = words::answers(self.port, &self.sessions())?,
+        }
+        // The reply to a ping comes after all events.
+        for at in 0..CLIENTS {
+            self.clients[at].send(&Packet::default().int(-2).int(PING))?;
+            loop {
+                let packet = self.clients[at].receive()?;
+                if packet.clone().next_int() == -2 {
+                    break;
+                }
+                self.hear(at, 0, packet);
+            }
+        }
+        Ok(())
+    }
+
+    fn visit(&mut self, logins: &[(i32, Request)], requests: &[(i32, Request)]) -> io::Result<()> {
+        let guest = Client::connect(self.port, Session::default(), TIMEOUT_MS)?;
+        let session = guest.session;
+        self.clients.push(guest);
+        for login in logins {
+            if self.ask(CLIENTS, std::slice::from_ref(login))? != 0 {
+                self.heard.push(format!(
+                    "closed: {}",
+                    self.clients[CLIENTS].receive().is_err()
+                ));
+                self.clients[CLIENTS] = Client::connect(self.port, session, TIMEOUT_MS)?;
+            }
+        }
+        self.ask(CLIENTS, &[(1, (107, Packet::default()))])?;
+        self.ask(CLIENTS, requests)?;
+        self.ask(CLIENTS, &[(2, (CLOSE, Packet::default()))])?;
+        self.clients.pop();
+        Ok(())
+    }
+
+    /// Returns the error code of the last reply.
+    fn ask(&mut self, by: usize, requests: &[(i32, Request)]) -> io::Result<i32> {
+        for (xid, (operation, body)) in requests {
             let mut body = body.clone();
             if *operation == SET_WATCHES {
                 let ago = i64::from_be_bytes(body.take());
@@ -390,88 +194,67 @@ impl Server {
                 let since = epoch << 32 | (count - ago).max(0);
                 body = joined(Packet::default().long(since), body);
             }
-            sent.push((self.clients[by].request(*operation, body)?, *operation));
+            self.clients[by].send(&joined(Packet::default().int(*xid).int(*operation), body))?;
         }
-        Ok(sent)
-    }
-
-    /// What all clients receive until these requests are answered.
-    fn receive(&mut self, by: usize, sent: &[(i32, i32)]) -> std::io::Result<Vec<String>> {
-        let sessions: Vec<i64> = self
-            .clients
-            .iter()
-            .map(|client| client.session.id)
-            .collect();
-        let (mut heard, mut sent) = (Vec::new(), sent.iter().peekable());
-        while let Some((_, operation)) = sent.peek() {
+        let (mut code, mut asked) = (0, requests.iter().peekable());
+        while let Some((_, (operation, _))) = asked.peek() {
             let packet = self.clients[by].receive()?;
             let mut header = packet.clone();
-            if header.next_int() > 0 {
-                self.zxid = header.next_long();
-                sent.next();
+            if header.next_int() != -1 {
+                (self.zxid, code) = (self.zxid.max(header.next_long()), header.next_int());
+                asked.next();
             }
-            let text = normalized(*operation, packet, &sessions);
-            heard.push(format!("{by}: {text}"));
+            self.hear(by, *operation, packet);
         }
-        for (at, client) in self.clients.iter_mut().enumerate() {
-            client.send(&Packet::default().int(-2).int(PING))?;
-            loop {
-                let packet = client.receive()?;
-                if packet.clone().next_int() == -2 {
-                    break;
-                }
-                heard.push(format!("{at}: {}", normalized(0, packet, &sessions)));
-            }
-        }
-        Ok(heard)
+        Ok(code)
+    }
+
+    fn hear(&mut self, by: usize, operation: i32, packet: Packet) {
+        let text = normalized(operation, packet, &self.sessions(), self.event_zxids);
+        self.heard.push(format!("{by}: {text}"));
+    }
+
+    fn sessions(&self) -> Vec<i64> {
+        self.clients
+            .iter()
+            .map(|client| client.session.id)
+            .collect()
     }
 }
 
-fn compare(args: &Args) -> std::io::Result<Result<u64, String>> {
-    let mut servers = [Server::connect(args.ours)?, Server::connect(args.theirs)?];
+fn compare(args: &Args) -> io::Result<Result<usize, String>> {
+    let connect = |port| Server::connect(port, args.theirs_is_3_9);
+    let mut servers = [connect(args.ours)?, connect(args.theirs)?];
     let (mut random, begin) = (Random(args.seed), Instant::now());
     let (mut recent, mut count) = (VecDeque::new(), 0);
     while begin.elapsed() < Duration::from_secs(args.seconds) {
-        let by = random.below(CLIENTS);
-        let mut requests: Vec<Request> = Vec::new();
-        for _ in 0..1 + random.below(args.at_once) {
-            requests.push(request(&mut random, by));
-            // ZooKeeper 3.8 checks what follows at once against the access list from before.
-            if requests
-                .last()
-                .is_some_and(|(operation, _)| *operation == SET_ACL)
-            {
-                break;
+        let step = Step::draw(&mut random, args);
+        let asked = step.lines();
+        count += asked.len();
+        recent.extend(asked);
+        let [ours, theirs] = servers.each_mut().map(|server| {
+            if let Err(error) = server.take(&step) {
+                server.heard.push(format!("port {}: {error}", server.port));
             }
-        }
-        for (operation, body) in &requests {
-            let text = String::from_utf8_lossy(&body.0).replace('\0', "");
-            recent.push_back(format!("client {by}: operation {operation} {text:?}"));
-        }
-        let sent = servers.each_mut().map(|server| server.send(by, &requests));
-        // Neither is to close the connection.
-        let mut heard = Vec::new();
-        for (server, sent) in servers.iter_mut().zip(sent) {
-            let received = sent.and_then(|sent| server.receive(by, &sent));
-            heard.push(received.unwrap_or_else(|error| vec![error.to_string()]));
-        }
-        if heard[0] != heard[1] {
-            let lines = heard[0].iter().zip(&heard[1]);
-            let same = lines.take_while(|(one, other)| one == other).count();
-            recent.extend(heard[0][..same].iter().map(|line| format!("    {line}")));
-            let recent: Vec<String> = recent.into();
+            std::mem::take(&mut server.heard)
+        });
+        let same = ours
+            .iter()
+            .zip(&theirs)
+            .take_while(|(one, other)| one == other)
+            .count();
+        recent.extend(ours[..same].iter().map(|line| format!("    {line}")));
+        if ours != theirs {
+            let (recent, ours, theirs) = (
+                Vec::from(recent).join("\n"),
+                ours.get(same).map_or("nothing", |line| line),
+                theirs.get(same).map_or("nothing", |line| line),
+            );
             return Ok(Err(format!(
-                "after {count} requests:\n{}\nours:   {:#?}\ntheirs: {:#?}",
-                recent.join("\n"),
-                &heard[0][same..],
-                &heard[1][same..]
+                "after {count} requests:\n{recent}\nours:   {ours}\ntheirs: {theirs}"
             )));
         }
-        recent.extend(heard[0].iter().map(|line| format!("    {line}")));
-        while recent.len() > SHOWN {
-            recent.pop_front();
-        }
-        count += requests.len() as u64;
+        recent.drain(..recent.len().saturating_sub(SHOWN));
     }
     Ok(Ok(count))
 }

@@ -2,21 +2,23 @@
 
 use std::fmt::Write;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
-use ringraft::{NodeId, Role, Status};
+use ringraft::{Role, Status};
 use serde_json::Value;
 
 use crate::admin::dump;
+use crate::admin::metrics::Sample;
 use crate::clients::Clients;
 use crate::clients::connection::Connection;
 use crate::clients::latency::short_name;
-use crate::config::Config;
+use crate::config::{Config, Settings};
+use crate::protocol::reconfiguration::lines;
 use crate::store::notifications::Figures;
 
 /// ZooKeeper's version whose behaviour this server has. Clients look at it.
-pub(crate) const VERSION: &str = "3.8.0-ringraft, built on 2026-12-20 00:00 UTC";
+pub(crate) const VERSION: &str = "3.9.0-ringraft, built on 2026-12-26 00:00 UTC";
 /// ZooKeeper's default of what it traces.
 pub(crate) const TRACE_MASK: i32 = 306;
 const WORDS: [&str; 17] = [
@@ -28,6 +30,7 @@ const WORDS: [&str; 17] = [
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,
+    pub(crate) settings: &'a Settings,
     pub(crate) figures: &'a Figures,
     pub(crate) clients: &'a Clients,
     pub(crate) status: Status,
@@ -69,17 +72,24 @@ impl Context<'_> {
     }
 
     pub(crate) fn mode(&self) -> &'static str {
+        let (lines, members) = (self.config.servers.len(), self.status.members.list.len());
         match self.status.role {
-            _ if self.config.servers.is_empty() => "standalone",
+            _ if lines == 0 || (lines, members, self.settings.may_stand_alone) == (1, 1, true) => {
+                "standalone"
+            }
             Role::Leader => "leader",
             Role::Learner => "observer",
             _ => "follower",
         }
     }
 
+    /// `zkServer.sh status` needs `srvr`, and read-only clients need `isro`.
     pub(crate) fn allows(&self, word: &str) -> bool {
-        let allowed = &self.config.words;
-        allowed.iter().any(|one| one == "*" || one == word)
+        let (allowed, is_needed) = (
+            &self.config.words,
+            word == "srvr" || word == "isro" && self.config.read_only_mode,
+        );
+        is_needed || allowed.iter().any(|one| one == "*" || one == word)
     }
 
     fn tell(&self, word: &str) -> String {
@@ -113,21 +123,35 @@ impl Context<'_> {
     }
 
     fn conf(&self) -> String {
-        let config = self.config;
+        let (config, bytes) = (self.config, self.data_bytes());
+        let dir = config.data_dir.display();
         let mut out = format!(
-            "clientPort={}\nsecureClientPort={}\ndataDir={}\ntickTime={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\nserverId={}\n",
+            "clientPort={}\nsecureClientPort={}\ndataDir={dir}\ndataDirSize={bytes}\ndataLogDir={dir}\ndataLogSize={bytes}\ntickTime={}\n\
+             maxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\nclientPortListenBacklog=-1\nserverId={}\n",
             port(config.client_addr.as_deref()),
             port(config.tls.as_ref().map(|tls| &*tls.addr)),
-            config.data_dir.display(),
             config.tick_time,
             config.max_connections,
             config.min_session_timeout,
             config.max_session_timeout,
             config.id
         );
-        for server in &config.servers {
-            let _ = writeln!(out, "server.{}={}", server.id, server.text); // A string takes everything.
-        }
+        let Some(own) = config.servers.iter().find(|line| line.id == config.id) else {
+            return out;
+        };
+        let ([init, sync], written) = (self.settings.limits, &self.clients.servers.text);
+        let membership = match written.is_empty() {
+            true => lines(&config.servers),
+            false => String::from_utf8_lossy(written).into(),
+        };
+        // A string takes everything.
+        let _ = write!(
+            out,
+            "initLimit={init}\nsyncLimit={sync}\nelectionAlg=3\nelectionPort={}\nquorumPort={}\npeerType={}\nmembership: \n{membership}",
+            own.election_port(),
+            own.port(),
+            u8::from(self.status.role == Role::Learner)
+        );
         out
     }
 
@@ -201,6 +225,10 @@ impl Context<'_> {
             figures.zxid.load(Ordering::Relaxed),
             figures.nodes.load(Ordering::Relaxed)
         );
+        if mode == "leader" {
+            let [last, min, max] = self.clients.counters.proposals.extremes();
+            let _ = writeln!(out, "Proposal sizes last/min/max: {last}/{min}/{max}");
+        }
         out
     }
 
@@ -215,53 +243,29 @@ impl Context<'_> {
     }
 
     /// The figures for monitoring, each with its name.
-    pub(crate) fn rows(&self) -> Vec<(&'static str, Value)> {
-        let (figures, latency) = (self.figures, self.clients.latency());
-        let get = |figure: &AtomicU64| Value::from(figure.load(Ordering::Relaxed));
+    pub(crate) fn rows(&self) -> Vec<(String, Value)> {
         let mut rows = vec![
-            ("version", VERSION.into()),
-            ("server_state", self.mode().into()),
-            ("packets_received", self.received.into()),
-            ("packets_sent", self.clients.sent().into()),
-            ("num_alive_connections", self.clients.len().into()),
-            ("outstanding_requests", self.clients.pending().into()),
-            ("min_latency", latency.min.into()),
-            ("avg_latency", latency.average().into()),
-            ("max_latency", latency.max.into()),
-            ("znode_count", get(&figures.nodes)),
-            ("watch_count", get(&figures.watches)),
-            ("ephemerals_count", get(&figures.ephemerals)),
-            ("approximate_data_size", get(&figures.bytes)),
-            ("global_sessions", get(&figures.sessions)),
-            ("local_sessions", 0.into()),
-            ("uptime", (self.started.elapsed().as_millis() as u64).into()),
+            ("version".into(), VERSION.into()),
+            ("server_state".into(), self.mode().into()),
         ];
-        // Other systems than Linux do not tell.
-        if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-            rows.push(("open_file_descriptor_count", files.count().into()));
+        if self.mode() != "standalone" {
+            rows.push((
+                "peer_state".into(),
+                format!("{} - broadcast", self.peer_state()).into(),
+            ));
         }
-        if let Ok(limits) = std::fs::read_to_string("/proc/self/limits") {
-            let limit = limits
-                .lines()
-                .find_map(|line| line.strip_prefix("Max open files"));
-            let soft = limit.and_then(|limit| limit.split_whitespace().next()?.parse::<u64>().ok());
-            rows.extend(soft.map(|soft| ("max_file_descriptor_count", soft.into())));
-        }
-        if self.mode() == "leader" {
-            let peers = || self.status.peers.iter().filter(|peer| peer.active);
-            let votes = |id: NodeId| {
-                let members = &self.status.members.list;
-                members.iter().any(|member| member.id == id && member.votes)
-            };
-            let synced = |is_voter: bool| {
-                let synced = peers().filter(|peer| peer.caught_up && votes(peer.id) == is_voter);
-                synced.count().into()
-            };
-            rows.push(("learners", peers().count().into()));
-            rows.push(("synced_followers", synced(true)));
-            rows.push(("synced_observers", synced(false)));
-        }
+        let sample = Sample::of(self.clients, self.received, self.started);
+        let figures = sample.figures(self.figures, &self.status).into_iter();
+        rows.extend(figures.flat_map(|(name, figure)| figure.rows(name)));
         rows
+    }
+
+    pub(crate) fn peer_state(&self) -> &'static str {
+        match self.status.role {
+            Role::Leader => "leading",
+            Role::Learner => "observing",
+            _ => "following",
+        }
     }
 }
 

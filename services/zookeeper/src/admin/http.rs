@@ -7,14 +7,16 @@ use serde_json::{Map, Value, json};
 
 use crate::admin::four_letter::{Context, Details, TRACE_MASK, VERSION, port};
 use crate::protocol::jute::Malformed;
+use crate::protocol::server_line::server_id;
 
 /// The header of a request is no longer.
 const MAX_HEADER: usize = 8 << 10;
 /// It has no more fields.
 const MAX_FIELDS: usize = 128;
-const PREFIX: &str = "/commands";
-/// Each command with the four-letter word that tells the same.
-const COMMANDS: [(&str, &str); 18] = [
+pub(crate) const OK: &str = "200 OK";
+pub(crate) const UNAVAILABLE: &str = "503 Service Unavailable";
+/// Each command with its short name. Most of these are a four-letter word that tells the same.
+const COMMANDS: [(&str, &str); 21] = [
     ("configuration", "conf"),
     ("connection_stat_reset", "crst"),
     ("connections", "cons"),
@@ -25,71 +27,125 @@ const COMMANDS: [(&str, &str); 18] = [
     ("is_read_only", "isro"),
     ("leader", "lead"),
     ("monitor", "mntr"),
+    ("restore", "rest"),
     ("ruok", "ruok"),
     ("server_stats", "srvr"),
+    ("snapshot", "snap"),
     ("stat_reset", "srst"),
     ("stats", "stat"),
     ("voting_view", "view"),
     ("watch_summary", "wchs"),
     ("watches", "wchc"),
     ("watches_by_path", "wchp"),
+    ("zabstate", "zabstate"),
 ];
 /// What an answer in JSON of unknown length begins with: it ends with the connection.
 pub(crate) const HEADER: &str =
     "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n";
 
-/// The four-letter word that tells the same as the command at this path.
-pub(crate) fn word(path: &str) -> Option<&'static str> {
-    let asked = path.strip_prefix(PREFIX)?.trim_start_matches('/');
+/// The header of a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Request<'a> {
+    pub(crate) method: &'a str,
+    path: &'a str,
+    pub(crate) query: &'a str,
+    pub(crate) authorization: Option<&'a [u8]>,
+    /// Of the body.
+    pub(crate) length: Option<u64>,
+    /// The client sends the body only when it is told to.
+    pub(crate) awaits_continue: bool,
+    pub(crate) header_bytes: usize,
+}
+
+impl<'a> Request<'a> {
+    /// `None` if the header is not complete.
+    pub(crate) fn read(input: &'a [u8]) -> Result<Option<Self>, Malformed> {
+        let mut headers = [httparse::EMPTY_HEADER; MAX_FIELDS];
+        let mut request = httparse::Request::new(&mut headers);
+        let (header_bytes, method, target) =
+            match (request.parse(input), request.method, request.path) {
+                (Ok(Status::Partial), ..) if input.len() <= MAX_HEADER => return Ok(None),
+                (Ok(Status::Complete(len)), Some(method), Some(target)) => (len, method, target),
+                _ => return Err(Malformed),
+            };
+        let field = |name: &str| {
+            let found = request
+                .headers
+                .iter()
+                .find(|field| field.name.eq_ignore_ascii_case(name));
+            found.map(|field| field.value)
+        };
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        Ok(Some(Self {
+            method,
+            path,
+            query,
+            authorization: field("Authorization"),
+            length: field("Content-Length")
+                .and_then(|text| str::from_utf8(text).ok()?.parse().ok()),
+            awaits_continue: field("Expect")
+                .is_some_and(|text| text.eq_ignore_ascii_case(b"100-continue")),
+            header_bytes,
+        }))
+    }
+
+    /// The name of the command; empty for the list of all.
+    pub(crate) fn command(&self, context: &Context<'_>) -> Option<&'a str> {
+        let name = self.path.strip_prefix(context.prefix())?;
+        Some(name.trim_start_matches('/'))
+    }
+}
+
+/// The four-letter word that tells the same as this command.
+pub(crate) fn word(asked: &str) -> Option<&'static str> {
     let command = COMMANDS
         .iter()
         .find(|(name, short)| [*name, *short].contains(&asked));
     command.map(|(_, short)| *short)
 }
 
-/// The path that a request asks for; `None` if it is not complete.
-pub(crate) fn path(input: &[u8]) -> Result<Option<&str>, Malformed> {
-    let mut headers = [httparse::EMPTY_HEADER; MAX_FIELDS];
-    let mut request = httparse::Request::new(&mut headers);
-    match (request.parse(input), request.method, request.path) {
-        (Ok(Status::Partial), ..) if input.len() <= MAX_HEADER => Ok(None),
-        (Ok(Status::Complete(_)), Some("GET"), Some(path)) => Ok(path.split('?').next()),
-        _ => Err(Malformed),
+pub(crate) fn answer(request: &Request<'_>, context: &Context<'_>) -> String {
+    let prefix = context.prefix();
+    match request.command(context) {
+        None => response(
+            "404 Not Found",
+            "text/plain",
+            "",
+            &format!("commands are below {prefix}/\n"),
+        ),
+        Some("") => {
+            let links = COMMANDS.iter();
+            let links =
+                links.map(|(name, _)| format!("<a href=\"{prefix}/{name}\">{name}</a>\n<br/>\n"));
+            response(OK, "text/html", "", &links.collect::<String>())
+        }
+        Some(name) if request.method != "GET" && context.is_serving() => json_response(
+            "405 Method Not Allowed",
+            "",
+            &json!({ "command": name, "error": "use GET" }),
+        ),
+        // Probes and backup scripts look at the status alone.
+        Some(name) => match word(name) {
+            Some("ruok") if context.is_out() => json_response(UNAVAILABLE, "", &run(name, context)),
+            Some("snap" | "rest") => json_response(UNAVAILABLE, "", &run(name, context)),
+            _ => json_response(OK, "", &run(name, context)),
+        },
     }
 }
 
-pub(crate) fn answer(path: &str, context: &Context<'_>) -> String {
-    let (status, kind, body) = match path.strip_prefix(PREFIX) {
-        Some("" | "/") => {
-            let links = COMMANDS.iter();
-            let links =
-                links.map(|(name, _)| format!("<a href=\"{PREFIX}/{name}\">{name}</a>\n<br/>\n"));
-            ("200 OK", "text/html", links.collect())
-        }
-        Some(name) => {
-            let name = name.trim_start_matches('/');
-            // Probes look at the status alone.
-            let status = match name == "ruok" && context.is_out() {
-                true => "503 Service Unavailable",
-                false => "200 OK",
-            };
-            (
-                status,
-                "application/json",
-                format!("{:#}", run(name, context)),
-            )
-        }
-        None => (
-            "404 Not Found",
-            "text/plain",
-            "commands are below /commands\n".to_owned(),
-        ),
-    };
-    let len = body.len();
-    let header = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {len}\r\nConnection: close\r\n\r\n"
-    );
-    header + &body
+/// `fields`: further lines of the header.
+pub(crate) fn json_response(status: &str, fields: &str, body: &Value) -> String {
+    response(status, "application/json", fields, &format!("{body:#}"))
+}
+
+fn response(status: &str, kind: &str, fields: &str, body: &str) -> String {
+    header(status, kind, fields, body.len() as u64) + body
+}
+
+pub(crate) fn header(status: &str, kind: &str, fields: &str, len: u64) -> String {
+    format!(
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {len}\r\n{fields}Connection: close\r\n\r\n"
+    )
 }
 
 fn run(asked: &str, context: &Context<'_>) -> Value {
@@ -118,6 +174,10 @@ fn object(value: Value) -> Map<String, Value> {
 }
 
 impl Context<'_> {
+    fn prefix(&self) -> &str {
+        self.settings.admin.prefix.as_deref().unwrap_or("/commands")
+    }
+
     fn values(&self, command: &str) -> Map<String, Value> {
         object(match command {
             "conf" => self.configuration(),
@@ -130,19 +190,25 @@ impl Context<'_> {
             "envi" => json!({ "zookeeper.version": VERSION }),
             "isro" => json!({ "read_only": false }),
             "lead" => {
-                let id = self.status.leader.map(|leader| leader.0);
+                let id = self.status.leader.map(server_id);
                 let members = &self.status.members.list;
-                let leader = members.iter().find(|member| Some(member.id.0) == id);
+                let leader = members
+                    .iter()
+                    .find(|member| Some(member.id) == self.status.leader);
                 json!({
                     "is_leader": id == Some(self.config.id),
                     "leader_id": id,
                     "leader_ip": leader.map(|leader| leader.addr.clone()),
                 })
             }
-            "mntr" => {
-                let rows = self.rows().into_iter();
-                return rows.map(|(name, value)| (name.to_owned(), value)).collect();
-            }
+            "mntr" => return self.rows().into_iter().collect(),
+            "zabstate" => json!({
+                "myid": self.config.id,
+                "is_leader": self.peer_state() == "leading",
+                "voting": self.peer_state() != "observing",
+                "last_zxid": format!("{:#x}", self.figures.zxid.load(Ordering::Relaxed)),
+                "zabstate": "broadcast",
+            }),
             "srvr" => self.server_stats(),
             "stat" => {
                 let mut stats = object(self.server_stats());
@@ -157,7 +223,7 @@ impl Context<'_> {
                         "observer"
                     };
                     let server = json!({ "server_addresses": [member.addr], "learner_type": kind });
-                    (member.id.0.to_string(), server)
+                    (server_id(member.id).to_string(), server)
                 });
                 json!({ "current_config": servers.collect::<Map<_, _>>() })
             }
@@ -247,12 +313,15 @@ impl Context<'_> {
 mod tests {
     use super::*;
 
+    fn path(input: &[u8]) -> Result<Option<&str>, Malformed> {
+        Ok(Request::read(input)?.map(|request| request.path))
+    }
+
     #[test]
     fn only_complete_requests_are_answered() {
         assert_eq!(path(b"GET /commands/ru"), Ok(None));
         let request = b"GET /commands/ruok?x=1 HTTP/1.1\r\nHost: a\r\n\r\n";
         assert_eq!(path(request), Ok(Some("/commands/ruok")));
-        assert_eq!(path(b"POST / HTTP/1.1\r\n\r\n"), Err(Malformed));
         assert_eq!(path(&[b'x'; 10_000]), Err(Malformed));
         assert!((0..request.len()).all(|len| path(&request[..len]) == Ok(None)));
     }

@@ -1,5 +1,6 @@
-//! What operators ask a server: the four-letter words, and the commands of the admin server.
+//! What operators ask a server: the four-letter words, the commands of the admin server, and metrics.
 
 pub(crate) mod dump;
 pub(crate) mod four_letter;
 pub(crate) mod http;
+pub(crate) mod metrics;

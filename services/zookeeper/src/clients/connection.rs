@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Instant;
 
 use common::event_loop::Socket;
 use ringraft::Index;
 
+use crate::auth::Login;
 use crate::clients::latency::{Answered, Latency};
 use crate::protocol::jute::frame;
 use crate::protocol::records::{Id, Ids, OwnedIds};
@@ -60,6 +62,14 @@ pub(crate) struct Asked {
     pub(crate) since: Instant,
 }
 
+/// A snapshot on its way from or to a client of the admin server. A worker has the other ends of the channels.
+#[derive(Debug)]
+pub(crate) struct Transfer {
+    /// The body of the request, with the number of bytes that are still to come.
+    pub(crate) body: Option<(SyncSender<Vec<u8>>, u64)>,
+    pub(crate) answer: Receiver<Vec<u8>>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) socket: Socket,
@@ -69,6 +79,14 @@ pub(crate) struct Connection {
     /// It was made while the server was cut off from the others: it has no session, and may only ask.
     pub(crate) is_read_only: bool,
     pub(crate) ids: OwnedIds,
+    pub(crate) login: Login,
+    /// No request is taken until a worker has done something for the connection.
+    pub(crate) awaits_worker: bool,
+    /// Whether a majority of the voters runs that its next request, a `reconfig`, asks for.
+    pub(crate) has_new_quorum: Option<bool>,
+    pub(crate) transfer: Option<Transfer>,
+    /// When bytes were last received or sent. Kept only while it has no session.
+    pub(crate) active: Instant,
     /// Events that wait for the replies under way, which may be of earlier states, each with the entry that has caused it.
     events: VecDeque<(Index, Vec<u8>)>,
     /// Their bytes.
@@ -92,9 +110,13 @@ pub(crate) struct Connection {
     pub(crate) last_xid: i32,
 }
 
-/// Who a client is by its address.
+/// Who a client is by its address, as Java writes that.
 pub(crate) fn address(peer: SocketAddr) -> Id {
-    Id::new("ip", &peer.ip().to_canonical().to_string())
+    let text = match peer.ip().to_canonical() {
+        IpAddr::V4(ip) => ip.to_string(),
+        IpAddr::V6(ip) => ip.segments().map(|part| format!("{part:x}")).join(":"),
+    };
+    Id::new("ip", &text)
 }
 
 impl AsMut<Socket> for Connection {
@@ -113,6 +135,11 @@ impl Connection {
             is_admin: false,
             is_read_only: false,
             ids,
+            login: Login::New,
+            awaits_worker: false,
+            has_new_quorum: None,
+            transfer: None,
+            active: Instant::now(),
             events: VecDeque::new(),
             waiting: 0,
             pending: VecDeque::new(),
@@ -139,6 +166,12 @@ impl Connection {
     pub(crate) fn certified(&self) -> Option<Id> {
         let subject = subject::of(self.socket.certificate()?)?;
         Some(Id::new("x509", &subject))
+    }
+
+    /// Whether the server waits for a client that has no session.
+    pub(crate) fn awaits_client(&self) -> bool {
+        let is_working = self.transfer.as_ref().is_some_and(|it| it.body.is_none());
+        self.phase == Phase::New && !self.is_cut && (self.unsent() > 0 || !is_working)
     }
 
     /// Whether a request of this kind has to wait for those under way.

@@ -1,6 +1,7 @@
 //! The connections of all clients, and what reaches them: replies, events, and the ends of their sessions.
 
 pub(crate) mod connection;
+pub(crate) mod counters;
 pub(crate) mod latency;
 mod session_tracker;
 
@@ -14,6 +15,7 @@ use common::event_loop::Slots;
 use ringraft::{Index, RequestError};
 
 use crate::clients::connection::{Asked, Attached, Connection, MAX_UNSENT, Pending, Phase};
+use crate::clients::counters::Counters;
 use crate::clients::latency::Latency;
 use crate::clients::session_tracker::Leases;
 use crate::protocol::jute::{Input, Output};
@@ -43,6 +45,7 @@ pub(crate) struct Clients {
     sent_before: i64,
     /// Of all requests.
     latency: Latency,
+    pub(crate) counters: Counters,
     pub(crate) leases: Leases,
     /// The node that names the servers.
     pub(crate) servers: Configured,
@@ -137,13 +140,14 @@ impl Clients {
             }
         }
         self.sent_before += connection.packets_sent as i64;
+        self.counters.dropped += 1;
     }
 
     pub(crate) fn id(&self, at: usize) -> ConnectionId {
         self.slots.generation(at) << SLOT_BITS | at as u64
     }
 
-    fn get(&mut self, id: ConnectionId) -> Option<(usize, &mut Connection)> {
+    pub(crate) fn get(&mut self, id: ConnectionId) -> Option<(usize, &mut Connection)> {
         let at = (id & ((1 << SLOT_BITS) - 1)) as usize;
         self.slots.get_mut(at)?;
         let is_current = self.id(at) == id;
@@ -174,13 +178,19 @@ impl Clients {
         }
     }
 
-    pub(crate) fn cut_all(&mut self, reason: &'static str, which: impl Fn(&Connection) -> bool) {
+    /// Returns their number.
+    pub(crate) fn cut_all(
+        &mut self,
+        reason: &'static str,
+        which: impl Fn(&Connection) -> bool,
+    ) -> usize {
         let chosen = self
             .slots
             .iter()
             .filter(|(_, connection)| which(connection));
         let ids: Vec<ConnectionId> = chosen.map(|(at, _)| self.id(at)).collect();
-        ids.into_iter().for_each(|id| self.cut(id, reason));
+        ids.iter().for_each(|id| self.cut(*id, reason));
+        ids.len()
     }
 
     /// Takes the news of an entry.
@@ -188,6 +198,7 @@ impl Clients {
         self.leases.follow(&news, now);
         match news {
             News::Event { to, frame } => {
+                self.counters.events.add(frame.len() as u64);
                 if let Some((at, connection)) = self.get(to) {
                     connection.send_event(index, frame);
                     let is_too_slow = connection.unsent() > MAX_UNSENT;
@@ -216,7 +227,11 @@ impl Clients {
                 }
             }
             News::Configured(node) => self.servers = node,
-            News::Replaced => self.cut_all("a snapshot has replaced the state", |_| true),
+            News::Replaced => {
+                self.cut_all("a snapshot has replaced the state", |connection| {
+                    !connection.is_admin
+                });
+            }
         }
     }
 
@@ -227,7 +242,12 @@ impl Clients {
         // The others are questions of operators.
         if connection.phase != Phase::New {
             connection.answered(&asked, now, zxid);
-            self.latency.add(now.saturating_duration_since(asked.since));
+            let took = now.saturating_duration_since(asked.since);
+            self.latency.add(took);
+            match asked.kind {
+                Pending::Update => self.counters.updates.add_time(took),
+                Pending::Query | Pending::Sync => self.counters.reads.add_time(took),
+            }
         }
         Some(asked)
     }
@@ -244,6 +264,11 @@ impl Clients {
         let Some(asked) = self.take_answered(id, now, zxid) else {
             return;
         };
+        // The reply to a change begins with a byte for the server.
+        let len = reply
+            .len()
+            .saturating_sub(usize::from(asked.kind == Pending::Update));
+        self.counters.replies.add(len as u64);
         let Some((at, connection)) = self.get(id) else {
             return;
         };

@@ -12,7 +12,7 @@ pub(super) fn of(bytes: &[u8]) -> i64 {
 /// Sums up what is written.
 #[derive(Debug)]
 pub(super) struct Summed<W> {
-    pub(super) to: W,
+    to: W,
     sum: Adler32,
 }
 

@@ -55,6 +55,17 @@ fn without_log(data_dir: &Path, log_dir: &Path) -> String {
     )
 }
 
+/// Whether a `dataDir` has snapshots or logs of ZooKeeper's own server. Scripts make an empty `version-2`, too.
+pub(crate) fn has_data(data_dir: &Path) -> bool {
+    match fs::read_dir(data_dir.join("version-2")) {
+        Ok(files) => files.flatten().any(|file| {
+            let name = file.file_name().to_string_lossy().into_owned();
+            name.starts_with("snapshot.") || name.starts_with("log.")
+        }),
+        Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
+    }
+}
+
 impl Files {
     pub(super) fn find(data_dir: &Path, log_dir: &Path) -> Result<Self, String> {
         let files = Self {

@@ -5,9 +5,10 @@
 
 mod checksum;
 mod files;
-mod snapshot;
+pub(crate) mod snapshot;
 mod transactions;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
@@ -17,15 +18,21 @@ use ringraft::{Consistency, Node, ProposeError, ReadError};
 
 use crate::config::{Config, Setup};
 use crate::migration::files::Files;
+use crate::migration::transactions::Data;
 use crate::own_address;
 use crate::protocol::jute::Output;
+use crate::protocol::path;
+use crate::protocol::records::Acl;
 use crate::start::start_node;
+use crate::store::acl;
 use crate::store::command::{Command, Import};
 use crate::store::machine::Machine;
 use crate::store::notifications::Shared;
 use crate::store::query::{EXPORT, Query};
+use crate::store::state::State;
 
 pub use files::find_log_dir;
+pub(crate) use files::has_data;
 
 /// Nodes are proposed in pieces of about this size.
 const PIECE: usize = 256 << 10;
@@ -68,42 +75,9 @@ impl Setup {
     /// As [`import`].
     pub fn import(&self, data_dir: &Path, log_dir: &Path) -> Result<Moved, String> {
         let data = Files::find(data_dir, log_dir)?.read()?;
+        self.warn_of_unreadable(&data);
         with_node(self, |node, _| {
-            let propose = |import: Import<'_>| propose(node, &Command::Import(import));
-            propose(Import::Begin)?;
-            let (mut piece, mut record) = (Vec::new(), Vec::new());
-            for (session, timeout) in &data.sessions {
-                piece.long(*session);
-                piece.int(*timeout);
-                piece.bytes(&transactions::password(*session));
-                if piece.len() > PIECE {
-                    propose(Import::Sessions(&piece))?;
-                    piece.clear();
-                }
-            }
-            propose(Import::Sessions(&piece))?;
-            piece.clear();
-            for (key, entry) in &data.nodes {
-                record.clear();
-                record.string(key);
-                entry.write(&mut record);
-                if !piece.is_empty() && piece.len() + record.len() > PIECE {
-                    propose(Import::Nodes(&piece))?;
-                    piece.clear();
-                }
-                piece.buffer(Some(&record));
-            }
-            propose(Import::Nodes(&piece))?;
-            let moved = Moved {
-                nodes: data.nodes.len(),
-                sessions: data.sessions.len(),
-                zxid: data.zxid,
-            };
-            propose(Import::End {
-                zxid: data.zxid,
-                nodes: moved.nodes as i32,
-            })?;
-            Ok(moved)
+            in_steps(&data, |step| propose(node, &Command::Import(step)))
         })
     }
 
@@ -121,12 +95,7 @@ impl Setup {
                 dir.display()
             ));
         }
-        let state = with_node(self, |node, shared| {
-            read(node)?;
-            shared
-                .take_exported()
-                .ok_or_else(|| "the state was not read".to_owned())
-        })?;
+        let state = with_node(self, |node, shared| read(node, shared, || true))?;
         let moved = Moved {
             nodes: state.tree.len(),
             sessions: state.sessions.len(),
@@ -144,6 +113,94 @@ impl Setup {
         write().map_err(failed)?;
         Ok(moved)
     }
+
+    /// Warns of nodes whose readers have no way to log in here.
+    fn warn_of_unreadable(&self, data: &Data) {
+        let (auth, tls) = (&self.settings.auth, &self.settings.tls);
+        let protections = self
+            .client_protection()
+            .into_iter()
+            .chain(tls.unified.clone());
+        let has_certificates = protections.into_iter().any(|one| one.trust_store.is_some());
+        let is_usable = |entry: &Acl| match &*entry.id.scheme {
+            "world" | "digest" | "ip" => true,
+            "sasl" => auth.jaas.is_some(),
+            "x509" => has_certificates,
+            _ => false,
+        };
+        let mut by_scheme: BTreeMap<&str, (usize, &str)> = BTreeMap::new();
+        for (key, node) in data.nodes.iter().filter(|_| !auth.skips_acl) {
+            let readers = || {
+                node.acl()
+                    .iter()
+                    .filter(|entry| entry.perms & acl::READ != 0)
+            };
+            if let Some(reader) = readers().next().filter(|_| !readers().any(is_usable)) {
+                by_scheme.entry(&reader.id.scheme).or_insert((0, key)).0 += 1;
+            }
+        }
+        for (scheme, (count, first)) in by_scheme {
+            let remedy = match scheme {
+                "sasl" => "Name a JAAS file with -Djava.security.auth.login.config",
+                "x509" => "Set secureClientPort and ssl.trustStore.location",
+                _ => "That scheme does not exist here: change the access lists as the super user",
+            };
+            let first = path::path_of(first);
+            tracing::warn!(
+                "nodes that nobody could read: {count} such as {first} are for the scheme {scheme}, in which no client can log in with \
+                 this configuration. They are imported as they are. {remedy}"
+            );
+        }
+    }
+}
+
+/// Replaces the nodes and sessions of the ensemble by those of one of ZooKeeper's snapshots, all at once. Returns its last zxid.
+pub(crate) fn restore(node: &Node, data: &Data) -> Result<i64, String> {
+    let attempt = getrandom::u64().map_err(|error| error.to_string())? as i64;
+    let moved = in_steps(data, |step| {
+        propose(node, &Command::Restore { attempt, step })
+    })?;
+    Ok(moved.zxid)
+}
+
+fn in_steps(
+    data: &Data,
+    propose: impl Fn(Import<'_>) -> Result<(), String>,
+) -> Result<Moved, String> {
+    propose(Import::Begin)?;
+    let (mut piece, mut record) = (Vec::new(), Vec::new());
+    for (session, timeout) in &data.sessions {
+        piece.long(*session);
+        piece.int(*timeout);
+        piece.bytes(&transactions::password(*session));
+        if piece.len() > PIECE {
+            propose(Import::Sessions(&piece))?;
+            piece.clear();
+        }
+    }
+    propose(Import::Sessions(&piece))?;
+    piece.clear();
+    for (key, entry) in &data.nodes {
+        record.clear();
+        record.string(key);
+        entry.write(&mut record);
+        if !piece.is_empty() && piece.len() + record.len() > PIECE {
+            propose(Import::Nodes(&piece))?;
+            piece.clear();
+        }
+        piece.buffer(Some(&record));
+    }
+    propose(Import::Nodes(&piece))?;
+    let moved = Moved {
+        nodes: data.nodes.len(),
+        sessions: data.sessions.len(),
+        zxid: data.zxid,
+    };
+    propose(Import::End {
+        zxid: data.zxid,
+        nodes: moved.nodes as i32,
+    })?;
+    Ok(moved)
 }
 
 /// Runs this server's node without clients.
@@ -177,19 +234,27 @@ fn propose(node: &Node, command: &Command<'_>) -> Result<(), String> {
             Err(ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Dropped) => {
                 std::thread::sleep(PAUSE);
             }
-            Err(error) => return Err(format!("import not finished: {error}. Try it again")),
+            Err(error) => return Err(format!("it was not finished: {error}. Try it again")),
         }
     }
 }
 
-/// Lets the state machine hand over its state, with everything that was acknowledged before.
-fn read(node: &Node) -> Result<(), String> {
+/// Lets the state machine hand over its state, with everything that was acknowledged before. Waits for a leader while `waits` says so.
+pub(crate) fn read(
+    node: &Node,
+    shared: &Shared,
+    waits: impl Fn() -> bool,
+) -> Result<State, String> {
     let query = Query::own(EXPORT, 0, &[]);
     loop {
         let reply = node.read(&query, Consistency::Linearizable);
         match reply.and_then(|pending| pending.wait()) {
-            Ok(_) => return Ok(()),
-            Err(ReadError::NotLeader { .. } | ReadError::Busy) => std::thread::sleep(PAUSE),
+            Ok(_) => {
+                return (shared.take_exported()).ok_or_else(|| "the state was not read".into());
+            }
+            Err(ReadError::NotLeader { .. } | ReadError::Busy) if waits() => {
+                std::thread::sleep(PAUSE)
+            }
             Err(error) => return Err(error.to_string()),
         }
     }

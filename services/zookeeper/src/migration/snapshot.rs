@@ -22,20 +22,43 @@ const OPEN: i64 = -1;
 const CONTAINER: i64 = i64::MIN;
 /// The highest byte in the owner of a node with a time limit.
 const TTL: i64 = 0xff << 56;
+const WRONG_SUM: &str = "its checksum is wrong";
+/// What follows each part of a snapshot: a checksum of all before it, and the text `/`.
+const SEAL: usize = 13;
+/// The part after the nodes, if it has no digest of ZooKeeper's tree: the zxid 0, the version 2, and the value 0.
+const NO_DIGEST: [u8; 20] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0];
 
+/// `zxid`: the one in the name of its file.
 pub(super) fn read(bytes: &[u8], zxid: i64) -> Result<Data, String> {
-    let end = "it ends early, or is damaged".to_owned();
-    let mut input = Input(bytes);
-    match parse(&mut input, zxid) {
-        Ok(Some(data)) => {
-            let sum = checksum::of(&bytes[..bytes.len() - input.0.len()]);
-            match input.long() == Ok(sum) {
-                true => Ok(data),
-                false => Err("its checksum is wrong".into()),
-            }
+    read_nodes(bytes, zxid).map(|(data, _)| data)
+}
+
+/// Reads a snapshot that comes without a name and without a log.
+pub(crate) fn read_alone(bytes: &[u8]) -> Result<Data, String> {
+    let (mut data, rest) = read_nodes(bytes, 0)?;
+    // Since version 3.9, the last part is the zxid of the last change.
+    if [8, NO_DIGEST.len() + SEAL + 8].contains(&rest.len().wrapping_sub(SEAL + 5)) {
+        let mut last = Input(&bytes[bytes.len() - SEAL - 8..]);
+        data.zxid = last.long().unwrap_or(0);
+        if last.long() != Ok(checksum::of(&bytes[..bytes.len() - SEAL])) {
+            return Err(WRONG_SUM.into());
         }
-        Ok(None) => Err("it is no snapshot of ZooKeeper".into()),
-        Err(Malformed) => Err(end),
+    }
+    let changes = data.nodes.values().map(|node| node.mzxid.max(node.pzxid));
+    data.zxid = changes.fold(data.zxid, i64::max);
+    data.finish()?;
+    Ok(data)
+}
+
+/// Returns the bytes after the first checksum too.
+fn read_nodes(bytes: &[u8], zxid: i64) -> Result<(Data, &[u8]), String> {
+    let mut input = Input(bytes);
+    let data = parse(&mut input, zxid).map_err(|Malformed| "it ends early, or is damaged")?;
+    let data = data.ok_or("it is no snapshot of ZooKeeper")?;
+    let sum = checksum::of(&bytes[..bytes.len() - input.0.len()]);
+    match input.long() == Ok(sum) {
+        true => Ok((data, input.0)),
+        false => Err(WRONG_SUM.into()),
     }
 }
 
@@ -83,7 +106,7 @@ fn parse(input: &mut Input<'_>, zxid: i64) -> Result<Option<Data>, Malformed> {
     }
 }
 
-pub(super) fn write(state: &State, to: impl Write) -> io::Result<()> {
+pub(crate) fn write(state: &State, to: impl Write) -> io::Result<()> {
     let mut to = Summed::new(BufWriter::new(to));
     let mut out = Vec::new();
     out.int(MAGIC);
@@ -131,9 +154,12 @@ pub(super) fn write(state: &State, to: impl Write) -> io::Result<()> {
     }
     out.string("/");
     to.write_all(&out)?;
-    let mut seal = Vec::new();
-    seal.long(to.sum());
-    seal.string("/");
-    to.to.write_all(&seal)?;
-    to.to.flush()
+    for part in [&[][..], &NO_DIGEST, &state.zxid().to_be_bytes()] {
+        to.write_all(part)?;
+        out.clear();
+        out.long(to.sum());
+        out.string("/");
+        to.write_all(&out)?;
+    }
+    to.flush()
 }

@@ -25,7 +25,7 @@ const DIGEST: usize = 12;
 
 /// The state of one of ZooKeeper's own servers.
 #[derive(Debug, Default)]
-pub(super) struct Data {
+pub(crate) struct Data {
     /// By [`path::key`].
     pub(super) nodes: BTreeMap<String, Node>,
     /// Each with its timeout.

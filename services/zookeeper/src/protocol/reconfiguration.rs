@@ -1,14 +1,14 @@
 //! The servers of the ensemble as a node of the tree, `/zookeeper/config`. Clients change it to ask for other members; `server/members.rs`
 //! keeps the two the same.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringraft::Member;
 
 use crate::protocol::jute::{Input, Malformed};
-use crate::protocol::records::Code;
-use crate::protocol::server_line::ServerLine;
+use crate::protocol::records::{Code, Edition};
+use crate::protocol::server_line::{ServerLine, node_id};
 
 /// The node, as the servers know it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl<'a> Reconfigure<'a> {
     }
 
     /// The text of the node after the change.
-    pub(crate) fn apply(&self, before: &[u8], zxid: i64) -> Result<String, Code> {
+    pub(crate) fn apply(&self, before: &[u8], zxid: i64, edition: Edition) -> Result<String, Code> {
         let before = std::str::from_utf8(before).unwrap_or_default();
         if self.expected != -1 && Some(self.expected) != version_in(before) {
             return Err(Code::BAD_VERSION);
@@ -66,11 +66,15 @@ impl<'a> Reconfigure<'a> {
                 .split([',', '\n'])
                 .map(str::trim)
                 .filter(|line| !line.is_empty());
-            let servers = lines.map(ServerLine::parse);
-            let servers = servers.map(|server| server.map(|server| (server.id, server)));
-            servers
-                .collect::<Result<_, _>>()
-                .map_err(|_| Code::BAD_ARGUMENTS)
+            let servers = lines.map(|line| {
+                let server = ServerLine::parse(line).ok();
+                let server =
+                    server.filter(|server| edition == Edition::Second || server.is_strict());
+                server
+                    .map(|server| (server.id, server))
+                    .ok_or(Code::BAD_ARGUMENTS)
+            });
+            servers.collect()
         };
         let mut servers: BTreeMap<u32, ServerLine> = match self.all {
             "" => servers(before).map(|server| (server.id, server)).collect(),
@@ -88,7 +92,17 @@ impl<'a> Reconfigure<'a> {
         if !servers.values().any(|server| server.votes) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let servers: Vec<ServerLine> = servers.into_values().collect();
+        let mut servers: Vec<ServerLine> = servers.into_values().collect();
+        if edition == Edition::Second {
+            let addrs: BTreeSet<&str> = servers.iter().map(|server| &*server.addr).collect();
+            if addrs.len() < servers.len() {
+                return Err(Code::BAD_ARGUMENTS);
+            }
+            servers = servers
+                .iter()
+                .map(|line| line.in_full(line.votes))
+                .collect();
+        }
         Ok(format!("{}\nversion={zxid:x}", lines(&servers)))
     }
 }
@@ -98,7 +112,7 @@ fn version_in(text: &str) -> Option<i64> {
     i64::from_str_radix(version?, 16).ok()
 }
 
-fn servers(text: &str) -> impl Iterator<Item = ServerLine> {
+pub(crate) fn servers(text: &str) -> impl Iterator<Item = ServerLine> {
     text.lines().filter_map(|line| ServerLine::parse(line).ok())
 }
 
@@ -113,7 +127,7 @@ pub(crate) fn lines(servers: &[ServerLine]) -> String {
 /// The members that the node names. The present ones keep their priorities, of which it knows nothing.
 pub(crate) fn wanted(node: &Configured, present: &[Member]) -> Vec<Member> {
     let member = |line: ServerLine| {
-        let before = present.iter().find(|member| member.id.0 == line.id);
+        let before = present.iter().find(|member| member.id == node_id(line.id));
         let mut member = line.member();
         member.priority = before.and_then(|member| member.priority);
         member
@@ -133,11 +147,13 @@ pub(crate) fn describe(
         let bare = ServerLine::of(member);
         let known = written.iter().chain(file);
         let known = known.filter(|line| (line.id, &line.addr) == (bare.id, &bare.addr));
-        let known = known.map(|line| line.with_role(member.votes));
+        let known = known.map(|line| line.in_full(member.votes));
         let lacks = |line: &ServerLine| (!line.text.contains(';'), *line == bare);
         known.min_by_key(lacks).unwrap_or(bare.clone())
     };
-    members.iter().map(line).collect()
+    let mut lines: Vec<ServerLine> = members.iter().map(line).collect();
+    lines.sort_by_key(|line| line.id);
+    lines
 }
 
 #[cfg(test)]
@@ -154,7 +170,7 @@ mod tests {
                 all,
                 expected,
             };
-            change.apply(before, 0x1f)
+            change.apply(before, 0x1f, Edition::First)
         };
         let after = "server.1=a:1:2\nserver.3=c:1:2\nversion=1f";
         assert_eq!(change("server.3=c:1:2", "2", "", 0).as_deref(), Ok(after));
@@ -170,6 +186,32 @@ mod tests {
             "nobody would vote"
         );
         assert_eq!(servers(after).count(), 2);
+    }
+
+    #[test]
+    fn only_the_second_edition_takes_all_lines_of_zookeeper_and_writes_them_in_full() {
+        let join = |joining, edition| {
+            let change = Reconfigure {
+                joining,
+                leaving: "",
+                all: "",
+                expected: -1,
+            };
+            change.apply(b"server.1=a:1:2;2181\nversion=0", 5, edition)
+        };
+        for line in ["server.0=b:1:2", "server.2=b:1:2:Observer"] {
+            assert_eq!(join(line, Edition::First), Err(Code::BAD_ARGUMENTS));
+        }
+        let full =
+            "server.0=[::1]:1:2:observer\nserver.1=a:1:2:participant;0.0.0.0:2181\nversion=5";
+        assert_eq!(
+            join("server.0=[::1]:1:2:Observer", Edition::Second).as_deref(),
+            Ok(full)
+        );
+        assert_eq!(
+            join("server.2=a:1:3", Edition::Second),
+            Err(Code::BAD_ARGUMENTS)
+        );
     }
 
     #[test]
@@ -189,7 +231,7 @@ mod tests {
         ];
         assert_eq!(
             lines(&describe(&members, &node, &file)),
-            "server.1=a:1:2:observer;2181\nserver.2=b:1:2\nserver.3=y:1:0:participant"
+            "server.1=a:1:2:observer;0.0.0.0:2181\nserver.2=b:1:2:participant\nserver.3=y:1:0:participant"
         );
     }
 }

@@ -45,7 +45,16 @@ pub(crate) mod op {
 pub(crate) mod xid {
     pub(crate) const WATCH_EVENT: i32 = -1;
     pub(crate) const PING: i32 = -2;
-    pub(crate) const AUTH: i32 = -4;
+}
+
+/// The rules by which a request is decided. Its entry in the log names them, so that every later version decides it alike.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Edition {
+    /// Those of the release 531ac4f. Servers use them while a member runs that version.
+    #[default]
+    First,
+    /// Access lists are stored as ZooKeeper stores them, and a `reconfig` writes its lines in full.
+    Second,
 }
 
 /// An error code.
@@ -58,6 +67,7 @@ impl Code {
     pub(crate) const MARSHALLING: Self = Self(-5);
     pub(crate) const UNIMPLEMENTED: Self = Self(-6);
     pub(crate) const BAD_ARGUMENTS: Self = Self(-8);
+    pub(crate) const NEW_CONFIG_NO_QUORUM: Self = Self(-13);
     pub(crate) const RECONFIG_IN_PROGRESS: Self = Self(-14);
     pub(crate) const NO_NODE: Self = Self(-101);
     pub(crate) const NO_AUTH: Self = Self(-102);
@@ -70,6 +80,8 @@ impl Code {
     pub(crate) const NOT_READ_ONLY: Self = Self(-119);
     pub(crate) const NO_WATCHER: Self = Self(-121);
     pub(crate) const RECONFIG_DISABLED: Self = Self(-123);
+    /// The client has not logged in, and has to.
+    pub(crate) const LOGIN_REQUIRED: Self = Self(-124);
     pub(crate) const QUOTA_EXCEEDED: Self = Self(-125);
     /// The server has too much to do, or no memory for it.
     pub(crate) const THROTTLED: Self = Self(-127);
@@ -135,6 +147,17 @@ impl Id {
     }
 }
 
+/// The id of a client that may do everything.
+pub(crate) const SUPER: (&str, &str) = ("super", "");
+/// The same for each client of a server with `skipACL`. Clients do not see it.
+pub(crate) const UNCHECKED: (&str, &str) = ("super", "skipACL");
+
+impl From<(&str, &str)> for Id {
+    fn from((scheme, id): (&str, &str)) -> Self {
+        Self::new(scheme, id)
+    }
+}
+
 /// Who asks: ids as they are encoded, so that a request is passed on and read without copies of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ids<'a>(&'a [u8]);
@@ -177,6 +200,11 @@ impl From<Ids<'_>> for OwnedIds {
 impl OwnedIds {
     pub(crate) fn get(&self) -> Ids<'_> {
         Ids(&self.0)
+    }
+
+    /// Bytes that they add to each request.
+    pub(crate) fn size(&self) -> usize {
+        self.0.len()
     }
 
     /// Adds an id, unless it is there.

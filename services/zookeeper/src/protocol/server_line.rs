@@ -4,10 +4,13 @@ use std::net::SocketAddr;
 
 use ringraft::{Member, NodeId};
 
+/// The node of `server.0`: the ids of nodes begin with 1. Its lowest byte, with which the ids of its sessions begin, is 0.
+const NODE_OF_ZERO: NodeId = NodeId(4_000_000_000);
+
 /// A server of the ensemble: `server.1=host:port:electionPort:participant`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerLine {
-    /// Its id, from 1 on.
+    /// Its id.
     pub id: u32,
     /// Where the other servers reach it, as `host:port`.
     pub addr: String,
@@ -20,59 +23,73 @@ pub struct ServerLine {
 impl ServerLine {
     /// Reads `server.1=host:port:electionPort[:role][;[clientHost:]clientPort]`.
     pub(crate) fn parse(line: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("{line:?} is not server.ID=host:port:electionPort[:participant|observer]");
+        let wrong = || match line.contains('|') {
+            true => {
+                format!("{line:?}: a server has one address here (multiAddress). Keep one of them")
+            }
+            false => {
+                format!("{line:?} is not server.ID=host:port:electionPort[:participant|observer]")
+            }
+        };
         let (key, value) = line.split_once('=').ok_or_else(wrong)?;
         let id = key.trim().strip_prefix("server.").ok_or_else(wrong)?;
-        let id = id.parse().ok().filter(|id| *id > 0);
-        let id = id.ok_or_else(|| format!("{key}: the id is a number from 1 on"))?;
+        let id = (id.parse())
+            .map_err(|_| format!("{key}: the id is a number from 0 to {}", u32::MAX))?;
         let text = value.trim();
-        let own = text.split(';').next().unwrap_or(text);
-        // The host may be an IPv6 address.
-        let host_end = own.find(']').map_or(0, |at| at + 1);
-        let host_end = own[host_end..].find(':').ok_or_else(wrong)? + host_end;
-        let mut rest = own[host_end + 1..].split(':');
-        let port: u16 = rest
-            .next()
-            .and_then(|port| port.parse().ok())
-            .ok_or_else(wrong)?;
-        let role = rest.nth(1).unwrap_or("participant");
-        if !["participant", "observer"].contains(&role) {
-            return Err(wrong());
-        }
+        let (host, mut rest) = fields(text).ok_or_else(wrong)?;
+        let port = rest.next().and_then(|port| port.parse::<u16>().ok());
+        let port = port.ok_or_else(wrong)?;
+        let written = rest.nth(1).unwrap_or(role(true)).trim();
+        let mut roles = [true, false].into_iter();
+        let votes = roles.find(|votes| written.eq_ignore_ascii_case(role(*votes)));
         Ok(Self {
             id,
-            addr: format!("{}:{port}", &own[..host_end]),
-            votes: role == "participant",
+            addr: format!("{host}:{port}"),
+            votes: votes.ok_or_else(wrong)?,
             text: text.to_owned(),
         })
+    }
+
+    /// Whether [`Edition::First`](crate::protocol::records::Edition) accept the line.
+    pub(crate) fn is_strict(&self) -> bool {
+        let written = fields(&self.text).and_then(|(_, mut rest)| rest.nth(2));
+        self.id > 0 && written.is_none_or(|written| written == role(self.votes))
     }
 
     /// The line of a member of which only the log knows.
     pub(crate) fn of(member: &Member) -> Self {
         Self {
-            id: member.id.0,
+            id: server_id(member.id),
             addr: member.addr.clone(),
             votes: member.votes,
             text: format!("{}:0:{}", member.addr, role(member.votes)),
         }
     }
 
-    pub(crate) fn with_role(&self, votes: bool) -> Self {
-        let (own, clients) = self
-            .text
-            .split_at(self.text.find(';').unwrap_or(self.text.len()));
-        let ports = own.trim_end_matches(role(self.votes)).trim_end_matches(':');
-        let second = if ports == self.addr { ":0" } else { "" };
-        let text = match votes == self.votes {
-            true => self.text.clone(),
-            false => format!("{ports}{second}:{}{clients}", role(votes)),
+    /// The line with this role and with all its parts, as ZooKeeper writes it: `host:port:port:participant;0.0.0.0:port`.
+    pub(crate) fn in_full(&self, votes: bool) -> Self {
+        let clients = match self.client_addrs() {
+            [None, None] => String::new(),
+            [Some(plain), None] => format!(";{plain}"),
+            [plain, Some(secure)] => format!(";{};{secure}", plain.unwrap_or_default()),
         };
+        let text = format!(
+            "{}:{}:{}{clients}",
+            self.addr,
+            self.election_port(),
+            role(votes)
+        );
         Self {
             votes,
             text,
             ..self.clone()
         }
+    }
+
+    /// ZooKeeper's second port, which has no use here; 0 if the line has none.
+    pub(crate) fn election_port(&self) -> u16 {
+        let port = fields(&self.text).and_then(|(_, mut rest)| rest.nth(1)?.trim().parse().ok());
+        port.unwrap_or(0)
     }
 
     /// The same line with another address for the other servers.
@@ -103,7 +120,7 @@ impl ServerLine {
     }
 
     pub(crate) fn member(&self) -> Member {
-        let id = NodeId(self.id);
+        let id = node_id(self.id);
         match self.votes {
             true => Member::voter(id, &self.addr),
             false => Member::learner(id, &self.addr),
@@ -111,14 +128,31 @@ impl ServerLine {
     }
 }
 
+/// The host of a line, and what follows it up to the address for clients.
+fn fields(text: &str) -> Option<(&str, impl Iterator<Item = &str>)> {
+    let own = text.split(';').next()?;
+    // The host may be an IPv6 address.
+    let host_end = own.find(']').map_or(0, |at| at + 1);
+    let host_end = own[host_end..].find(':')? + host_end;
+    Some((&own[..host_end], own[host_end + 1..].split(':')))
+}
+
+pub(crate) fn node_id(server: u32) -> NodeId {
+    if server == 0 {
+        NODE_OF_ZERO
+    } else {
+        NodeId(server)
+    }
+}
+
+pub(crate) fn server_id(node: NodeId) -> u32 {
+    if node == NODE_OF_ZERO { 0 } else { node.0 }
+}
+
 /// Whether a `host:port` means all addresses of a machine.
 pub(crate) fn is_wildcard(addr: &str) -> bool {
     addr.parse()
         .is_ok_and(|addr: SocketAddr| addr.ip().is_unspecified())
-}
-
-pub(crate) fn is_ipv6(addr: &str) -> bool {
-    addr.starts_with('[')
 }
 
 fn role(votes: bool) -> &'static str {

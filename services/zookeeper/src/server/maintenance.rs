@@ -9,7 +9,7 @@ use ringraft::Consistency;
 use super::{CHECK, EXPIRED_NODES, IGNORED, NO_LEADER, NO_MEMBER, Server};
 use crate::clients::connection::Phase;
 use crate::protocol::jute::{Input, Malformed, Output};
-use crate::protocol::records::{Ids, op};
+use crate::protocol::records::{Edition, Ids, op};
 use crate::store::command::{Command, Policy, Request};
 use crate::store::query::{EXPIRED, FORGET, Query};
 
@@ -21,6 +21,8 @@ const MAX_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const NODE_BYTES: u64 = 300;
 /// What a message to the leader begins with. Earlier versions also send 2, with a digest.
 const ALIVE: u8 = 1;
+/// Servers that announce this format level know [`Edition::Second`].
+const LEVEL_OF_SECOND_EDITION: u32 = 2;
 
 impl Server {
     /// Without a leader for long, this server is cut off from the others: its clients have to find one that is not. Those of a
@@ -32,7 +34,12 @@ impl Server {
         }
         let limit = Duration::from_millis(self.config.tick_time.max(0) as u64);
         match is_known {
-            true if self.alone_since.take().is_some() => {
+            true if self.alone_since.is_some() => {
+                let alone = self.alone_since.take().map(|since| since.elapsed());
+                self.clients
+                    .counters
+                    .elections
+                    .add_time(alone.unwrap_or_default());
                 self.clients
                     .cut_all("read-only mode has ended", |connection| {
                         connection.is_read_only
@@ -45,6 +52,31 @@ impl Server {
             }
             false => {}
         }
+    }
+
+    /// A member of an earlier version would decide otherwise on a request of a later edition.
+    pub(super) fn check_edition(&mut self) {
+        let edition = match self.node.status().lowest_format_level {
+            ..LEVEL_OF_SECOND_EDITION => Edition::First,
+            _ => Edition::Second,
+        };
+        if self.edition.replace(edition) != Some(edition) && edition == Edition::First {
+            tracing::warn!(
+                "earlier version among the servers: access lists with sasl and restores are refused until all are upgraded"
+            );
+        }
+    }
+
+    /// Closes connections that have no session and are silent, so that they do not use up `maxClientCnxns`.
+    pub(super) fn close_silent(&mut self) {
+        let (now, limit) = (Instant::now(), self.settings.silence);
+        let count = self
+            .clients
+            .cut_all("it has no session, and is silent", |connection| {
+                connection.awaits_client()
+                    && now.saturating_duration_since(connection.active) > limit
+            });
+        self.clients.counters.silent_connections += count as u64;
     }
 
     /// Whether clients may add more data.
@@ -104,6 +136,7 @@ impl Server {
         }
         for (session, connection) in self.clients.leases.expired(now, interval) {
             tracing::info!(session = format_args!("{session:#x}"), "session expired");
+            self.clients.counters.expired_sessions += 1;
             // If it fails, the session expires once more.
             self.propose_own(&Command::End {
                 session,

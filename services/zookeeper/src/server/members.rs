@@ -15,7 +15,7 @@ use ringraft::{ChangeError, Index, Member, MemberChange, Members};
 use super::Server;
 use crate::protocol::jute::Output;
 use crate::protocol::reconfiguration::{self, Configured};
-use crate::protocol::records::{Id, Ids, OwnedIds, op};
+use crate::protocol::records::{Ids, OwnedIds, SUPER, op};
 use crate::store::tree::CONFIG;
 
 /// What the leader of a term knows.
@@ -120,7 +120,7 @@ impl Server {
     /// Has no effect if the node has changed since.
     fn write_configuration(&mut self, node: &Configured, text: &[u8]) {
         let (mut ids, mut body) = (OwnedIds::from(Ids::NONE), Vec::new());
-        ids.add(&Id::new("super", ""));
+        ids.add(&SUPER.into());
         body.string(CONFIG);
         body.buffer(Some(text));
         body.int(node.version);

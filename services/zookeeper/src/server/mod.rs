@@ -3,10 +3,14 @@
 //! Each connection sees its own requests in order, and an event before the reply to any later request. Replies and events come from the
 //! state machine in the order of the log.
 
+mod logins;
 mod maintenance;
 mod members;
 mod operators;
+mod reconfig;
 mod requests;
+mod transfers;
+mod workers;
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,12 +20,16 @@ use std::time::{Duration, Instant};
 use common::clients::{cut_off, due};
 use common::event_loop::{Service, Slots, Socket, Turn, Waker};
 use common::outbox::Outbox;
-use ringraft::{CompletionQueue, Index, Node, RequestError, Role, Watch};
+use ringraft::{CompletionQueue, Guard, Index, Node, RequestError, Role, Watch};
 
-use crate::clients::connection::Connection;
+use self::workers::{Outcome, Workers};
+use crate::admin::metrics::Published;
+use crate::auth::Sasl;
+use crate::clients::connection::{Connection, Phase};
 use crate::clients::{Clients, MAX_CLIENTS};
-use crate::config::Config;
+use crate::config::{Config, Settings, Setup};
 use crate::protocol::jute::Malformed;
+use crate::protocol::records::Edition;
 use crate::store::notifications::{News, Shared};
 
 /// Tags of the server's own requests, which no connection has.
@@ -30,7 +38,7 @@ const EXPIRED_NODES: u64 = u64::MAX - 1;
 
 /// Timers and faults are looked at so often.
 const CHECK: Duration = Duration::from_millis(50);
-/// Containers that were left, and nodes whose time is over, are looked for so often.
+/// Silent connections, containers that were left, and nodes whose time is over are looked for so often.
 const SCAN: Duration = Duration::from_secs(1);
 /// So many commands or bytes gather, or wait for a busy node. Further requests stay in their connections.
 const OUTBOX_COMMANDS: usize = 128;
@@ -39,8 +47,27 @@ const OUTBOX_BYTES: usize = 64 << 10;
 const NO_LEADER: &str = "this server knows no leader";
 const NO_MEMBER: &str = "this server is no member";
 
+/// What the start of a server has made for it, beside the node.
+pub(crate) struct Parts {
+    pub(crate) shared: Shared,
+    pub(crate) guard: Guard,
+    pub(crate) sasl: Option<Sasl>,
+    pub(crate) admin_listener: Option<usize>,
+    pub(crate) published: Option<Published>,
+}
+
 pub(crate) struct Server {
     config: Config,
+    settings: Settings,
+    /// Protects connections to other servers.
+    guard: Guard,
+    sasl: Option<Sasl>,
+    workers: Workers,
+    transfers: transfers::Turns,
+    /// For the port of the metrics.
+    published: Option<Published>,
+    /// The rules that all members are known to have. `None` until a leader is known.
+    edition: Option<Edition>,
     node: Node,
     watch: Watch,
     shared: Shared,
@@ -60,7 +87,7 @@ pub(crate) struct Server {
     members: members::Leading,
     /// When this server has last told the leader which sessions are alive, or has ended others as the leader.
     kept_sessions: Instant,
-    /// When this server has last looked for nodes to delete.
+    /// When this server has last looked at its connections, and for nodes to delete.
     scanned: Instant,
     /// Since when no leader is known.
     alone_since: Option<Instant>,
@@ -78,25 +105,27 @@ enum Taken {
 }
 
 impl Server {
-    pub(crate) fn new(
-        config: Config,
-        node: Node,
-        shared: Shared,
-        waker: Waker,
-        admin_listener: Option<usize>,
-    ) -> io::Result<Self> {
-        let for_news = waker.clone();
+    pub(crate) fn new(setup: Setup, node: Node, waker: Waker, parts: Parts) -> io::Result<Self> {
+        let (shared, for_news, workers) =
+            (parts.shared, waker.clone(), Workers::new(waker.clone()));
         shared.on_news(move || for_news.wake());
         let completions = node.completion_queue(move || waker.wake());
         Ok(Self {
-            config,
+            config: setup.config,
+            settings: setup.settings,
+            guard: parts.guard,
+            sasl: parts.sasl,
+            workers,
+            transfers: transfers::Turns::default(),
+            published: parts.published,
+            edition: None,
             watch: node.watch(),
             completions: completions
                 .ok_or_else(|| io::Error::other("the node has no queue left"))?,
             outbox: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
             node,
             shared,
-            admin_listener,
+            admin_listener: parts.admin_listener,
             clients: Clients::default(),
             has_asked: false,
             is_full: false,
@@ -123,6 +152,27 @@ impl Server {
         });
         // The loop must not sleep for long while commands wait.
         self.outbox.tags().for_each(|id| clients.retry_later(id));
+    }
+
+    /// Hands what a worker has done to its connection, if that still exists.
+    fn take_outcome(&mut self, id: u64, outcome: Outcome) {
+        let Some((at, connection)) = self.clients.get(id) else {
+            return self.transfers.note(&outcome, &mut self.clients.counters);
+        };
+        connection.awaits_worker = false;
+        match outcome {
+            Outcome::Login { xid, login, step } => {
+                connection.login = login;
+                let has_failed =
+                    logins::answer(connection, xid, step, &self.settings.auth, self.edition);
+                self.clients.counters.failed_logins += u64::from(has_failed);
+            }
+            Outcome::Quorum(runs) => connection.has_new_quorum = Some(runs),
+            Outcome::Bytes | Outcome::Transferred { .. } => {
+                self.transfers.note(&outcome, &mut self.clients.counters)
+            }
+        }
+        self.clients.slots.mark_ready(at);
     }
 
     /// The number of connections from this address, if it may have no more.
@@ -173,6 +223,10 @@ impl Service for Server {
         if !expired.is_empty() {
             self.delete_expired(&expired);
         }
+        while let Some((id, outcome)) = self.workers.next() {
+            self.take_outcome(id, outcome);
+            count += 1;
+        }
         // The answers have made room.
         self.submit();
         count
@@ -187,6 +241,7 @@ impl Service for Server {
     }
 
     fn rejected(&mut self, peer: SocketAddr) {
+        self.clients.counters.rejected += 1;
         if let Some(suppressed) = due("reject") {
             let why = match self.at_limit(peer) {
                 Some(same) => format!("it has {same} connections (maxClientCnxns)"),
@@ -216,7 +271,12 @@ impl Service for Server {
         while !connection.is_closing {
             match self.take_packets(connection, at) {
                 Ok(Taken::Yes) if connection.socket.is_readable() => {
-                    if connection.socket.read(&mut turn.buffer)? > 0 && !connection.is_alive {
+                    let count = connection.socket.read(&mut turn.buffer)?;
+                    self.clients.counters.bytes_received += count as u64;
+                    if count > 0 && connection.phase == Phase::New {
+                        connection.active = turn.now;
+                    }
+                    if count > 0 && !connection.is_alive {
                         connection.is_alive = true;
                         self.clients.heard.push(at);
                     }
@@ -228,9 +288,15 @@ impl Service for Server {
                 }
             }
         }
-        let is_sent = connection.write()?;
+        let is_sent = match connection.phase {
+            Phase::New => transfers::send(connection, turn.now)?,
+            _ => connection.write()?,
+        };
         let is_over = connection.is_closing || connection.socket.has_ended();
-        let is_done = is_sent && connection.pending.is_empty();
+        let is_done = is_sent
+            && connection.pending.is_empty()
+            && connection.transfer.is_none()
+            && !connection.awaits_worker;
         Ok(!(connection.is_cut || is_over && is_done))
     }
 
@@ -253,9 +319,17 @@ impl Service for Server {
         self.check_memory();
         self.forget_watches();
         self.keep_sessions(leads.then_some(state.term));
-        if leads && self.scanned.elapsed() >= SCAN {
+        let is_scan_due = self.scanned.elapsed() >= SCAN;
+        if state.leader.is_some() && (is_scan_due || self.edition.is_none()) {
+            self.check_edition();
+        }
+        if is_scan_due {
             self.scanned = Instant::now();
-            self.scan();
+            self.close_silent();
+            self.publish();
+            if leads {
+                self.scan();
+            }
         }
         if leads {
             self.keep_configuration(state.term);

@@ -2,10 +2,11 @@
 
 use ringraft::{Consistency, Index, ReadError};
 
-use super::{Server, Taken};
+use super::{Server, Taken, transfers};
 use crate::admin::dump;
 use crate::admin::four_letter::{self, Context};
 use crate::admin::http;
+use crate::admin::metrics::Sample;
 use crate::clients::connection::{Connection, Pending};
 use crate::protocol::jute::Malformed;
 use crate::store::query::Query;
@@ -47,17 +48,30 @@ impl Server {
         at: usize,
         input: &[u8],
     ) -> Result<(usize, Taken), Malformed> {
-        let Some(path) = http::path(input)? else {
+        if connection.transfer.is_some() {
+            return Ok(self.take_body(connection, at, input));
+        }
+        let Some(request) = http::Request::read(input)? else {
             return Ok((0, Taken::Yes));
         };
-        let (context, word) = (self.context(), http::word(path));
+        let context = self.context();
+        let name = request.command(&context);
+        if let Some(kind) = name
+            .and_then(transfers::Kind::of)
+            .filter(|_| context.is_serving())
+        {
+            return Ok(self.begin_transfer(connection, at, kind, &request));
+        }
+        let word = name
+            .filter(|_| request.method == "GET")
+            .and_then(http::word);
         let operation = word.and_then(report::operation);
         let taken = match operation.filter(|_| context.is_serving()) {
             Some(operation) => {
                 self.report(connection, at, operation, true, http::HEADER.to_owned())?
             }
             None => {
-                let answer = http::answer(path, &context);
+                let answer = http::answer(&request, &context);
                 self.reset(word.unwrap_or_default());
                 end_with(connection, answer)
             }
@@ -105,9 +119,17 @@ impl Server {
         }
     }
 
+    /// Hands the counters to the port of the metrics, which has threads of its own.
+    pub(super) fn publish(&self) {
+        if let Some(published) = &self.published {
+            published.set(Sample::of(&self.clients, self.received, self.started));
+        }
+    }
+
     fn context(&self) -> Context<'_> {
         Context {
             config: &self.config,
+            settings: &self.settings,
             figures: self.shared.figures(),
             clients: &self.clients,
             status: self.node.status(),
@@ -118,7 +140,7 @@ impl Server {
 }
 
 /// The connection is closed after the text.
-fn end_with(connection: &mut Connection, text: String) -> Taken {
+pub(super) fn end_with(connection: &mut Connection, text: String) -> Taken {
     connection.socket.out.extend(text.into_bytes());
     connection.is_closing = true;
     Taken::Yes

@@ -7,11 +7,10 @@ use ringraft::{Consistency, ReadError};
 
 use super::{NO_LEADER, NO_MEMBER, Server, Taken};
 use crate::clients;
-use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase, address};
-use crate::protocol::jute::{Input, Malformed, Output};
-use crate::protocol::records::{Code, Id, Ids, op, reply_header, xid};
+use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
+use crate::protocol::jute::{Input, Malformed};
+use crate::protocol::records::{Code, Edition, Ids, op, reply_header, xid};
 use crate::protocol::update::Update;
-use crate::store::acl;
 use crate::store::command::{Command, Policy, Request};
 use crate::store::query::Query;
 use crate::store::watches::ConnectionId;
@@ -60,6 +59,7 @@ impl Server {
         let len = i32::from_be_bytes(*first);
         let len = usize::try_from(len).map_err(|_| Malformed)?;
         if len > self.config.max_request {
+            self.clients.counters.large_requests += 1;
             let most = self.config.max_request;
             let reason = "its request is longer than jute.maxbuffer";
             cut_off_with(
@@ -73,7 +73,9 @@ impl Server {
         let Some(packet) = rest.get(..len) else {
             return Ok((0, Taken::Yes));
         };
-        let waits = !connection.has_room() || matches!(connection.phase, Phase::Connecting { .. });
+        let waits = !connection.has_room()
+            || connection.awaits_worker
+            || matches!(connection.phase, Phase::Connecting { .. });
         if waits {
             return Ok((0, Taken::Later));
         }
@@ -104,6 +106,9 @@ impl Server {
         let (number, operation) = (input.int()?, input.int()?);
         let body = input.0;
         match operation {
+            op::AUTH => self.authenticate(connection, number, body),
+            op::SASL => self.log_in(connection, at, number, body),
+            _ if self.lacks_login(connection) => Ok(self.demand_login(connection, number)),
             op::PING => {
                 let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
                 connection.send_frame(|out| reply_header(out, xid::PING, zxid, 0));
@@ -111,7 +116,6 @@ impl Server {
                 self.clients.answered(connection, &asked, self.now, zxid);
                 Ok(Taken::Yes)
             }
-            op::AUTH => self.authenticate(connection, body),
             op::CLOSE_SESSION if connection.is_read_only => {
                 connection.is_closing = true;
                 Ok(Taken::Yes)
@@ -133,13 +137,24 @@ impl Server {
             {
                 Ok(refuse(connection, number, Code::NOT_READ_ONLY))
             }
+            op::RECONFIG if self.config.servers.is_empty() => {
+                Ok(refuse(connection, number, Code::UNIMPLEMENTED))
+            }
+            op::RECONFIG if connection.has_new_quorum != Some(true) => {
+                Ok(self.check_quorum(connection, at, number, body))
+            }
             operation if self.is_full && Update::adds(operation) => {
-                Ok(refuse(connection, number, Code::THROTTLED))
+                connection.has_new_quorum = None;
+                let taken = refuse(connection, number, Code::THROTTLED);
+                self.clients.counters.throttled += u64::from(matches!(taken, Taken::Yes));
+                Ok(taken)
             }
             operation if Update::is(operation) => {
                 let policy = Policy {
                     enforces_quotas: self.config.enforces_quotas,
                     refuses_time_limits: !self.config.has_time_limits,
+                    edition: self.edition.unwrap_or(Edition::First),
+                    accepts_sasl: self.sasl.is_some() || self.settings.auth.has_provider,
                 };
                 let asked = self.asked(Pending::Update, operation, number);
                 let taken = self.propose(connection, at, asked, |ids, out| {
@@ -156,6 +171,8 @@ impl Server {
                     Command::Update(request).write(out);
                 });
                 if let Taken::Yes = taken {
+                    self.clients.counters.proposals.add(body.len() as u64);
+                    connection.has_new_quorum = None;
                     attached.updates += 1;
                     connection.phase = Phase::Up(attached);
                 }
@@ -171,15 +188,6 @@ impl Server {
                     body,
                 })
             }
-            // ZooKeeper's answer without a configuration for SASL: there is no token, and the client goes on without.
-            op::SASL if connection.pending.is_empty() => {
-                connection.send_frame(|out| {
-                    reply_header(out, number, 0, 0);
-                    out.buffer(None);
-                });
-                Ok(Taken::Yes)
-            }
-            op::SASL => Ok(Taken::Later),
             _ => {
                 let taken = refuse(connection, number, Code::UNIMPLEMENTED);
                 connection.is_closing = matches!(taken, Taken::Yes);
@@ -202,12 +210,7 @@ impl Server {
         at: usize,
         mut input: Input<'_>,
     ) -> Result<Taken, Malformed> {
-        if let Some(id) = connection.certified() {
-            if self.config.super_certificate.as_deref() == Some(&*id.id) {
-                connection.ids.add(&Id::new("super", ""));
-            }
-            connection.ids.add(&id);
-        }
+        self.add_first_ids(connection);
         let (_, seen, timeout) = (input.int()?, input.long()?, input.int()?);
         let (session, password) = (input.long()?, input.buffer()?.unwrap_or_default());
         let knows_read_only = !input.0.is_empty();
@@ -231,7 +234,10 @@ impl Server {
         if is_alone || seen > known {
             // The client tries another server: this one serves nobody, or would show it an earlier state.
             match is_alone {
-                true => cut_off(connection.socket.peer, NO_LEADER),
+                true => {
+                    self.clients.counters.closed_without_leader += 1;
+                    cut_off(connection.socket.peer, NO_LEADER);
+                }
                 false => cut_off_with(
                     connection.socket.peer,
                     "it has seen a later zxid than this server",
@@ -240,6 +246,12 @@ impl Server {
             }
             connection.is_closing = true;
             return Ok(Taken::Yes);
+        }
+        // The first leader names the servers within a moment, and clients read them first.
+        let is_founded = self.config.servers.is_empty() || !self.clients.servers.text.is_empty();
+        if self.edition.is_none() || !is_founded {
+            self.clients.slots.retry_later(at);
+            return Ok(Taken::Later);
         }
         let timeout = timeout.clamp(
             self.config.min_session_timeout,
@@ -265,6 +277,8 @@ impl Server {
         let asked = self.asked(Pending::Update, op::CREATE_SESSION, 0);
         let taken = self.propose(connection, at, asked, |_, out| command.write(out));
         if let Taken::Yes = taken {
+            self.clients.counters.connection_requests += 1;
+            self.clients.counters.revalidations += u64::from(session != 0);
             let password = bytes;
             connection.phase = Phase::Connecting {
                 knows_read_only,
@@ -272,38 +286,6 @@ impl Server {
             };
         }
         Ok(taken)
-    }
-
-    fn authenticate(&self, connection: &mut Connection, body: &[u8]) -> Result<Taken, Malformed> {
-        let mut input = Input(body);
-        let (_, scheme, proof) = (
-            input.int()?,
-            input.string()?,
-            input.buffer()?.unwrap_or_default(),
-        );
-        let proven = match scheme {
-            "digest" => std::str::from_utf8(proof).ok().and_then(acl::digest),
-            "ip" => Some(address(connection.socket.peer)),
-            "x509" => connection.certified(),
-            _ => None,
-        };
-        let code = match proven {
-            Some(id) => {
-                let is_super =
-                    scheme == "digest" && self.config.super_digest.as_deref() == Some(&*id.id);
-                let ids = [Some(id), is_super.then(|| Id::new("super", ""))];
-                let ids = ids.into_iter().flatten();
-                ids.for_each(|id| connection.ids.add(&id));
-                0
-            }
-            None => {
-                cut_off(connection.socket.peer, "its authentication has failed");
-                connection.is_closing = true;
-                Code::AUTH_FAILED.0
-            }
-        };
-        connection.send_frame(|out| reply_header(out, xid::AUTH, 0, code));
-        Ok(Taken::Yes)
     }
 
     /// A request that is taken now.
@@ -375,7 +357,7 @@ impl Server {
 }
 
 /// Answers a request with an error, after the replies to all earlier ones.
-fn refuse(connection: &mut Connection, number: i32, code: Code) -> Taken {
+pub(super) fn refuse(connection: &mut Connection, number: i32, code: Code) -> Taken {
     if !connection.pending.is_empty() {
         return Taken::Later;
     }

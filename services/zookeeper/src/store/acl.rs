@@ -6,7 +6,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use sha1::{Digest, Sha1};
 
-use crate::protocol::records::{Acl, Code, Id, Ids};
+use crate::protocol::records::{Acl, Code, Edition, Id, Ids};
+use crate::store::command::Policy;
 
 pub(crate) const READ: i32 = 1;
 pub(crate) const WRITE: i32 = 2;
@@ -14,6 +15,9 @@ pub(crate) const CREATE: i32 = 4;
 pub(crate) const DELETE: i32 = 8;
 pub(crate) const ADMIN: i32 = 16;
 pub(crate) const ALL: i32 = 31;
+
+/// The user that every entry of the scheme `sasl` is for.
+pub(crate) const SASL_SUPER: &str = "super";
 
 /// Everybody may do this.
 pub(crate) fn world(perms: i32) -> Acl {
@@ -36,6 +40,7 @@ fn matches(wanted: &Id, (scheme, id): (&str, &str)) -> bool {
     &*wanted.scheme == scheme
         && match scheme {
             "ip" => is_in_network(id, &wanted.id),
+            "sasl" if id == SASL_SUPER => true,
             _ => &*wanted.id == id,
         }
 }
@@ -68,38 +73,35 @@ fn is_in_network(addr: &str, wanted: &str) -> bool {
 }
 
 /// The list as it is stored: without duplicates, and with the ids of the caller in place of the scheme `auth`.
-pub(crate) fn stored(wanted: &[Acl], ids: Ids<'_>) -> Result<Vec<Acl>, Code> {
+pub(crate) fn stored(wanted: &[Acl], ids: Ids<'_>, policy: Policy) -> Result<Vec<Acl>, Code> {
+    let is_first = policy.edition == Edition::First;
     let mut list: Vec<Acl> = Vec::with_capacity(wanted.len());
+    // ZooKeeper keeps an entry that `auth` repeats.
     let mut add = |acl: Acl| {
-        if !list.contains(&acl) {
+        if !is_first || !list.contains(&acl) {
             list.push(acl);
         }
     };
-    for acl in wanted {
-        let Acl { perms, id } = acl;
-        let is_valid = match &*id.scheme {
-            "world" => &*id.id == "anyone",
-            "auth" => {
-                let mut own = ids.iter().filter(|(scheme, _)| *scheme != "ip").peekable();
-                let has_any = own.peek().is_some();
-                for (scheme, id) in own {
-                    let (perms, id) = (*perms, Id::new(scheme, id));
-                    add(Acl { perms, id });
-                }
-                match has_any {
-                    true => continue,
-                    false => false,
-                }
-            }
-            "digest" => id.id.matches(':').count() == 1,
-            "ip" => network(&id.id).is_some(),
-            "x509" => id.id.contains('='),
-            _ => false,
-        };
-        if !is_valid {
-            return Err(Code::INVALID_ACL);
+    for (at, acl) in wanted.iter().enumerate() {
+        if wanted[..at].contains(acl) {
+            continue;
         }
-        add(acl.clone());
+        if &*acl.id.scheme != "auth" {
+            is_valid(&acl.id, policy)
+                .then(|| add(acl.clone()))
+                .ok_or(Code::INVALID_ACL)?;
+            continue;
+        }
+        let is_proven =
+            |(scheme, _): &(&str, &str)| *scheme != "ip" && (is_first || *scheme != "super");
+        let mut own = ids.iter().filter(is_proven).peekable();
+        own.peek().ok_or(Code::INVALID_ACL)?;
+        own.for_each(|id| {
+            add(Acl {
+                perms: acl.perms,
+                id: id.into(),
+            })
+        });
     }
     match list.is_empty() {
         true => Err(Code::INVALID_ACL),
@@ -107,11 +109,39 @@ pub(crate) fn stored(wanted: &[Acl], ids: Ids<'_>) -> Result<Vec<Acl>, Code> {
     }
 }
 
-/// The id that `user:password` proves in the scheme `digest`.
-pub(crate) fn digest(credentials: &str) -> Option<Id> {
-    let (user, _) = credentials.split_once(':')?;
-    let hash = BASE64_STANDARD.encode(Sha1::digest(credentials));
-    Some(Id::new("digest", &format!("{user}:{hash}")))
+fn is_valid(Id { scheme, id }: &Id, policy: Policy) -> bool {
+    let count = |text: &str, sign| text.matches(sign).count();
+    match (&**scheme, policy.edition) {
+        ("world", _) => &**id == "anyone",
+        ("digest", Edition::First) => count(id, ':') == 1,
+        ("digest", Edition::Second) => count(id.trim_end_matches(':'), ':') == 1,
+        ("ip", _) => network(id).is_some(),
+        ("x509", _) => id.contains('='),
+        // A name without a realm, or `name[/host]@realm`.
+        ("sasl", Edition::Second) if policy.accepts_sasl => {
+            let parts = id.split_once('@');
+            parts.is_none_or(|(name, realm)| count(name, '/') <= 1 && !realm.contains(['@', '/']))
+        }
+        _ => false,
+    }
+}
+
+/// The id that `user:password` proves in the scheme `digest`. As in ZooKeeper, any bytes prove one.
+pub(crate) fn digest(credentials: &[u8]) -> Id {
+    let credentials = String::from_utf8_lossy(credentials);
+    let hash = BASE64_STANDARD.encode(Sha1::digest(credentials.as_bytes()));
+    Id::new(
+        "digest",
+        &format!("{}:{hash}", user("digest", &credentials)),
+    )
+}
+
+/// Who has an id, without what proves it.
+pub(crate) fn user<'a>(scheme: &str, id: &'a str) -> &'a str {
+    match scheme {
+        "digest" => id.split(':').next().unwrap_or_default(),
+        _ => id,
+    }
 }
 
 #[cfg(test)]
@@ -121,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_digest_is_that_of_zookeeper() {
-        let id = digest("super:test").expect("credentials");
+        let id = digest(b"super:test");
         assert_eq!(&*id.id, "super:D/InIHSb7yEEbrWz8b9l71RjZJU=");
     }
 
@@ -140,9 +170,12 @@ mod tests {
             perms: READ,
             id: Id::new("auth", ""),
         };
-        assert_eq!(stored(&[], Ids::NONE), Err(Code::INVALID_ACL));
         assert_eq!(
-            stored(std::slice::from_ref(&auth), Ids::NONE),
+            stored(&[], Ids::NONE, Policy::default()),
+            Err(Code::INVALID_ACL)
+        );
+        assert_eq!(
+            stored(std::slice::from_ref(&auth), Ids::NONE, Policy::default()),
             Err(Code::INVALID_ACL)
         );
         let ids = |id: &Id| {
@@ -153,12 +186,55 @@ mod tests {
             ids
         };
         let own = Id::new("digest", "a:b");
-        let list = stored(&[auth.clone(), auth, world(ALL)], ids(&own).get()).expect("valid");
+        let list = stored(
+            &[auth.clone(), auth, world(ALL)],
+            ids(&own).get(),
+            Policy::default(),
+        )
+        .expect("valid");
         assert_eq!(list.len(), 2);
         assert_eq!(list[0].id, own);
         assert_eq!(check(&list[..1], READ, Ids::NONE), Err(Code::NO_AUTH));
         assert_eq!(check(&list[..1], READ, ids(&own).get()), Ok(()));
         let of_super = ids(&Id::new("super", ""));
         assert_eq!(check(&list[..1], ALL, of_super.get()), Ok(()));
+    }
+
+    /// Entries of the first edition are in released logs.
+    #[test]
+    fn each_edition_keeps_its_own_results() {
+        let mut ids = OwnedIds::from(Ids::NONE);
+        ids.add(&Id::new("super", ""));
+        ids.add(&Id::new("digest", "a:b"));
+        for (wanted, first, second) in [
+            ("auth ", "super ,digest a:b", "digest a:b"),
+            (
+                "digest a:b,auth ,auth ",
+                "digest a:b,super ",
+                "digest a:b,digest a:b",
+            ),
+            ("digest a:", "digest a:", ""),
+            ("digest a:b:", "", "digest a:b:"),
+            ("sasl a/h@R", "", "sasl a/h@R"),
+            ("sasl a@R@S", "", ""),
+        ] {
+            let list = |text: &str| -> Vec<Acl> {
+                let ids = text.split(',').filter_map(|id| id.split_once(' '));
+                ids.map(|id| Acl {
+                    perms: ALL,
+                    id: id.into(),
+                })
+                .collect()
+            };
+            for (edition, expected) in [(Edition::First, first), (Edition::Second, second)] {
+                let policy = Policy {
+                    edition,
+                    accepts_sasl: true,
+                    ..Policy::default()
+                };
+                let found = stored(&list(wanted), ids.get(), policy).unwrap_or_default();
+                assert_eq!(found, list(expected), "{wanted} {edition:?}");
+            }
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The commands in the log: clients' requests, with who asks. Every server decides on them when it applies them.
 
 use crate::protocol::jute::{Input, Malformed, Output};
-use crate::protocol::records::Ids;
+use crate::protocol::records::{Edition, Ids};
 
 const OPEN: u8 = 1;
 const CONNECT: u8 = 2;
@@ -10,6 +10,7 @@ const UPDATE: u8 = 4;
 const COMPARE: u8 = 5;
 const DIGEST: u8 = 6;
 const IMPORT: u8 = 7;
+const RESTORE: u8 = 8;
 
 pub(crate) type Password = [u8; 16];
 
@@ -37,6 +38,8 @@ pub(crate) enum Command<'a> {
     Digest { at: u64, digest: u64 },
     /// The state of another ensemble.
     Import(Import<'a>),
+    /// A state that replaces the present one with its last step. Not for members that know only [`Edition::First`].
+    Restore { attempt: i64, step: Import<'a> },
 }
 
 /// A step of an import. Between the first and the last, no session is opened or continued.
@@ -52,6 +55,40 @@ pub(crate) enum Import<'a> {
     End { zxid: i64, nodes: i32 },
 }
 
+impl<'a> Import<'a> {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Begin => out.byte(0),
+            Self::Sessions(sessions) => {
+                out.byte(1);
+                out.bytes(sessions);
+            }
+            Self::Nodes(nodes) => {
+                out.byte(2);
+                out.bytes(nodes);
+            }
+            Self::End { zxid, nodes } => {
+                out.byte(3);
+                out.long(*zxid);
+                out.int(*nodes);
+            }
+        }
+    }
+
+    fn read(mut input: Input<'a>) -> Result<Self, Malformed> {
+        Ok(match input.byte()? {
+            0 => Self::Begin,
+            1 => Self::Sessions(input.0),
+            2 => Self::Nodes(input.0),
+            3 => Self::End {
+                zxid: input.long()?,
+                nodes: input.int()?,
+            },
+            _ => return Err(Malformed),
+        })
+    }
+}
+
 /// What the configuration of a client's server says about its requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Policy {
@@ -59,11 +96,23 @@ pub(crate) struct Policy {
     pub(crate) enforces_quotas: bool,
     /// There are no nodes with a time limit.
     pub(crate) refuses_time_limits: bool,
+    pub(crate) edition: Edition,
+    /// Access lists may have the scheme `sasl`.
+    pub(crate) accepts_sasl: bool,
 }
 
 impl Policy {
     fn write(self, out: &mut Vec<u8>) {
-        out.byte(u8::from(self.enforces_quotas) | u8::from(self.refuses_time_limits) << 1);
+        let bits = [
+            self.accepts_sasl,
+            self.edition == Edition::Second,
+            self.refuses_time_limits,
+            self.enforces_quotas,
+        ];
+        out.byte(
+            bits.into_iter()
+                .fold(0, |all, bit| all << 1 | u8::from(bit)),
+        );
     }
 
     fn read(input: &mut Input<'_>) -> Result<Self, Malformed> {
@@ -71,6 +120,12 @@ impl Policy {
         Ok(Self {
             enforces_quotas: bits & 1 != 0,
             refuses_time_limits: bits & 2 != 0,
+            edition: if bits & 4 != 0 {
+                Edition::Second
+            } else {
+                Edition::First
+            },
+            accepts_sasl: bits & 8 != 0,
         })
     }
 }
@@ -140,22 +195,12 @@ impl<'a> Command<'a> {
             }
             Self::Import(import) => {
                 out.byte(IMPORT);
-                match import {
-                    Import::Begin => out.byte(0),
-                    Import::Sessions(sessions) => {
-                        out.byte(1);
-                        out.bytes(sessions);
-                    }
-                    Import::Nodes(nodes) => {
-                        out.byte(2);
-                        out.bytes(nodes);
-                    }
-                    Import::End { zxid, nodes } => {
-                        out.byte(3);
-                        out.long(*zxid);
-                        out.int(*nodes);
-                    }
-                }
+                import.write(out);
+            }
+            Self::Restore { attempt, step } => {
+                out.byte(RESTORE);
+                out.long(*attempt);
+                step.write(out);
             }
         }
     }
@@ -199,16 +244,11 @@ impl<'a> Command<'a> {
                 at: input.long()? as u64,
                 digest: input.long()? as u64,
             },
-            IMPORT => Self::Import(match input.byte()? {
-                0 => Import::Begin,
-                1 => Import::Sessions(input.0),
-                2 => Import::Nodes(input.0),
-                3 => Import::End {
-                    zxid: input.long()?,
-                    nodes: input.int()?,
-                },
-                _ => return Err(Malformed),
-            }),
+            IMPORT => Self::Import(Import::read(input)?),
+            RESTORE => Self::Restore {
+                attempt: input.long()?,
+                step: Import::read(input)?,
+            },
             _ => return Err(Malformed),
         })
     }

@@ -9,11 +9,12 @@ use ringraft::{Batch, CapturedState, Index, NodeId, Service, StateDigest, StateM
 
 use crate::protocol::jute::{Input, Output, frame};
 use crate::protocol::reconfiguration::Configured;
-use crate::protocol::records::{Code, op, reply_header};
+use crate::protocol::records::{Code, Edition, op, reply_header};
 use crate::protocol::update::Update;
-use crate::store::command::{Command, Reply, Request};
+use crate::store::audit;
+use crate::store::command::{Command, Policy, Reply, Request};
 use crate::store::notifications::{News, Shared};
-use crate::store::query::{EXPIRED, EXPORT, FORGET, Query};
+use crate::store::query::{EXPIRED, EXPORT, FORGET, PREVIEW, Query};
 use crate::store::report;
 use crate::store::state::{Session, State};
 use crate::store::tree::{CONFIG, Change, Done, Event};
@@ -24,6 +25,8 @@ use crate::store::watches::Watches;
 pub(crate) struct Place {
     pub(crate) time_us: u64,
     pub(crate) origin: NodeId,
+    /// This process has proposed it.
+    pub(crate) is_local: bool,
 }
 
 pub(crate) struct Machine {
@@ -32,6 +35,8 @@ pub(crate) struct Machine {
     watches: RefCell<Watches>,
     shared: Shared,
     news: Vec<News>,
+    /// The changes of this server's clients go to the audit log.
+    pub(crate) audits: bool,
 }
 
 impl Machine {
@@ -41,6 +46,7 @@ impl Machine {
             watches: RefCell::default(),
             shared,
             news: Vec::new(),
+            audits: false,
         }
     }
 
@@ -81,7 +87,7 @@ impl Machine {
         let (figures, state, watches) = (self.shared.figures(), &self.state, self.watches.borrow());
         figures.zxid.store(state.zxid(), Ordering::Release);
         for (figure, value) in [
-            (&figures.nodes, state.tree.len()),
+            (&figures.nodes, state.tree.len() + 1), // ZooKeeper counts the root twice.
             (&figures.ephemerals, state.tree.ephemerals()),
             (&figures.bytes, state.tree.bytes as usize),
             (&figures.sessions, state.sessions.len()),
@@ -98,6 +104,11 @@ impl Machine {
             Ok(Command::Import(import)) => match self.state.import(import) {
                 Ok(()) if !self.state.is_importing => self.announce(),
                 Ok(()) => {}
+                Err(why) => reply.extend(why.into_bytes()),
+            },
+            Ok(Command::Restore { attempt, step }) => match self.state.restore(attempt, step) {
+                Ok(true) => self.announce(),
+                Ok(false) => {}
                 Err(why) => reply.extend(why.into_bytes()),
             },
             Ok(Command::Open { .. } | Command::Connect { .. } | Command::Update(_))
@@ -144,15 +155,15 @@ impl Machine {
                 self.state.sessions.remove(&id);
                 let mut events = Vec::new();
                 self.state.tree.end_session(id, zxid, &mut events);
+                if self.audits && place.is_local {
+                    audit::session_ended(id, &events);
+                }
                 self.fire(events);
                 self.news.push(News::Ended { session: id });
                 reply.push(Reply::SendAndClose as u8);
                 frame(reply, |out| reply_header(out, xid, zxid, 0));
             }
-            Ok(Command::Update(request)) => {
-                // ZooKeeper's times are in milliseconds.
-                self.update(&request, (place.time_us / 1000) as i64, reply);
-            }
+            Ok(Command::Update(request)) => self.update(&request, place, reply),
             Ok(Command::Compare { .. } | Command::Digest { .. }) => {}
         }
     }
@@ -170,7 +181,7 @@ impl Machine {
         });
     }
 
-    fn update(&mut self, request: &Request<'_>, time: i64, reply: &mut Vec<u8>) {
+    fn update(&mut self, request: &Request<'_>, place: Place, reply: &mut Vec<u8>) {
         if request.session != 0 {
             let session = self.state.sessions.get_mut(&request.session);
             let is_next = |session: &&mut Session| {
@@ -184,16 +195,20 @@ impl Machine {
         let zxid = self.state.next_zxid();
         let change = Change {
             zxid,
-            time,
+            time: (place.time_us / 1000) as i64,
             session: request.session,
             ids: request.ids,
             policy: request.policy,
         };
         let mut events = Vec::new();
         let update = Update::read(request.operation, &mut Input(request.body));
-        let done = update
-            .map_err(Code::from)
-            .and_then(|update| self.state.tree.update(change, &update, &mut events));
+        let done = update.map_err(Code::from).and_then(|update| {
+            let done = self.state.tree.update(change, &update, &mut events);
+            if self.audits && place.is_local && request.session != 0 {
+                audit::request(request, &update, done.as_ref().ok());
+            }
+            done
+        });
         if events.iter().any(|event| event.path == CONFIG) {
             self.announce_servers();
         }
@@ -208,11 +223,38 @@ impl Machine {
         });
     }
 
+    /// The text of `/zookeeper/config` if this `reconfig` were applied now.
+    fn preview(&self, query: &Query<'_>) -> Option<Arc<[u8]>> {
+        let update = Update::read(op::RECONFIG, &mut Input(query.body)).ok()?;
+        let policy = Policy {
+            edition: Edition::Second,
+            ..Policy::default()
+        };
+        let change = Change {
+            zxid: 0,
+            time: 0,
+            session: 0,
+            ids: query.ids,
+            policy,
+        };
+        match self
+            .state
+            .tree
+            .clone()
+            .update(change, &update, &mut Vec::new())
+        {
+            Ok(Done::Configured { text, .. }) => Some(text),
+            _ => None,
+        }
+    }
+
     /// Tells the clients that watch what has happened.
     fn fire(&mut self, events: Vec<Event>) {
         let (watches, news) = (self.watches.get_mut(), &mut self.news);
         for event in events {
-            watches.fire(&event, |to, frame| news.push(News::Event { to, frame }));
+            watches.fire(&event, self.state.zxid(), |to, frame| {
+                news.push(News::Event { to, frame })
+            });
         }
     }
 }
@@ -270,6 +312,7 @@ impl StateMachine for Machine {
             let place = Place {
                 time_us: entry.time_us,
                 origin: entry.origin,
+                is_local: entry.local,
             };
             self.decide(place, entry.command, reply);
             // Before the reply, which is sent when the next command is taken.
@@ -289,6 +332,9 @@ impl StateMachine for Machine {
                 reply.list(paths.iter(), |out, path| out.string(path));
             }
             Ok(query) if query.operation == EXPORT => self.shared.export(self.state.clone()),
+            Ok(query) if query.operation == PREVIEW => {
+                reply.extend(&*self.preview(&query).unwrap_or_default())
+            }
             Ok(query) => {
                 let as_json = !query.body.is_empty();
                 match report::answer(query.operation, as_json, &self.state, &watches) {

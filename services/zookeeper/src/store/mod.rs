@@ -1,6 +1,7 @@
 //! The replicated state: the tree, the sessions and the watches, and the commands and queries that reach them.
 
 pub(crate) mod acl;
+pub(crate) mod audit;
 pub(crate) mod command;
 pub(crate) mod machine;
 pub(crate) mod notifications;

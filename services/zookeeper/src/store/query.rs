@@ -1,9 +1,10 @@
 //! Requests that change nothing, answered from the state of this server. They may set watches, at exactly the state that they read.
 
 use crate::protocol::jute::{Input, Malformed, Output, frame};
-use crate::protocol::records::{Acl, Code, Id, Ids, op, reply_header};
+use crate::protocol::records::{Acl, Code, Id, Ids, UNCHECKED, op, reply_header};
 use crate::store::acl;
 use crate::store::state::State;
+use crate::store::tree::shown;
 use crate::store::watches::{Client, ConnectionId, Kind, Watches, missed};
 
 /// For the server itself: a connection has ended, and its watches with it.
@@ -12,6 +13,8 @@ pub(crate) const FORGET: i32 = -1000;
 pub(crate) const EXPIRED: i32 = -1001;
 /// For an export: the state is handed over.
 pub(crate) const EXPORT: i32 = -1003;
+/// For the server itself: the servers after a client's `reconfig`; nothing if that would be refused.
+pub(crate) const PREVIEW: i32 = -1004;
 
 /// A request, and who asks.
 #[derive(Clone, Debug)]
@@ -118,13 +121,11 @@ impl<'a> Query<'a> {
             op::SET_WATCHES | op::SET_WATCHES2 => self.set_watches(state, watches, input, events),
             op::MULTI_READ => self.read_many(state, watches, input, out),
             op::WHO_AM_I => {
-                out.int(self.ids.iter().count() as i32);
-                for (scheme, id) in self.ids.iter() {
+                let ids = || self.ids.iter().filter(|id| *id != UNCHECKED);
+                out.int(ids().count() as i32);
+                for (scheme, id) in ids() {
                     out.string(scheme);
-                    out.string(match scheme {
-                        "digest" => id.split(':').next().unwrap_or_default(),
-                        _ => id,
-                    });
+                    out.string(acl::user(scheme, id));
                 }
                 Ok(())
             }
@@ -150,7 +151,7 @@ impl<'a> Query<'a> {
                 if input.bool()? {
                     watches.add(self.client(), path, Kind::Node)?;
                 }
-                node?.stat().write(out);
+                shown(path, node?.stat()).write(out);
             }
             op::GET_DATA => {
                 let (node, is_watched) = (node?, input.bool()?);
@@ -159,7 +160,7 @@ impl<'a> Query<'a> {
                     watches.add(self.client(), path, Kind::Node)?;
                 }
                 out.buffer(node.data.as_deref());
-                node.stat().write(out);
+                shown(path, node.stat()).write(out);
             }
             op::GET_CHILDREN | op::GET_CHILDREN2 => {
                 let (node, is_watched) = (node?, input.bool()?);
@@ -170,23 +171,23 @@ impl<'a> Query<'a> {
                 let names: Vec<String> = state.tree.children(path).collect();
                 out.list(names.iter(), |out, name| out.string(name));
                 if operation == op::GET_CHILDREN2 {
-                    node.stat().write(out);
+                    shown(path, node.stat()).write(out);
                 }
             }
             op::GET_ACL => {
                 let node = node?;
                 acl::check(node.acl(), acl::READ | acl::ADMIN, self.ids)?;
                 let is_admin = acl::check(node.acl(), acl::ADMIN, self.ids).is_ok();
-                let shown = |acl: &Acl| match &*acl.id.scheme {
+                let masked = |acl: &Acl| match &*acl.id.scheme {
                     "digest" if !is_admin => {
-                        let user = acl.id.id.split(':').next().unwrap_or_default();
+                        let user = acl::user("digest", &acl.id.id);
                         let id = Id::new("digest", &format!("{user}:x"));
                         Acl { id, ..*acl }
                     }
                     _ => acl.clone(),
                 };
-                out.list(node.acl().iter(), |out, acl| shown(acl).write(out));
-                node.stat().write(out);
+                out.list(node.acl().iter(), |out, acl| masked(acl).write(out));
+                shown(path, node.stat()).write(out);
             }
             op::SYNC => out.string(path),
             op::GET_EPHEMERALS => {

@@ -87,6 +87,7 @@ fn command(random: &mut Rng) -> Vec<u8> {
             policy: Policy {
                 enforces_quotas: true,
                 refuses_time_limits: random.below(8) == 0,
+                ..Policy::default()
             },
             xid: 2,
             operation,

@@ -11,6 +11,8 @@ use crate::store::tree::Tree;
 
 /// What a snapshot begins with: a name and a version.
 const MAGIC: &[u8; 8] = b"rrzk\0\0\0\x02";
+/// The same during a restore. The number of the attempt follows, and then two snapshots: the present state and the staged one.
+const MAGIC_WITH_STAGED: &[u8; 8] = b"rrzk\0\0\0\x03";
 /// A snapshot is written in pieces of about this size.
 const PIECE: usize = 64 << 10;
 /// A record in a snapshot is not longer: a node with its data, which fits into a request.
@@ -38,6 +40,8 @@ pub(crate) struct State {
     pub(crate) is_importing: bool,
     epoch: u32,
     counter: u32,
+    /// What a restore has brought so far, with the number of its attempt.
+    staged: Option<(i64, Box<State>)>,
 }
 
 impl State {
@@ -49,6 +53,7 @@ impl State {
             is_importing: false,
             epoch: 0,
             counter: 0,
+            staged: None,
         }
     }
 
@@ -81,6 +86,38 @@ impl State {
     pub(crate) fn begin_epoch(&mut self, term: u64) {
         self.epoch = self.epoch.wrapping_add(1).max(term as u32);
         self.counter = 0;
+        self.staged = None; // Its server may be gone.
+    }
+
+    /// Takes a step of a restore. Returns whether that has replaced the nodes and sessions; until then clients are served as before.
+    ///
+    /// # Errors
+    /// Why the restore has no effect.
+    pub(crate) fn restore(&mut self, attempt: i64, step: Import<'_>) -> Result<bool, String> {
+        if step == Import::Begin {
+            let (tree, is_importing) = (self.tree.without_nodes_of_clients(), true);
+            self.staged = Some((
+                attempt,
+                Box::new(Self {
+                    tree,
+                    is_importing,
+                    ..Self::new()
+                }),
+            ));
+            return Ok(false);
+        }
+        let staged = self.staged.take_if(|(own, _)| *own == attempt);
+        let (_, mut staged) = staged
+            .ok_or("another restore or a change of the leader has ended this one. Try it again")?;
+        staged.import(step)?;
+        if staged.is_importing {
+            self.staged = Some((attempt, staged));
+            return Ok(false);
+        }
+        // Clients have seen the zxids of both.
+        (self.epoch, self.counter) = (self.epoch.max(staged.epoch).wrapping_add(1), 0);
+        (self.tree, self.sessions, self.is_importing) = (staged.tree, staged.sessions, false);
+        Ok(true)
     }
 
     /// Takes a step of an import.
@@ -152,6 +189,16 @@ impl State {
     }
 
     pub(crate) fn write(&self, to: &mut dyn io::Write) -> io::Result<()> {
+        let Some((attempt, staged)) = &self.staged else {
+            return self.write_one(to);
+        };
+        to.write_all(MAGIC_WITH_STAGED)?;
+        to.write_all(&attempt.to_be_bytes())?;
+        self.write_one(to)?;
+        staged.write_one(to)
+    }
+
+    fn write_one(&self, to: &mut dyn io::Write) -> io::Result<()> {
         let mut piece = MAGIC.to_vec();
         let is_importing = i64::from(self.is_importing);
         for value in [self.zxid(), self.opened, is_importing] {
@@ -182,7 +229,22 @@ impl State {
             from: io::BufReader::with_capacity(PIECE, from),
             record: Vec::new(),
         };
-        if from.take(MAGIC.len())? != MAGIC {
+        if from.take(MAGIC.len())? != MAGIC_WITH_STAGED {
+            return Self::read_one(&mut from);
+        }
+        let attempt = from.long()?;
+        let mut next = || {
+            from.take(MAGIC.len())?;
+            Self::read_one(&mut from)
+        };
+        let mut state = next()?;
+        state.staged = Some((attempt, next()?.into()));
+        Ok(state)
+    }
+
+    /// Its first bytes were taken last.
+    fn read_one(from: &mut Pieces<'_>) -> io::Result<Self> {
+        if from.record != MAGIC {
             return Err(malformed("it has another format"));
         }
         let [zxid, opened] = [from.long()?, from.long()?];
@@ -194,6 +256,7 @@ impl State {
             is_importing,
             epoch: (zxid >> 32) as u32,
             counter: zxid as u32,
+            staged: None,
         };
         for _ in 0..from.long()? {
             let mut input = Input(from.take(36)?);
@@ -241,5 +304,41 @@ impl Pieces<'_> {
     fn long(&mut self) -> io::Result<i64> {
         let bytes = self.take(8)?;
         Ok(i64::from_be_bytes(bytes.try_into().expect("eight bytes")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_has_no_effect_before_its_last_step_and_survives_a_snapshot() {
+        let mut state = State::new();
+        state.begin_epoch(3);
+        let before = state.digest();
+        let session = [&7_i64.to_be_bytes()[..], &[1; 20]].concat();
+        let end = Import::End {
+            zxid: 9 << 32 | 5,
+            nodes: 0,
+        };
+        for step in [Import::Begin, Import::Sessions(&session)] {
+            assert_eq!(state.restore(1, step), Ok(false));
+        }
+        assert!(state.restore(2, end).is_err(), "of another attempt");
+        let mut snapshot = Vec::new();
+        state.write(&mut snapshot).expect("memory takes all");
+        state.begin_epoch(4);
+        assert!(
+            state.restore(1, end).is_err(),
+            "after a change of the leader"
+        );
+
+        let mut state = State::read(&mut &snapshot[..]).expect("a snapshot");
+        assert_eq!(state.digest(), before);
+        assert_eq!(state.restore(1, end), Ok(true));
+        assert_eq!(
+            (state.zxid(), state.sessions.contains_key(&7)),
+            (10 << 32, true)
+        );
     }
 }

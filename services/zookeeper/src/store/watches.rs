@@ -170,7 +170,12 @@ impl Watches {
     }
 
     /// Passes on the events of a change, each with its connection. A client that may not read a node does not hear of it.
-    pub(crate) fn fire(&mut self, event: &Event, mut each: impl FnMut(ConnectionId, Vec<u8>)) {
+    pub(crate) fn fire(
+        &mut self,
+        event: &Event,
+        zxid: i64,
+        mut each: impl FnMut(ConnectionId, Vec<u8>),
+    ) {
         if self.count == 0 {
             return;
         }
@@ -189,14 +194,16 @@ impl Watches {
             heard.extend(recursive.map(|(_, id)| *id));
             ancestor = path::parent(path).filter(|_| path != "/");
         }
-        heard.iter().for_each(|id| each(*id, encode(kind, path)));
+        heard
+            .iter()
+            .for_each(|id| each(*id, encode(kind, path, zxid)));
         if event.happened != Happened::DataChanged
             && let Some(parent) = path::parent(path).filter(|_| path != "/")
         {
             let heard = self.take(parent, CHILDREN_CHANGED, &event.parent_acl);
             heard
                 .iter()
-                .for_each(|id| each(*id, encode(CHILDREN_CHANGED, parent)));
+                .for_each(|id| each(*id, encode(CHILDREN_CHANGED, parent, zxid)));
         }
     }
 
@@ -229,11 +236,11 @@ impl Watches {
     }
 }
 
-/// An event as it is sent.
-fn encode(event: i32, path: &str) -> Vec<u8> {
+/// An event as it is sent, with the change that has caused it.
+fn encode(event: i32, path: &str, zxid: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(32 + path.len());
     frame(&mut out, |out| {
-        reply_header(out, xid::WATCH_EVENT, -1, 0);
+        reply_header(out, xid::WATCH_EVENT, zxid, 0);
         out.int(event);
         out.int(CONNECTED);
         out.string(path);
@@ -249,7 +256,7 @@ pub(crate) mod missed {
     pub(crate) const CHILDREN_CHANGED: i32 = super::CHILDREN_CHANGED;
 
     pub(crate) fn write(out: &mut Vec<u8>, event: i32, path: &str) {
-        out.extend(super::encode(event, path));
+        out.extend(super::encode(event, path, -1)); // As in ZooKeeper, it names no change.
     }
 }
 
@@ -270,7 +277,7 @@ mod tests {
             acl: acl.clone().into(),
             parent_acl: acl.into(),
         };
-        watches.fire(&event, |id, frame| {
+        watches.fire(&event, 1, |id, frame| {
             let event = i32::from_be_bytes(frame[20..24].try_into().expect("four bytes"));
             let path = String::from_utf8(frame[32..].to_vec()).expect("text");
             events.push((id, event, path));

@@ -3,7 +3,7 @@
 use sha1::{Digest, Sha1};
 use x509_parser::asn1_rs::{FromDer, Sequence};
 
-use super::Content;
+use super::key_store::{Content, WRONG_PASSWORD};
 use crate::protocol::jute::{Input, Malformed};
 
 const MAGIC: i32 = 0xfeed_feed_u32 as i32;
@@ -19,11 +19,14 @@ pub(super) fn is(bytes: &[u8]) -> bool {
 pub(super) fn read(bytes: &[u8], password: &str) -> Result<Content, String> {
     let password: Vec<u8> = password.encode_utf16().flat_map(u16::to_be_bytes).collect();
     let (content, sum) = bytes.split_at(bytes.len().saturating_sub(HASH));
-    if *hash(&[&password, SALT, content]) != *sum {
-        return Err("the password is wrong, or the key store is damaged".into());
+    // As in Java, a trust store can be read without its password. It is not checked then.
+    if !password.is_empty() && *hash(&[&password, SALT, content]) != *sum {
+        return Err(WRONG_PASSWORD.into());
     }
     let parsed = parse(&mut Input(content), &password);
-    parsed.map_err(|Malformed| "an entry of the key store cannot be read".into())
+    parsed.map_err(|Malformed| {
+        "an entry cannot be read: it is damaged, or its key has another password".into()
+    })
 }
 
 fn parse(input: &mut Input<'_>, password: &[u8]) -> Result<Content, Malformed> {

@@ -1,22 +1,23 @@
-//! TLS for clients, from the key stores that ZooKeeper's configuration names: PEM files, or those of Java's `keytool`.
+//! TLS for clients and between servers, from the key stores that ZooKeeper's configuration names.
 
 mod jks;
+pub(crate) mod key_store;
+mod pem;
 pub(crate) mod subject;
+mod verifier;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use common::secrets::Secrets;
-use net::TlsServer;
+use net::{Guard, TlsConfigs, TlsMode, TlsServer};
+use rustls::crypto::aws_lc_rs;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
-/// A file with certificates, or with a key and its certificates.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyStore {
-    /// Where it is.
-    pub path: PathBuf,
-    /// Protects a key store of Java; without use for a PEM file.
-    pub password: String,
-}
+pub use self::key_store::KeyStore;
+use self::verifier::Verifier;
 
 /// What clients are served with (`secureClientPort` and `ssl.*`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,58 +30,118 @@ pub struct Tls {
     pub trust_store: Option<KeyStore>,
 }
 
-/// The content of a key store, in DER.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Content {
-    /// A private key in PKCS #8, and the certificates from its own to that of an authority.
-    key: Option<(Vec<u8>, Vec<Vec<u8>>)>,
-    trusted: Vec<Vec<u8>>,
+/// The versions of TLS that a port accepts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Versions {
+    #[default]
+    Both,
+    Only12,
+    Only13,
 }
 
-impl Tls {
-    /// Loads the stores, and lets `secrets` load them again.
+/// What protects a port.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Protection {
+    pub(crate) key_store: KeyStore,
+    /// `None`: the other side is not asked for a certificate.
+    pub(crate) trust_store: Option<KeyStore>,
+    /// The other side may present no certificate. One that it does present has to be valid.
+    pub(crate) is_certificate_optional: bool,
+    pub(crate) versions: Versions,
+}
+
+/// What was read from the stores.
+struct Loaded {
+    key: Arc<SingleCertAndKey>,
+    certificates: Vec<Vec<u8>>,
+    verifier: Option<Arc<Verifier>>,
+}
+
+impl Protection {
+    /// Loads the stores for a port for clients, and lets `secrets` load them again.
     pub(crate) fn load_into(&self, secrets: &mut Secrets) -> Result<TlsServer, String> {
-        let stores = [&self.key_store].into_iter().chain(&self.trust_store);
-        let files = stores.map(|store| store.path.clone()).collect();
-        let server = self.load()?;
-        let (tls, running) = (self.clone(), server.clone());
-        secrets.add(files, move || tls.load().map(|new| running.replace(&new)));
+        let server = self.server()?;
+        let (own, running) = (self.clone(), server.clone());
+        secrets.add(self.files(), move || {
+            own.server().map(|new| running.replace(&new))
+        });
         Ok(server)
     }
 
-    pub(crate) fn load(&self) -> Result<TlsServer, String> {
-        let (keys, trusted) = (&self.key_store, self.trust_store.as_ref());
-        let stores = [Some(keys), trusted];
-        let is_pem = |store: &KeyStore| has_extension(&store.path, "pem");
-        if stores.into_iter().flatten().all(is_pem) {
-            // One file has both the key and the certificates.
-            let trusted = trusted.map(|store| &*store.path);
-            let loaded = TlsServer::load(&keys.path, &keys.path, trusted);
-            return loaded.map_err(|error| error.to_string());
-        }
-        let Some((key, certificates)) = keys.read()?.key else {
-            return Err(format!("{}: it has no private key", keys.path.display()));
+    /// Loads the stores for the connections between the servers.
+    pub(crate) fn guard(self, mode: TlsMode) -> Result<Guard, String> {
+        let guard = Guard::tls_with(self.files(), mode, move || self.for_peers());
+        guard.map_err(|error| error.to_string())
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        let stores = [&self.key_store].into_iter().chain(&self.trust_store);
+        stores.map(|store| store.path.clone()).collect()
+    }
+
+    fn server(&self) -> Result<TlsServer, String> {
+        let loaded = self.load()?;
+        let server = TlsServer::from_config(self.accepting(&loaded)?, loaded.certificates);
+        server.map_err(|error| self.key_store.wrong(error))
+    }
+
+    fn for_peers(&self) -> Result<TlsConfigs, String> {
+        let loaded = self.load()?;
+        let verifier = loaded.verifier.clone();
+        let verifier = verifier.ok_or("ssl.quorum.trustStore.location is missing")?;
+        verifier.warn_if_unsupported(&loaded.certificates);
+        let mut client = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|error| error.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.clone())
+            .with_client_cert_resolver(loaded.key.clone());
+        client.enable_sni = false;
+        Ok(TlsConfigs {
+            client: client.into(),
+            server: self.accepting(&loaded)?,
+            certificates: loaded.certificates,
+            authorities: verifier.authorities().to_vec(),
+        })
+    }
+
+    fn accepting(&self, loaded: &Loaded) -> Result<Arc<ServerConfig>, String> {
+        let versions: &[&SupportedProtocolVersion] = match self.versions {
+            Versions::Both => &[&TLS13, &TLS12],
+            Versions::Only12 => &[&TLS12],
+            Versions::Only13 => &[&TLS13],
         };
-        let trusted = trusted.map(|store| Ok::<_, String>(store.read()?.trusted));
-        TlsServer::from_der(certificates, key, trusted.transpose()?)
-            .map_err(|error| format!("{}: {error}", keys.path.display()))
+        let builder = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into())
+            .with_protocol_versions(versions)
+            .map_err(|error| error.to_string())?;
+        let builder = match &loaded.verifier {
+            None => builder.with_no_client_auth(),
+            Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
+        };
+        Ok(builder.with_cert_resolver(loaded.key.clone()).into())
     }
-}
 
-impl KeyStore {
-    fn read(&self) -> Result<Content, String> {
-        let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", self.path.display());
-        let bytes = fs::read(&self.path).map_err(|error| wrong(&error))?;
-        if !jks::is(&bytes) {
-            return Err(wrong(
-                &"it is no key store in the format JKS. Convert both stores to PEM files, with names that end with .pem: \
-                  openssl pkcs12 -in STORE -nodes -out STORE.pem",
-            ));
+    fn load(&self) -> Result<Loaded, String> {
+        let store = &self.key_store;
+        let (key, certificates) = store.identity()?;
+        let key = aws_lc_rs::sign::any_supported_type(&key).map_err(|error| store.wrong(error))?;
+        // rustls compares the two only for certificates of version 3.
+        let own = certificates
+            .first()
+            .and_then(|own| subject::public_key(own));
+        let own = own.ok_or_else(|| store.wrong("it has no certificate for its key"))?;
+        if key.public_key().is_some_and(|public| *public != *own) {
+            return Err(store.wrong("its key does not belong to its first certificate"));
         }
-        jks::read(&bytes, &self.password).map_err(|why| wrong(&why))
+        let verifier = self.trust_store.as_ref().map(|store| {
+            let verifier = Verifier::new(store.authorities()?, self.is_certificate_optional);
+            verifier.map(Arc::new).map_err(|error| store.wrong(error))
+        });
+        let chain = certificates.iter().cloned().map(Into::into).collect();
+        Ok(Loaded {
+            key: Arc::new(CertifiedKey::new(chain, key).into()),
+            verifier: verifier.transpose()?,
+            certificates,
+        })
     }
-}
-
-fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|own| own == extension)
 }

@@ -27,6 +27,13 @@ pub(crate) fn of(certificate: &[u8]) -> Option<String> {
     written(certificate.subject())
 }
 
+/// The public key of a certificate, as a SubjectPublicKeyInfo in DER.
+pub(super) fn public_key(certificate: &[u8]) -> Option<Vec<u8>> {
+    let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+    let (_, certificate) = parser.parse(certificate).ok()?;
+    Some(certificate.public_key().raw.to_vec())
+}
+
 /// Access lists store this text, so it must never change. The parser's own has another order, and other names and escapes.
 fn written(name: &X509Name<'_>) -> Option<String> {
     let mut parts = Vec::new();

@@ -93,8 +93,8 @@ fn the_state_is_there_as_json() {
     };
     let ruok = serde_json::json!({ "command": "ruok", "error": null });
     assert_eq!(get("ruok"), ruok);
-    assert_eq!(get("srvr")["node_count"], 5);
-    assert_eq!(get("monitor")["znode_count"], 5);
+    assert_eq!(get("srvr")["node_count"], 6);
+    assert_eq!(get("monitor")["znode_count"], 6);
     assert_eq!(get("stat")["connections"].as_array().map(Vec::len), Some(1));
     assert!(get("stat")["server_stats"]["min_latency"].is_u64());
     let id = client.session.id;

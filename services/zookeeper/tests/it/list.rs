@@ -126,26 +126,33 @@ fn an_administrator_has_the_last_word_over_a_reconfig_and_over_an_unchanged_list
     let mut site = Site::new(
         "reconfigEnabled=true\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=",
     );
-    site.start(&[1], &[1]);
-    let mut client = site.client(1);
+    site.start(&[0, 1], &[0, 1]);
+    let mut client = site.client(0);
     assert_eq!(client.create("/kept", 0).expect("a reply"), 0);
-    site.until_ensemble(&[1]);
-    let proof = Packet::default().int(-4).int(100).int(0);
-    let sent = client.send(&proof.text("digest").text("super:test"));
-    sent.and_then(|()| client.receive()).expect("a reply");
-    // This server never starts.
-    let change = path(&site.line(2)).int(-1).int(-1).long(-1);
-    assert_eq!(client.call(16, change).expect("a reply").0, 0);
+    site.until_ensemble(&[0, 1]);
+    assert_eq!(crate::add_auth(&mut client, "digest", "super:test"), 0);
+    // These servers never start.
+    let mut add = |ids: &[usize]| {
+        let lines: Vec<String> = ids.iter().map(|id| site.line(*id)).collect();
+        client
+            .call(16, path(&lines.join(",")).int(-1).int(-1).long(-1))
+            .expect("a reply")
+            .0
+    };
+    assert_eq!(add(&[2, 3]), -13, "two of four are no majority");
+    site.until_ensemble(&[0, 1]);
+    assert_eq!(add(&[2]), 0);
     let mut admin = site.admin(1);
     let count = |admin: &mut Hosts| Some(admin.leader(0).ok()??.1.members.list.len());
-    let is_added = || (count(&mut admin)? == 2).then_some(());
+    let is_added = || (count(&mut admin)? == 3).then_some(());
     site.servers.until("it is a learner", is_added);
     let removed = admin.change_members(0, &MemberChange::Remove(NodeId(2)), None);
     removed.expect("it is a member");
-    site.until_ensemble(&[1]);
-    site.start(&[1], &[1]);
-    site.until_ensemble(&[1]);
-    assert_eq!(count(&mut site.admin(1)), Some(1));
+    site.until_ensemble(&[0, 1]);
+    site.start(&[0, 1], &[0, 1]);
+    site.until_ensemble(&[0, 1]);
+    let mut admin = site.admin(1);
+    assert_eq!(site.servers.until("a leader", || count(&mut admin)), 2);
 }
 
 #[test]

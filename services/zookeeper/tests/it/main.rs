@@ -3,7 +3,10 @@
 mod addresses;
 mod limits;
 mod list;
+mod logins;
 mod migration;
+mod operators;
+mod snapshots;
 mod suite;
 mod tls;
 
@@ -21,6 +24,7 @@ use test_support::zookeeper::{
 };
 
 const NO_NODE: i32 = -101;
+const NO_AUTH: i32 = -102;
 
 /// Servers with short sessions.
 struct Servers {
@@ -95,6 +99,18 @@ impl Servers {
         self.processes.start(at, server.arg(self.config(at)));
     }
 
+    /// Starts a server again with these further lines in its configuration.
+    fn restart_with(&mut self, at: usize, more: &str) {
+        self.kill(at);
+        let text = fs::read_to_string(self.config(at)).expect("a configuration");
+        fs::write(self.config(at), format!("{text}\n{more}\n")).expect("written");
+        self.restart(at);
+    }
+
+    fn until_logged(&self, text: &str) {
+        self.until(text, || self.processes.log().contains(text).then_some(()));
+    }
+
     fn kill(&mut self, at: usize) {
         self.processes.kill(at);
     }
@@ -124,10 +140,65 @@ impl Servers {
             let mut running = self.processes.running.keys().copied();
             running.find(|at| {
                 let answer = self.ask(*at, "srvr");
-                answer.is_some_and(|answer| answer.contains("Mode: leader"))
+                answer.is_some_and(|answer| {
+                    answer.contains("Mode: leader") || answer.contains("Mode: standalone")
+                })
             })
         })
     }
+}
+
+/// The password of the super user is `test`.
+const SUPER_USER: &str =
+    "DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
+
+/// Returns the error code of `addauth`, whose reply has to have the xid of the request.
+fn add_auth(client: &mut Client, scheme: &str, proof: &str) -> i32 {
+    let body = Packet::default().int(0).text(scheme).text(proof);
+    client.call(100, body).expect("a reply").0
+}
+
+/// Creates a node on which only this id has rights. Returns the error code.
+fn create_for(client: &mut Client, node: &str, (scheme, id): (&str, &str)) -> i32 {
+    let body = path(node)
+        .text("data")
+        .int(1)
+        .int(31)
+        .text(scheme)
+        .text(id)
+        .int(0);
+    client.call(client::CREATE, body).expect("a reply").0
+}
+
+/// The data of a node, or the error code.
+fn get(client: &mut Client, node: &str) -> Result<String, i32> {
+    match client.call(GET, path(node).bool(false)).expect("a reply") {
+        (0, mut reply) => Ok(reply.next_text()),
+        (code, _) => Err(code),
+    }
+}
+
+/// Each id as `scheme:name`.
+fn who_am_i(client: &mut Client) -> Vec<String> {
+    let (_, mut ids) = client.call(107, Packet::default()).expect("a reply");
+    let count = 0..ids.next_int();
+    count
+        .map(|_| format!("{}:{}", ids.next_text(), ids.next_text()))
+        .collect()
+}
+
+/// The header and the body of the answer to a request of HTTP; `None` if the port is not open.
+fn http(port: u16, request: &str, fields: &str, body: &[u8]) -> Option<(String, Vec<u8>)> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    let header = format!(
+        "{request} HTTP/1.1\r\n{fields}Content-Length: {}\r\n\r\n",
+        body.len()
+    );
+    stream.write_all(&[header.as_bytes(), body].concat()).ok()?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).ok()?;
+    let body = answer.split_off(answer.windows(4).position(|it| it == b"\r\n\r\n")? + 4);
+    Some((String::from_utf8(answer).ok()?, body))
 }
 
 fn path(path: &str) -> Packet {
@@ -163,13 +234,19 @@ fn requests_are_answered_in_order_and_an_event_comes_before_the_reply_to_its_cau
     assert_eq!(client.reply(before).expect("a reply").1.next_text(), "data");
     let mut event = client.receive().expect("an event");
     assert_eq!(event.next_int(), -1);
-    event.next_long();
+    let zxid = event.next_long();
     event.next_int();
     assert_eq!(
         (event.next_int(), event.next_int(), event.next_text()),
         (3, 3, "/a".into())
     );
-    assert_eq!(client.reply(change).expect("a reply").0, 0);
+    let (code, mut stat) = client.reply(change).expect("a reply");
+    stat.next_long();
+    assert_eq!(
+        (code, stat.next_long()),
+        (0, zxid),
+        "the event names the change"
+    );
     assert_eq!(client.reply(after).expect("a reply").1.next_text(), "new");
     assert_eq!(
         client.reply(wrong).expect("a reply").0,
@@ -420,14 +497,10 @@ fn a_container_goes_with_its_last_child_and_a_node_with_a_time_limit_when_that_i
 
 #[test]
 fn a_new_server_joins_an_ensemble_and_votes_when_it_is_told_to() {
-    let super_user = "reconfigEnabled=true\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
-    let mut servers = Servers::start_with(1, |_| super_user.into());
+    let mut servers = Servers::start_with(1, |_| format!("reconfigEnabled=true\n{SUPER_USER}"));
     let mut client = servers.connect(0, Session::default(), 10_000);
     assert_eq!(client.create("/before", 0).expect("a reply"), 0);
-    let proof = Packet::default().int(-4).int(100).int(0);
-    let proof = proof.text("digest").text("super:test");
-    client.send(&proof).expect("sent");
-    client.receive().expect("a reply");
+    assert_eq!(add_auth(&mut client, "digest", "super:test"), 0);
     let (new, line) = servers.join();
     for (role, mode) in [
         ("observer", "Mode: observer"),
@@ -435,9 +508,10 @@ fn a_new_server_joins_an_ensemble_and_votes_when_it_is_told_to() {
     ] {
         // Joining servers, and neither leaving ones nor a whole list, whatever the present configuration is.
         let change = path(&format!("{line}:{role}")).int(-1).int(-1).long(-1);
-        servers.until("the servers are written down", || {
+        servers.until("the change is accepted", || {
             let code = client.call(16, change.clone()).expect("a reply").0;
-            assert!([0, -14].contains(&code), "{code}");
+            // The new server may not listen yet.
+            assert!([0, -13].contains(&code), "{code}");
             (code == 0).then_some(())
         });
         servers.until("the new server has its role", || {

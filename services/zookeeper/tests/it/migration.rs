@@ -108,3 +108,36 @@ fn an_import_reads_the_log_directory_of_the_configuration() {
     );
     assert_eq!(moved, "imported 24 nodes and 1 sessions, up to zxid 0x32\n");
 }
+
+#[test]
+fn an_import_warns_of_nodes_that_nobody_could_read() {
+    let provider = "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider";
+    let mut servers = Servers::start_with(1, |_| provider.into());
+    let mut client = servers.connect(0, Session::default(), 10_000);
+    assert_eq!(
+        crate::create_for(&mut client, "/kafka", ("sasl", "kafka")),
+        0
+    );
+    servers.kill(0);
+    let exported = servers.processes.path("exported");
+    run(&servers, 0, "export", "--to", &exported);
+    let warnings = |data: &str, more: &[&str]| {
+        let mut import = Command::new(env!("CARGO_BIN_EXE_ringraft-zookeeper"));
+        import.args(["import", "--from"]).arg(&exported).args(more);
+        let done = import
+            .arg("--data")
+            .arg(servers.processes.path(data))
+            .output()
+            .expect("the server's program");
+        assert!(done.status.success(), "{done:?}");
+        String::from_utf8_lossy(&done.stderr).into_owned()
+    };
+    assert!(
+        warnings("one", &[])
+            .contains("nodes that nobody could read: 1 such as /kafka are for the scheme sasl")
+    );
+    assert!(
+        !warnings("other", &["-Djava.security.auth.login.config=jaas.conf"])
+            .contains("nobody could read")
+    );
+}

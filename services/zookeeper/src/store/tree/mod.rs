@@ -11,7 +11,7 @@ use imbl::OrdSet;
 
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::path;
-use crate::protocol::records::{Acl, Code, Ids, Stat};
+use crate::protocol::records::{Acl, Code, Edition, Ids, Stat};
 use crate::protocol::update::{Create, Lifetime, MAX_TTL, Mode, Update};
 use crate::store::acl;
 use crate::store::command::Policy;
@@ -339,19 +339,24 @@ impl Tree {
                 self.bytes = self.bytes.wrapping_add_signed(more.bytes);
                 self.use_quota(path, more);
                 events.push(self.event(Happened::DataChanged, path));
-                Ok(Done::Changed(stat))
+                Ok(Done::Changed(shown(path, stat)))
             }
             Update::SetAcl { path, acl, version } => {
                 path::validate(path)?;
-                let acl = acl::stored(acl, change.ids)?;
+                let acl = acl::stored(acl, change.ids, change.policy)?;
                 let node = self.get(path).ok_or(Code::NO_NODE)?;
                 acl::check(node.acl(), acl::ADMIN, change.ids)?;
-                let version = next_version(node.aversion, *version)?;
+                let is_shifted =
+                    *path == CONFIG && *version != -1 && change.policy.edition == Edition::Second;
+                let version = next_version(node.aversion, version.wrapping_add(is_shifted.into()))?;
                 let stat = self.change(path, |node| {
                     (node.rules, node.aversion) = (node.rules.with_acl(acl), version);
                     node.stat()
                 });
-                Ok(Done::Changed(stat.expect("it was found above")))
+                Ok(Done::Changed(shown(
+                    path,
+                    stat.expect("it was found above"),
+                )))
             }
             Update::Check { path, version } => {
                 path::validate(path)?;
@@ -366,7 +371,11 @@ impl Tree {
                 if node.data_len() == 0 {
                     return Err(Code::RECONFIG_IN_PROGRESS);
                 }
-                let text = request.apply(node.data.as_deref().unwrap_or_default(), change.zxid)?;
+                let text = request.apply(
+                    node.data.as_deref().unwrap_or_default(),
+                    change.zxid,
+                    change.policy.edition,
+                )?;
                 acl::check(node.acl(), acl::WRITE, change.ids)?;
                 Ok(self.configure(text, change, events))
             }
@@ -391,7 +400,7 @@ impl Tree {
             (node.mzxid, node.mtime, node.version) = (change.zxid, change.time, node.version + 1);
             node.stat()
         });
-        let stat = stat.expect("it exists from the start");
+        let stat = shown(CONFIG, stat.expect("it exists from the start"));
         events.push(self.event(Happened::DataChanged, CONFIG));
         Done::Configured { text, stat }
     }
@@ -432,7 +441,7 @@ impl Tree {
         }
         let parent_path = path::parent(create.path).filter(|_| !create.path.contains('\0'));
         let parent_path = parent_path.ok_or(Code::BAD_ARGUMENTS)?;
-        let acl = acl::stored(&create.acl, change.ids)?;
+        let acl = acl::stored(&create.acl, change.ids, change.policy)?;
         let parent = self.get(parent_path).ok_or(Code::NO_NODE)?;
         acl::check(parent.acl(), acl::CREATE, change.ids)?;
         let path = match mode.is_sequential {
@@ -532,6 +541,12 @@ impl Tree {
         self.insert(key, node);
         Ok(())
     }
+}
+
+/// The properties that clients see. In ZooKeeper, the versions of the access list of [`CONFIG`] begin with -1.
+pub(crate) fn shown(path: &str, mut stat: Stat) -> Stat {
+    stat.aversion = stat.aversion.wrapping_sub((path == CONFIG).into());
+    stat
 }
 
 /// The version after a change, if the present one is the expected one. Clients mean any by -1, so that is skipped.

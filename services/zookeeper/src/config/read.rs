@@ -1,0 +1,271 @@
+//! Makes a [`Setup`] of options.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use common::properties;
+
+use super::options::Options;
+use super::sources::{Base, Sources};
+use super::{Config, DEFAULT_NAME, Settings, Setup, refused, security};
+use crate::protocol::server_line::{ServerLine, is_wildcard};
+
+const PROMETHEUS: &str = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider";
+
+impl Setup {
+    /// Reads a file, the one with the servers that it may name, and the id of the server from `myid` in the data directory.
+    ///
+    /// # Errors
+    /// A text that says what is wrong, and in which line.
+    pub fn read(file: &Path) -> Result<Self, String> {
+        Self::load(&Sources::file(file))
+    }
+
+    /// [`read`](Self::read), with Java's properties and the variables of the environment.
+    ///
+    /// # Errors
+    /// A text that says what is wrong, and where.
+    pub fn load(sources: &Sources) -> Result<Self, String> {
+        let (mut options, base) = sources.options()?;
+        let wrong = |why: String| format!("{base}: {why}");
+        let mut setup = Self::from_options(&mut options, &base).map_err(wrong)?;
+        setup.settings.auth.properties = sources.properties();
+        setup.take_id(sources.variable("ZOO_MY_ID"), &wrong)?;
+        let config = &setup.config;
+        config.check().map_err(wrong)?;
+        match config.client_addr.is_none() && config.tls.is_none() {
+            true => Err(wrong("clientPort is missing".into())),
+            false => Ok(setup),
+        }
+    }
+
+    fn from_options(options: &mut Options, base: &Base) -> Result<Self, String> {
+        let mut setup = Self::from(Config::from_options(options, base)?);
+        setup.follows_list = options.switch("followServerList")? != Some(false);
+        setup.cluster_name = options.take_or("clusterName", DEFAULT_NAME);
+        setup.listens_on_all_addresses = options.is_on("quorumListenOnAllIPs")?;
+        setup.settings.take(options)?;
+        security::take(options, &mut setup)?;
+        refused::check(options, &setup)?;
+        let config = &mut setup.config;
+        for (key, value) in options.take_prefixed("server.") {
+            let line = format!("{}={value}", key.to_ascii_lowercase());
+            config.servers.push(ServerLine::parse(&line)?);
+        }
+        config.servers.sort_by_key(|server| server.id);
+        refuse_duplicates(&config.servers)?;
+        let rest = options.take_prefixed("").into_iter();
+        config.ignored.extend(rest.map(|(key, _)| key));
+        Ok(setup)
+    }
+
+    /// Finds this server among those of the list. `variable` stands in for a missing `myid`.
+    fn take_id(
+        &mut self,
+        variable: Option<&str>,
+        wrong: &impl Fn(String) -> String,
+    ) -> Result<(), String> {
+        let config = &mut self.config;
+        let myid = config.data_dir.join("myid");
+        let (id, source) = match (&config.servers[..], properties::read_text(&myid), variable) {
+            ([], ..) => return Ok(()),
+            // As in ZooKeeper, such a server has no use for `myid`.
+            ([only], ..) if self.settings.may_stand_alone => (only.id.to_string(), String::new()),
+            (_, Ok(id), _) => (id, myid.display().to_string()),
+            (_, Err(error), Some(id)) if error.kind() == std::io::ErrorKind::NotFound => {
+                (id.into(), "ZOO_MY_ID".into())
+            }
+            (_, Err(error), _) => {
+                return Err(format!(
+                    "{}: {error}. It has to hold the N of this server's line server.N",
+                    myid.display()
+                ));
+            }
+        };
+        let id = id.trim();
+        config.id =
+            (id.parse()).map_err(|_| format!("{source}: {id:?} is not the id of a server"))?;
+        let own = config.servers.iter().find(|server| server.id == config.id);
+        let own = own.cloned().ok_or_else(|| {
+            wrong(format!(
+                "there is no server.{id}, which is this server according to {source}. Add its line; if it was removed, do not start it"
+            ))
+        })?;
+        config.take_client_addrs(&own).map_err(wrong)
+    }
+}
+
+impl Config {
+    /// As [`Setup::read`]. The options that only a [`Setup`] holds are among the [ignored](Self::ignored) ones.
+    ///
+    /// # Errors
+    /// A text that says what is wrong, and in which line. Also if the file asks for a protection that only a [`Setup`] holds.
+    pub fn read(file: &Path) -> Result<Self, String> {
+        let Setup {
+            mut config,
+            settings,
+            ..
+        } = Setup::read(file)?;
+        let needs_setup = [
+            (!settings.auth.required.is_empty(), "a required login"),
+            (settings.admin.is_https_forced, "admin.forceHttps"),
+            (
+                settings.admin.gives_snapshots == Some(false),
+                "admin.snapshot.enabled",
+            ),
+            (
+                settings.admin.restores == Some(false),
+                "admin.restore.enabled",
+            ),
+            (settings.audits, "audit.enable"),
+        ];
+        if let Some((_, what)) = needs_setup.iter().find(|(is_set, _)| *is_set) {
+            return Err(format!(
+                "{}: a Config cannot hold {what}. Use Setup::read and serve_with",
+                file.display()
+            ));
+        }
+        if settings.tls.peer_mode == Some(net::TlsMode::Allowed) {
+            config.peer_tls = None;
+        }
+        let mut options = Options::read(file)?;
+        Self::from_options(&mut options, &Base::File(file.into()))?;
+        let is_held = |key: &String| {
+            let key = key.to_ascii_lowercase();
+            let held = ["server.", "ssl", "secureclientport", "dynamicconfigfile"];
+            held.iter().any(|held| key.starts_with(held))
+                || config
+                    .ignored
+                    .iter()
+                    .any(|known| known.eq_ignore_ascii_case(&key))
+        };
+        let rest = options.take_prefixed("").into_iter().map(|(key, _)| key);
+        let rest: Vec<String> = rest.filter(|key| !is_held(key)).collect();
+        config.ignored.extend(rest);
+        Ok(config)
+    }
+
+    /// The `dataLogDir` of a file, where ZooKeeper's own server keeps its transactions. Only an import has a use for it.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn read_log_dir(file: &Path) -> Result<Option<PathBuf>, String> {
+        let dir = Options::read(file)?.take("dataLogDir");
+        Ok(dir.filter(|dir| !dir.is_empty()).map(Into::into))
+    }
+
+    fn from_options(options: &mut Options, base: &Base) -> Result<Self, String> {
+        let mut config = Self::alone("", "");
+        config.client_addr = options.addr("clientPort", "clientPortAddress", None)?;
+        match (options.take("dataDir").filter(|dir| !dir.is_empty()), base) {
+            (_, Base::Flags { data, listen }) => {
+                (config.data_dir, config.client_addr) = (data.clone(), Some(listen.clone()))
+            }
+            (Some(dir), _) => config.data_dir = dir.into(),
+            (None, _) => return Err("dataDir is missing".into()),
+        }
+        config.admin_addr = options.addr("admin.serverPort", "admin.serverAddress", Some(8080))?;
+        if options.switch("admin.enableServer")? == Some(false) {
+            config.admin_addr = None;
+        }
+        let has_prometheus =
+            options.take_if("metricsProvider.className", |class| class == PROMETHEUS);
+        let (port, host) = ("metricsProvider.httpPort", "metricsProvider.httpHost");
+        config.metrics_addr = options.addr(port, host, has_prometheus.then_some(7000))?;
+
+        config.tick_time = options.number("tickTime")?.unwrap_or(config.tick_time);
+        let timeout = |ms: Option<i32>, ticks| {
+            let ms = ms.filter(|ms| *ms > 0);
+            ms.unwrap_or(config.tick_time.saturating_mul(ticks))
+        };
+        let (min, max) = ("minSessionTimeout", "maxSessionTimeout");
+        config.min_session_timeout = timeout(options.number(min)?, 2);
+        config.max_session_timeout = timeout(options.number(max)?, 20);
+        if let Some(bytes) = options.number::<usize>("jute.maxbuffer")? {
+            config.max_request = bytes.max(1024);
+        }
+        if let Some(count) = options.number::<i64>("maxClientCnxns")? {
+            config.max_connections = count.try_into().unwrap_or(0);
+        }
+        config.max_memory = options.number("maxMemory")?;
+
+        let words = options.list("4lw.commands.whitelist");
+        let words = words.map(|words| words.iter().map(|word| word.to_ascii_lowercase()).collect());
+        config.words = words.unwrap_or_else(|| vec!["srvr".into()]);
+        config.read_only_mode = options.is_on("readonlymode.enabled")?;
+        config.may_reconfigure = options.is_on("reconfigEnabled")?;
+        config.enforces_quotas = options.is_on("enforceQuota")?;
+        config.has_time_limits = options.is_on("extendedTypesEnabled")?;
+        config.super_digest = options.take("DigestAuthenticationProvider.superDigest");
+        config.super_certificate = options.take("X509AuthenticationProvider.superUser");
+        Ok(config)
+    }
+
+    /// As in ZooKeeper, an address in the server's line narrows the wildcard of an option with the same port.
+    fn take_client_addrs(&mut self, own: &ServerLine) -> Result<(), String> {
+        let [plain, secure] = own.client_addrs();
+        if secure.is_some() && self.tls.is_none() {
+            return Err(format!(
+                "server.{} has a port for clients with TLS; set secureClientPort to it too",
+                own.id
+            ));
+        }
+        self.client_addr = self.client_addr.take().or_else(|| plain.clone());
+        let secure_option = self.tls.as_mut().map(|tls| &mut tls.addr);
+        for (option, listed) in [(self.client_addr.as_mut(), plain), (secure_option, secure)] {
+            let (Some(option), Some(listed)) = (option, listed) else {
+                continue;
+            };
+            let is_same_port = option.rsplit(':').next() == listed.rsplit(':').next();
+            if !is_same_port || !is_wildcard(option) && !is_wildcard(&listed) && *option != listed {
+                self.ignored
+                    .push(format!("\";{listed}\" in server.{}", own.id));
+            } else if !is_wildcard(&listed) {
+                *option = listed;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Settings {
+    fn take(&mut self, options: &mut Options) -> Result<(), String> {
+        self.may_stand_alone = options.switch("standaloneEnabled")? != Some(false);
+        if let Some(ms) = options.number("nio.sessionlessCnxnTimeout")? {
+            self.silence = Duration::from_millis(ms);
+        }
+        self.audits = options.is_on("audit.enable")?;
+        self.prefers_ipv4 = options.is_on("java.net.preferIPv4Stack")?;
+        self.limits = ["initLimit", "syncLimit"].map(|key| {
+            let ticks = options.get(key).and_then(|ticks| ticks.parse().ok());
+            ticks.unwrap_or(0)
+        });
+        let admin = &mut self.admin;
+        let prefix = options.take("admin.commandURL");
+        admin.prefix = prefix.map(|prefix| prefix.trim_end_matches('/').to_owned());
+        admin.gives_snapshots = options.switch("admin.snapshot.enabled")?;
+        admin.restores = options.switch("admin.restore.enabled")?;
+        admin.interval = Duration::from_millis(
+            options
+                .number("admin.rateLimiterIntervalInMS")?
+                .unwrap_or(0),
+        );
+        Ok(())
+    }
+}
+
+fn refuse_duplicates(servers: &[ServerLine]) -> Result<(), String> {
+    for (at, one) in servers.iter().enumerate() {
+        let is_same = |other: &&ServerLine| {
+            other.member().id == one.member().id || other.addr.eq_ignore_ascii_case(&one.addr)
+        };
+        if let Some(other) = servers[..at].iter().find(is_same) {
+            let what = if other.id == one.id { "id" } else { "address" };
+            return Err(format!(
+                "\"server.{}={}\" and \"server.{}={}\" have the same {what}; correct one of the lines",
+                other.id, other.text, one.id, one.text
+            ));
+        }
+    }
+    Ok(())
+}

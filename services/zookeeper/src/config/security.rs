@@ -1,0 +1,265 @@
+//! Reads the options for TLS and for logins.
+
+use std::fs;
+
+use net::TlsMode;
+
+use super::options::Options;
+use super::{PeerTls, Setup};
+use crate::auth;
+use crate::tls::{KeyStore, Protection, Tls, Versions};
+
+const PROVIDERS: &str = "org.apache.zookeeper.server.auth.";
+const SCHEMES: [&str; 4] = ["sasl", "digest", "x509", "ip"];
+
+pub(super) fn take(options: &mut Options, setup: &mut Setup) -> Result<(), String> {
+    take_for_clients(options, setup)?;
+    take_for_peers(options, setup)?;
+    setup.settings.auth = logins(options)?;
+    // ZooKeeper takes only `yes` for on, and files with `true` rely on their access lists.
+    match options
+        .take_or("skipACL", "no")
+        .to_ascii_lowercase()
+        .as_str()
+    {
+        "yes" => setup.settings.auth.skips_acl = true,
+        "no" | "false" => {}
+        "true" => setup
+            .config
+            .ignored
+            .push("skipACL=true (only `yes` turns it on)".into()),
+        other => return Err(format!("skipACL: {other:?} is neither yes nor no")),
+    }
+    Ok(())
+}
+
+/// The key store and the trust store below a prefix, as far as they are named.
+struct Stores {
+    prefix: &'static str,
+    keys: Option<KeyStore>,
+    trusted: Option<KeyStore>,
+}
+
+impl Stores {
+    fn take(options: &mut Options, prefix: &'static str) -> Result<Self, String> {
+        Ok(Self {
+            prefix,
+            keys: key_store(options, &format!("{prefix}.keyStore"))?,
+            trusted: key_store(options, &format!("{prefix}.trustStore"))?,
+        })
+    }
+
+    /// For the option `user`.
+    fn protection(&self, user: &str, verifies: bool) -> Result<Protection, String> {
+        let need = |store: &Option<KeyStore>, name| {
+            (store.clone())
+                .ok_or_else(|| format!("{user}: {}.{name}.location is missing", self.prefix))
+        };
+        Ok(Protection {
+            key_store: need(&self.keys, "keyStore")?,
+            trust_store: verifies
+                .then(|| need(&self.trusted, "trustStore"))
+                .transpose()?,
+            ..Protection::default()
+        })
+    }
+}
+
+fn key_store(options: &mut Options, name: &str) -> Result<Option<KeyStore>, String> {
+    let path = options.take(&format!("{name}.location"));
+    let mut password = options.take_or(&format!("{name}.password"), "");
+    let password_file = options.take(&format!("{name}.passwordPath"));
+    let format = options.take_or(&format!("{name}.type"), "");
+    let Some(path) = path.filter(|path| !path.is_empty()) else {
+        return Ok(None);
+    };
+    if !["", "JKS", "PEM", "PKCS12"].contains(&&*format.to_ascii_uppercase()) {
+        return Err(format!(
+            "{name}.type: {format:?} is none of JKS, PEM and PKCS12. Convert the store with keytool -importkeystore"
+        ));
+    }
+    if let Some(file) = password_file.filter(|file| !file.is_empty()) {
+        let text = fs::read_to_string(&file);
+        let text = text.map_err(|error| format!("{name}.passwordPath: {file}: {error}"))?;
+        password = text.trim_end_matches(['\r', '\n']).to_owned();
+    }
+    Ok(Some(KeyStore {
+        path: path.into(),
+        password,
+    }))
+}
+
+fn take_for_clients(options: &mut Options, setup: &mut Setup) -> Result<(), String> {
+    let addr = options.addr("secureClientPort", "secureClientPortAddress", None)?;
+    let (stores, settings) = (Stores::take(options, "ssl")?, &mut setup.settings.tls);
+    let (verifies, is_optional) = match options
+        .take_or("ssl.clientAuth", "need")
+        .to_ascii_lowercase()
+        .as_str()
+    {
+        "need" => (true, false),
+        "want" => (true, true),
+        "none" => (false, false),
+        other => {
+            return Err(format!(
+                "ssl.clientAuth: {other:?} is none of need, want and none"
+            ));
+        }
+    };
+    let is_unified = options.is_on("client.portUnification")?;
+    if addr.is_none() && !is_unified {
+        return Ok(());
+    }
+    (settings.is_certificate_optional, settings.versions) = (is_optional, versions(options)?);
+    if is_unified {
+        settings.unified = Some(Protection {
+            is_certificate_optional: is_optional,
+            versions: settings.versions,
+            ..stores.protection("client.portUnification", verifies)?
+        });
+    }
+    if let Some(addr) = addr {
+        let Protection {
+            key_store,
+            trust_store,
+            ..
+        } = stores.protection("secureClientPort", verifies)?;
+        setup.config.tls = Some(Tls {
+            addr,
+            key_store,
+            trust_store,
+        });
+    }
+    Ok(())
+}
+
+fn versions(options: &mut Options) -> Result<Versions, String> {
+    let Some(names) = options
+        .list("ssl.enabledProtocols")
+        .filter(|names| !names.is_empty())
+    else {
+        return Ok(Versions::Both);
+    };
+    let has = |version: &str| names.iter().any(|name| name.eq_ignore_ascii_case(version));
+    match (has("TLSv1.2"), has("TLSv1.3")) {
+        (true, true) => Ok(Versions::Both),
+        (true, false) => Ok(Versions::Only12),
+        (false, true) => Ok(Versions::Only13),
+        (false, false) => Err(
+            "ssl.enabledProtocols: this server has only TLSv1.2 and TLSv1.3; name one of them"
+                .into(),
+        ),
+    }
+}
+
+/// As in ZooKeeper, the admin server uses these stores too.
+fn take_for_peers(options: &mut Options, setup: &mut Setup) -> Result<(), String> {
+    let stores = Stores::take(options, "ssl.quorum")?;
+    let (is_on, is_unified) = (
+        options.is_on("sslQuorum")?,
+        options.is_on("portUnification")?,
+    );
+    if is_on || is_unified {
+        let protection = stores.protection(
+            if is_on {
+                "sslQuorum"
+            } else {
+                "portUnification"
+            },
+            true,
+        )?;
+        let (keys, trusted) = (
+            protection.key_store,
+            protection.trust_store.unwrap_or_default(),
+        );
+        setup.config.peer_tls = Some(PeerTls {
+            keys: keys.path,
+            authorities: trusted.path,
+        });
+        let mode = if is_on {
+            TlsMode::Preferred
+        } else {
+            TlsMode::Allowed
+        };
+        setup.settings.tls.peer_mode = is_unified.then_some(mode);
+        setup.settings.tls.peer_passwords = [keys.password, trusted.password];
+    }
+    if setup.config.admin_addr.is_none() {
+        return Ok(());
+    }
+    let admin = &mut setup.settings.admin;
+    admin.is_https_forced = options.is_on("admin.forceHttps")?;
+    let (is_unified, verifies) = (
+        options.is_on("admin.portUnification")?,
+        options.is_on("admin.needClientAuth")?,
+    );
+    if admin.is_https_forced {
+        admin.https = Some(stores.protection("admin.forceHttps", verifies)?);
+    } else if is_unified {
+        admin.https = Some(stores.protection("admin.portUnification", verifies)?);
+    }
+    Ok(())
+}
+
+fn logins(options: &mut Options) -> Result<auth::Options, String> {
+    let jaas = options.take("java.security.auth.login.config");
+    let jaas = jaas.as_deref().map(|file| {
+        // Java takes a URL too, and a second `=` for "only this file".
+        let file = file.trim_start_matches('=');
+        file.strip_prefix("file://")
+            .or(file.strip_prefix("file:"))
+            .unwrap_or(file)
+    });
+    let mut logins = auth::Options {
+        jaas: jaas.filter(|file| !file.is_empty()).map(Into::into),
+        section: options.take("sasl.serverconfig"),
+        removes_host: options.is_on("kerberos.removeHostFromPrincipal")?,
+        removes_realm: options.is_on("kerberos.removeRealmFromPrincipal")?,
+        rules: options.take("security.auth_to_local"),
+        super_password: options.take("SASLAuthenticationProvider.superPassword"),
+        super_users: options.take("superUser").into_iter().collect(),
+        keeps_failed: options.is_on("allowSaslFailedClients")?,
+        required: required_schemes(options)?,
+        ..auth::Options::default()
+    };
+    let more = options.take_prefixed("superUser.").into_iter();
+    logins.super_users.extend(more.map(|(_, name)| name));
+    for (key, class) in options.take_prefixed("authProvider.") {
+        match class
+            .strip_prefix(PROVIDERS)
+            .and_then(|name| name.strip_suffix("AuthenticationProvider"))
+        {
+            Some("SASL") => logins.has_provider = true,
+            Some("Ensemble") => {
+                let names = options.list("ensembleAuthName").unwrap_or_default();
+                logins.ensembles.get_or_insert(names);
+            }
+            Some("X509" | "Digest" | "IP") => {}
+            _ => options.set(&key, &class),
+        }
+    }
+    Ok(logins)
+}
+
+/// The schemes of which a client has to have an id. Empty: it needs none.
+fn required_schemes(options: &mut Options) -> Result<Vec<String>, String> {
+    let is_enforced = options.is_on("enforce.auth.enabled")?;
+    if options.is_on("sessionRequireClientSASLAuth")? {
+        return Ok(vec!["sasl".into()]);
+    }
+    if !is_enforced {
+        return Ok(Vec::new());
+    }
+    let schemes = options.list("enforce.auth.schemes").unwrap_or_default();
+    let schemes: Vec<String> = schemes
+        .iter()
+        .map(|scheme| scheme.to_ascii_lowercase())
+        .collect();
+    match !schemes.is_empty() && schemes.iter().all(|scheme| SCHEMES.contains(&&**scheme)) {
+        true => Ok(schemes),
+        false => Err(format!(
+            "enforce.auth.enabled: enforce.auth.schemes has to name some of {}",
+            SCHEMES.join(", ")
+        )),
+    }
+}

@@ -1,0 +1,465 @@
+//! Files, properties and variables as operators write them.
+
+use std::fs;
+
+use super::*;
+
+const DISTRIBUTIONS: [(&str, &str); 5] = [
+    (
+        "docker",
+        include_str!("../../tests/configurations/docker.cfg"),
+    ),
+    (
+        "bitnami",
+        include_str!("../../tests/configurations/bitnami.cfg"),
+    ),
+    (
+        "confluent",
+        include_str!("../../tests/configurations/confluent.cfg"),
+    ),
+    (
+        "ambari",
+        include_str!("../../tests/configurations/ambari.cfg"),
+    ),
+    (
+        "operator",
+        include_str!("../../tests/configurations/operator.cfg"),
+    ),
+];
+
+fn read(text: &str, more: &[(&str, &str)]) -> Result<Config, String> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let text = text.replace("DIR", &dir.path().display().to_string());
+    for (name, content) in [("zoo.cfg", &*text)].iter().chain(more) {
+        fs::write(dir.path().join(name), content).expect("a writable directory");
+    }
+    Config::read(&dir.path().join("zoo.cfg"))
+}
+
+#[test]
+fn a_client_address_in_the_own_line_narrows_that_of_the_options() {
+    for (options, clients, expected, ignored) in [
+        ("", "2181", "0.0.0.0:2181", 0),
+        ("", "[::1]:2181;", "[::1]:2181", 0),
+        ("clientPort=2181", "a:2181", "a:2181", 0),
+        (
+            "clientPort=2181\nclientPortAddress=::1",
+            "2181",
+            "[::1]:2181",
+            0,
+        ),
+        (
+            "clientPort=2181\nclientPortAddress=b",
+            "a:2181",
+            "b:2181",
+            1,
+        ),
+        ("clientPort=2182", "a:2181", "0.0.0.0:2182", 1),
+    ] {
+        let text = format!("dataDir=DIR\n{options}\nserver.1=a:1:2;{clients}");
+        let config = read(&text, &[("myid", "1")]).expect(&text);
+        let found = (config.client_addr.as_deref(), config.ignored.len());
+        assert_eq!(found, (Some(expected), ignored), "{text}");
+    }
+    let secure = "dataDir=DIR\nserver.1=a:1:2;;a:2281";
+    let error = read(secure, &[("myid", "1")]).expect_err("no TLS");
+    assert!(error.contains("set secureClientPort"), "{error}");
+    let tls = "secureClientPort=2281\nssl.clientAuth=none\nssl.keyStore.location=a.pem";
+    let config = read(&format!("{secure}\n{tls}"), &[("myid", "1")]).expect("TLS");
+    assert_eq!(
+        (config.client_addr, &*config.tls.expect("TLS").addr),
+        (None, "a:2281")
+    );
+}
+
+#[test]
+fn only_the_own_line_may_have_a_wildcard() {
+    let text = "dataDir=DIR\nclientPort=1\nserver.1=0.0.0.0:1:2\nserver.2=b:1:2";
+    read(text, &[("myid", "1")]).expect("its own line");
+    let error = read(text, &[("myid", "2")]).expect_err("that of another");
+    assert!(error.contains("server.1: nobody can connect"), "{error}");
+}
+
+#[test]
+fn a_node_that_was_restored_one_level_off_is_used_there() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let config = Config::alone(dir.path(), "127.0.0.1:0");
+    assert_eq!(config.node_dir(), dir.path().join("ringraft"));
+    for place in ["ringraft/ringraft", "", "ringraft"] {
+        let place = dir.path().join(place);
+        std::fs::create_dir_all(&place).expect("created");
+        std::fs::write(place.join("host"), "").expect("written");
+        assert_eq!(config.node_dir(), place);
+    }
+}
+
+#[test]
+fn a_file_of_zookeeper_is_read() {
+    let config = read(
+        "# comment\ntickTime=2000\ndataDir=DIR\nclientPort=2181\ninitLimit=5\n\
+         server.1=zoo1:2888:3888\nserver.2=[::1]:2888:3888:observer;2181\n4lw.commands.whitelist=ruok, stat\n",
+        &[("myid", "2\n")],
+    );
+    let config = config.expect("valid");
+    assert_eq!(
+        (config.id, config.client_addr.as_deref()),
+        (2, Some("0.0.0.0:2181"))
+    );
+    assert_eq!(config.servers[0].addr, "zoo1:2888");
+    assert_eq!(
+        (&*config.servers[1].addr, config.servers[1].votes),
+        ("[::1]:2888", false)
+    );
+    assert_eq!(config.words, ["ruok", "stat"]);
+    assert_eq!(
+        (config.min_session_timeout, config.max_session_timeout),
+        (4000, 40_000)
+    );
+    assert_eq!(config.admin_addr.as_deref(), Some("0.0.0.0:8080"));
+    assert_eq!(config.ignored, ["initLimit"]);
+}
+
+#[test]
+fn a_file_may_use_all_of_the_syntax_of_java() {
+    // `Properties.store` escapes each colon.
+    let text = "! comment\ndataDir DIR\nclientPort: 2181\nserver.1=a\\:1\\:2\n4lw.commands.whitelist=ruok,\\\n  stat";
+    let config = read(text, &[("myid", "\u{feff}1\r\n")]).expect("valid");
+    assert_eq!(config.client_addr.as_deref(), Some("0.0.0.0:2181"));
+    assert_eq!(config.servers[0].addr, "a:1");
+    assert_eq!(config.words, ["ruok", "stat"]);
+    let error = read("dynamicConfigFile=DIR/more", &[("more", "a=\\u1")]).expect_err("no escape");
+    assert!(error.contains("more, line 1"), "{error}");
+}
+
+#[test]
+fn the_servers_may_be_in_another_file() {
+    let config = read(
+        "dataDir=DIR\ndynamicConfigFile=DIR/zoo.cfg.dynamic.100000000\nadmin.enableServer=false\n",
+        &[
+            ("myid", "1"),
+            (
+                "zoo.cfg.dynamic.100000000",
+                "server.1=a:1:2:participant;127.0.0.1:2181\n",
+            ),
+        ],
+    );
+    let config = config.expect("valid");
+    assert_eq!(config.client_addr.as_deref(), Some("127.0.0.1:2181"));
+    assert_eq!((config.servers.len(), config.admin_addr), (1, None));
+}
+
+#[test]
+fn what_is_wrong_is_named() {
+    for (text, says) in [
+        ("clientPort=1", "dataDir is missing"),
+        ("dataDir=DIR", "clientPort is missing"),
+        (
+            "dataDir=DIR\nclientPort=x",
+            "clientPort: \"x\" is no number",
+        ),
+        (
+            "dataDir=DIR\nsecureClientPort=1\nssl.clientAuth=none",
+            "ssl.keyStore.location is missing",
+        ),
+        (
+            "dataDir=DIR\nsslQuorum=true",
+            "ssl.quorum.keyStore.location",
+        ),
+        (
+            "dataDir=DIR\nenforce.auth.enabled=true",
+            "enforce.auth.schemes",
+        ),
+        (
+            "dataDir=DIR\nclientPort=1\nsessionRequireClientSASLAuth=true",
+            "Setup::read",
+        ),
+        ("dataDir=DIR\nskipACL=on", "neither yes nor no"),
+        ("dataDir=DIR\nserver.1=a:1:2|b:1:2", "multiAddress"),
+        (
+            "dataDir=DIR\nauthProvider.1=my.Provider",
+            "authProvider.1=my.Provider: this server runs no",
+        ),
+        ("dataDir=DIR\nweight.1=2", "one vote"),
+        ("dataDir=DIR\nserver.-1=a:1:2", "from 0 to"),
+        ("dataDir=DIR\nserver.1=a", "is not server.ID=host:port"),
+        ("dataDir=DIR\nssl Quorum=true", "write sslQuorum"),
+        (
+            "server.2=a:1:2\nserver.2=b:1:2",
+            "\"server.2=b:1:2\" have the same id",
+        ),
+        (
+            "dataDir=DIR\nserver.2=a:1:2\nserver.02=b:1:2",
+            "have the same id",
+        ),
+        (
+            "dataDir=DIR\nserver.1=a:1:2\nserver.2=A:1:3",
+            "\"server.2=A:1:3\" have the same address",
+        ),
+    ] {
+        let error = read(text, &[]).expect_err(text);
+        assert!(error.contains(says), "{error}");
+    }
+}
+
+#[test]
+fn a_switch_that_is_not_understood_is_never_off() {
+    let with = |line: &str| read(&format!("{line}\ndataDir=DIR\nclientPort=1"), &[]);
+    let config =
+        with("\u{feff}enforceQuota=TRUE\radmin.enableServer=False\nssl.crl=true").expect("valid");
+    assert_eq!((config.enforces_quotas, config.admin_addr), (true, None));
+    let switches = [
+        "sslQuorum",
+        "readonlymode.enabled",
+        "reconfigEnabled",
+        "enforceQuota",
+        "extendedTypesEnabled",
+        "admin.enableServer",
+        "admin.forceHttps",
+        "sessionRequireClientSASLAuth",
+        "enforce.auth.enabled",
+        "audit.enable",
+    ];
+    for key in switches
+        .into_iter()
+        .chain(refused::SWITCHES.map(|(key, _)| key))
+    {
+        with(&format!("{key}=false")).expect(key);
+        let values = ["yes", "1", "", "ture", "true # on", "${ON}"];
+        let wrong = values.map(|value| format!("{key}={value}"));
+        let misspelled = [format!("{key}_=true"), format!("zookeeper.{key}=true")];
+        for line in wrong.iter().chain(&misspelled) {
+            let error = with(line).expect_err(line);
+            assert!(error.contains(key), "{line}: {error}");
+        }
+    }
+    let tls = "secureClientPort=2\nssl.clientAuth=none\nssl.keyStore.location=a.pem";
+    for (line, says) in [
+        (
+            "\u{feff}sessionRequireClientSASLAuth=True",
+            "a required login",
+        ),
+        (
+            "admin.forceHttps=true",
+            "ssl.quorum.keyStore.location is missing",
+        ),
+        (&format!("{tls}\nssl.ocsp=true"), "revoked"),
+        ("secureClientPort=-2281", "no port"),
+        ("admin.serverPort=80800", "no port"),
+    ] {
+        let error = with(line).expect_err(line);
+        assert!(error.contains(says), "{error}");
+    }
+}
+
+#[test]
+fn numbers_with_which_the_server_would_fail_are_refused() {
+    let with = |line: &str| read(&format!("dataDir=DIR\nclientPort=1\n{line}"), &[]);
+    for line in [
+        "maxSessionTimeout=3000",
+        "minSessionTimeout=40001",
+        "tickTime=0",
+        "tickTime=-2000",
+        "jute.maxbuffer=16777216",
+        "jute.maxbuffer=18446744073709551615",
+    ] {
+        let error = with(line).expect_err(line);
+        let (key, _) = line.split_once('=').expect("an option");
+        assert!(error.contains(key), "{error}");
+    }
+    let config = with("tickTime=2147483647").expect("valid");
+    assert_eq!(config.max_session_timeout, i32::MAX);
+    // An embedder sets the fields itself.
+    let config = Config {
+        max_session_timeout: 1,
+        ..Config::alone("", "")
+    };
+    let error = crate::serve(config, &true.into()).expect_err("refused");
+    assert!(error.contains("maxSessionTimeout"), "{error}");
+}
+
+fn sources(variables: &[(&str, &str)], defined: &[&str]) -> Sources {
+    let variables = variables
+        .iter()
+        .map(|(name, value)| (name.to_string(), value.to_string()));
+    Sources {
+        variables: variables.collect(),
+        defined: defined.iter().map(ToString::to_string).collect(),
+        data: "/none".into(),
+        ..Sources::default()
+    }
+}
+
+#[test]
+fn the_files_of_distributions_are_read_in_any_form_that_people_save() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let write = |name, text: &str| {
+        let text = text.replace("DIR", &dir.path().display().to_string());
+        fs::write(dir.path().join(name), text).expect("written");
+    };
+    write("myid", "1\n");
+    write(
+        "zoo.cfg.dynamic",
+        "server.1=zk-0.zk-headless:2888:3888:participant;0.0.0.0:2181\nversion=100000000",
+    );
+    let [docker, bitnami, confluent, ambari, operator] = DISTRIBUTIONS.map(|(name, text)| {
+        let load = |text: &str| {
+            write("zoo.cfg", text);
+            let mut setup = Setup::read(&dir.path().join("zoo.cfg")).expect(name);
+            setup
+                .config
+                .ignored
+                .iter_mut()
+                .for_each(|key| key.make_ascii_lowercase());
+            setup
+        };
+        let each_line = |change: fn(&str, &str) -> String| {
+            let lines = text.lines().map(|line| {
+                line.split_once('=')
+                    .map_or(line.into(), |(key, value)| change(key, value))
+            });
+            lines.collect::<Vec<String>>().join("\n")
+        };
+        let plain = load(text);
+        for form in [
+            format!("\u{feff}{}", text.replace('\n', "\r\n")),
+            text.replace('\n', "\r"),
+            text.replace("=true", "=TRUE")
+                .replace("=false", "=False")
+                .replace("=yes", "=YES")
+                .replace("=want", "=WANT"),
+            each_line(|key, value| format!("  {key} =\t{value}  ")),
+            each_line(|key, value| format!("{key}: {value}")),
+            each_line(|key, value| format!("{}={value}", key.to_lowercase())),
+        ] {
+            assert_eq!(load(&form), plain, "{form}");
+        }
+        assert_eq!(
+            plain.config.client_addr.as_deref(),
+            Some("0.0.0.0:2181"),
+            "{name}"
+        );
+        plain
+    });
+    assert!(docker.settings.may_stand_alone && docker.config.servers.len() == 1);
+    assert_eq!(bitnami.config.metrics_addr.as_deref(), Some("0.0.0.0:9141"));
+    assert!(bitnami.settings.auth.has_provider && bitnami.config.tls.is_some());
+    let tls = confluent.settings.tls;
+    assert_eq!(
+        (
+            tls.is_certificate_optional,
+            tls.versions,
+            &*tls.peer_passwords[1]
+        ),
+        (true, Versions::Only12, "confluent")
+    );
+    assert!(ambari.settings.auth.removes_host && ambari.settings.auth.removes_realm);
+    assert!(
+        operator.settings.auth.skips_acl && !operator.config.ignored.contains(&"version".into())
+    );
+}
+
+#[test]
+fn a_file_counts_more_than_the_command_line_and_that_more_than_the_variables() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("zoo.cfg");
+    fs::write(
+        &file,
+        "dataDir=/none\nclientPort=1\nsuperUser.a=file\nmaxClientCnxns=-1",
+    )
+    .expect("written");
+    let flags = |source: &str, users: &str| {
+        users
+            .chars()
+            .map(|user| format!(" -Dzookeeper.superUser.{user}={source}"))
+            .collect::<String>()
+    };
+    let variables = [
+        (
+            "SERVER_JVMFLAGS",
+            &*format!(
+                "-Xmx1g -Djute.maxbuffer=0x400000{}",
+                flags("server", "abcd")
+            ),
+        ),
+        (
+            "JVMFLAGS",
+            &format!(
+                "-Dlog4j.x=y -Djava.security.auth.login.config==file:/jaas{}",
+                flags("jvm", "abc")
+            ),
+        ),
+        ("ZOO_TICK_TIME", "1"),
+    ];
+    let sources = Sources {
+        file: Some(file),
+        ..sources(
+            &variables,
+            &["zookeeper.superUser.a=line", "zookeeper.superUser.b=line"],
+        )
+    };
+    let Setup {
+        config, settings, ..
+    } = Setup::load(&sources).expect("valid");
+    assert_eq!(settings.auth.super_users, ["file", "line", "jvm", "server"]);
+    assert_eq!(settings.auth.jaas, Some("/jaas".into()));
+    assert_eq!(
+        (config.max_request, config.max_connections, config.tick_time),
+        (4 << 20, 0, 2000)
+    );
+    assert!(config.ignored.is_empty(), "{:?}", config.ignored);
+}
+
+#[test]
+fn the_variables_of_the_official_image_stand_for_a_file() {
+    let load = |variables: &[(&str, &str)]| {
+        Setup::load(&sources(
+            &[variables, &[("ZOO_CONF_DIR", "/none")]].concat(),
+            &[],
+        ))
+    };
+    let servers = (
+        "ZOO_SERVERS",
+        "server.0=a:1:2;2181 server.1=b:1:2;2182\nserver.2=c:1:2;2183",
+    );
+    let extra = ("ZOO_CFG_EXTRA", "skipACL=yes maxClientCnxns=7");
+    let setup = load(&[
+        servers,
+        extra,
+        ("ZOO_MY_ID", "1"),
+        ("ZOO_ADMINSERVER_ENABLED", "false"),
+        ("ZOO_PORT", "tcp://a:1"),
+    ]);
+    let Setup {
+        config, settings, ..
+    } = setup.expect("valid");
+    assert_eq!(
+        (config.id, config.client_addr.as_deref(), config.admin_addr),
+        (1, Some("0.0.0.0:2182"), None)
+    );
+    assert_eq!((config.max_connections, settings.auth.skips_acl), (7, true));
+    assert!(load(&[servers]).is_err_and(|why| why.contains("myid")));
+    assert!(load(&[("ZOO_ENABLE_AUTH", "yes")]).is_err_and(|why| why.contains("ZOO_ENABLE_AUTH")));
+    let alone = load(&[("ZOO_ENABLE_AUTH", "no")]).expect("valid").config;
+    assert_eq!(
+        (alone.client_addr.as_deref(), alone.data_dir),
+        (Some("0.0.0.0:2181"), "/none".into())
+    );
+    let without = Setup::load(&sources(&[("ZOO_LOG_DIR", "/logs")], &[]));
+    assert_eq!(without, Ok(Config::alone("/none", "127.0.0.1:2181").into()));
+}
+
+#[test]
+fn the_readme_lists_each_option_that_is_refused_by_name() {
+    let switches = refused::SWITCHES.map(|(key, _)| (key, "true"));
+    for (key, value) in switches
+        .into_iter()
+        .chain(refused::VALUES.map(|(key, ..)| (key, "other")))
+    {
+        let error = read(&format!("dataDir=DIR\nclientPort=1\n{key}={value}"), &[]).expect_err(key);
+        assert!(error.contains(key), "{error}");
+        assert!(
+            include_str!("../../README.md").contains(&format!("`{key}`")),
+            "{key}"
+        );
+    }
+}

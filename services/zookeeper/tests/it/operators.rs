@@ -1,0 +1,153 @@
+//! What operators and their tools see: four-letter words, metrics, the node with the servers, and the audit log.
+
+use std::cell::Cell;
+use std::io::Read;
+use std::net::TcpStream;
+
+use test_support::zookeeper::{CLOSE, Packet, Session};
+
+use crate::{NO_AUTH, Servers, add_auth, create_for, get, http, path};
+
+#[test]
+fn a_single_server_stands_alone_and_always_answers_srvr() {
+    let mut servers = Servers::start_with(1, |_| "4lw.commands.whitelist=ruok".into());
+    let has_mode = |servers: &Servers, mode: &str| {
+        servers.until(mode, || {
+            servers.ask(0, "srvr").filter(|text| text.contains(mode))
+        })
+    };
+    has_mode(&servers, "Mode: standalone");
+    assert!(
+        servers
+            .ask(0, "stat")
+            .is_some_and(|text| text.contains("not in the whitelist"))
+    );
+    servers.restart_with(0, "standaloneEnabled=false");
+    has_mode(&servers, "Mode: leader");
+}
+
+#[test]
+fn the_first_client_finds_the_servers_in_full() {
+    let servers = Servers::start(2);
+    let text = get(
+        &mut servers.connect(1, Session::default(), 10_000),
+        "/zookeeper/config",
+    )
+    .expect("readable");
+    let ends: Vec<_> = text
+        .lines()
+        .map(|line| line.ends_with(":1:participant") || line == "version=0")
+        .collect();
+    assert_eq!(ends, [true; 3], "{text}");
+    assert!(
+        servers
+            .ask(1, "conf")
+            .is_some_and(|conf| conf.ends_with(&format!("membership: \n{text}")))
+    );
+}
+
+#[test]
+fn a_connection_without_a_session_is_closed_when_it_is_silent() {
+    let servers = Servers::start_with(1, |_| "nio.sessionlessCnxnTimeout=500".into());
+    let mut client = servers.connect(0, Session::default(), 10_000);
+    let mut silent =
+        TcpStream::connect(("127.0.0.1", servers.client_ports[0])).expect("a connection");
+    silent.set_nonblocking(true).expect("a socket");
+    servers.until("it is closed", || {
+        assert!(client.exists("/").expect("a reply"));
+        silent.read(&mut [0]).ok()
+    });
+}
+
+#[test]
+fn mntr_and_prometheus_have_the_names_of_zookeeper() {
+    let port = Cell::new(0);
+    let servers = Servers::start_with(1, |free| {
+        port.set(free);
+        format!(
+            "standaloneEnabled=false\nmetricsProvider.httpHost=127.0.0.1\nmetricsProvider.httpPort={free}"
+        )
+    });
+    let mut client = servers.connect(0, Session::default(), 10_000);
+    assert_eq!(client.create("/a", 1).expect("a reply"), 0);
+    assert_eq!(add_auth(&mut client, "unknown", ""), -115);
+    let metrics = servers.until("the counters are published", || {
+        let text = String::from_utf8(http(port.get(), "GET /metrics", "", b"")?.1).ok()?;
+        text.contains("\nauth_failed_count 1").then_some(text)
+    });
+    for line in [
+        "\nznode_count ",
+        "\nquorum_size 1",
+        "\nupdatelatency{quantile=\"0.99\"} ",
+        "\nfsynctime_count ",
+        "\nringraft_term",
+    ] {
+        assert!(metrics.contains(line), "{line}: {metrics}");
+    }
+    let mntr = servers.ask(0, "mntr").expect("an answer");
+    for line in [
+        "zk_server_state\tleader\n",
+        "zk_auth_failed_count\t1\n",
+        "zk_synced_followers\t0\n",
+        "zk_p99_updatelatency\t",
+    ] {
+        assert!(mntr.contains(line), "{line}: {mntr}");
+    }
+    let documented = include_str!("../../../../docs/zookeeper-monitoring.md");
+    for (name, _) in mntr
+        .lines()
+        .filter_map(|line| line.strip_prefix("zk_")?.split_once('\t'))
+    {
+        let is_named = |name| documented.contains(&format!("`{name}`"));
+        assert!(
+            is_named(name) || name.split_once('_').is_some_and(|(_, name)| is_named(name)),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn the_audit_log_has_each_change_once_with_its_user() {
+    let mut servers = Servers::start_with(2, |_| "audit.enable=true".into());
+    let mut client = servers.connect(0, Session::default(), 10_000);
+    assert_eq!(add_auth(&mut client, "digest", "bob\tresult=x:secret"), 0);
+    assert_eq!(client.create("/e-", 3).expect("a reply"), 0);
+    assert_eq!(create_for(&mut client, "/closed", ("ip", "10.0.0.1")), 0);
+    assert_eq!(
+        client
+            .call(5, path("/closed").text("").int(-1))
+            .expect("a reply")
+            .0,
+        NO_AUTH
+    );
+    assert_eq!(client.call(CLOSE, Packet::default()).expect("a reply").0, 0);
+    let who = format!(
+        "session={:#x}\tuser=127.0.0.1,bob\\tresult=x\tip=127.0.0.1",
+        client.session.id
+    );
+    let lines = [
+        format!(
+            "{who}\toperation=create\tznode=/e-0000000000\tznode_type=ephemeral_sequential\tresult=success"
+        ),
+        format!("{who}\toperation=setData\tznode=/closed\tresult=failure"),
+        "operation=ephemeralZNodeDeletionOnSessionCloseOrExpire\tznode=/e-0000000000".into(),
+    ];
+    lines.iter().for_each(|line| servers.until_logged(line));
+    servers.kill(0);
+    servers.restart(0);
+    assert_eq!(
+        servers
+            .connect(0, Session::default(), 10_000)
+            .create("/last", 0)
+            .expect("a reply"),
+        0
+    );
+    servers.until_logged("znode=/last");
+    let log = servers.processes.log();
+    assert_eq!(
+        lines.map(|line| log.matches(&line).count()),
+        [1; 3],
+        "{log}"
+    );
+    assert!(!log.contains("secret"));
+}

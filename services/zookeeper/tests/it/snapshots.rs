@@ -1,0 +1,126 @@
+//! The admin server's `snapshot` and `restore`.
+
+use std::cell::RefCell;
+
+use test_support::zookeeper::{SET, Session};
+
+use crate::{NO_AUTH, NO_NODE, SUPER_USER, Servers, add_auth, create_for, get, http, path};
+
+const AS_SUPER: &str = "Authorization: digest super:test\r\n";
+const AS_ANYBODY: &str = "Authorization: ip\r\n";
+
+/// Returns the ports of their admin servers too.
+fn start(count: usize) -> (Servers, Vec<u16>) {
+    let ports = RefCell::new(Vec::new());
+    let servers = Servers::start_with(count, |port| {
+        ports.borrow_mut().push(port);
+        format!(
+            "admin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort={port}\n{SUPER_USER}"
+        )
+    });
+    (servers, ports.take())
+}
+
+fn status(port: u16, request: &str, fields: &str, body: &[u8]) -> String {
+    http(port, request, fields, body).expect("an answer").0[9..12].into()
+}
+
+#[test]
+fn a_snapshot_restored_at_one_server_replaces_the_state_of_all() {
+    let (mut servers, admin) = start(3);
+    let mut client = servers.connect(0, Session::default(), 10_000);
+    // More than waits between the worker and the socket.
+    let large = "x".repeat(900_000);
+    for node in ["/a", "/b", "/c"] {
+        assert_eq!(client.create(node, 0).expect("a reply"), 0);
+        assert_eq!(
+            client
+                .call(SET, path(node).text(&large).int(-1))
+                .expect("a reply")
+                .0,
+            0
+        );
+    }
+    assert_eq!(create_for(&mut client, "/closed", ("digest", "a:b")), 0);
+    let (header, snapshot) = servers.until("a snapshot", || {
+        http(
+            admin[1],
+            "GET /commands/snapshot?streaming=true",
+            AS_SUPER,
+            b"",
+        )
+        .filter(|(header, _)| header.contains("200 OK"))
+    });
+    assert!(
+        header.contains(&format!("snapshot_size: {}\r\n", snapshot.len())),
+        "{header}"
+    );
+    assert_eq!(client.create("/later", 0).expect("a reply"), 0);
+
+    let restore = |bytes: &[u8]| {
+        servers.until("the server has a leader", || {
+            Some(status(admin[2], "POST /commands/restore", AS_SUPER, bytes))
+                .filter(|it| it != "503")
+        })
+    };
+    let mut damaged = snapshot.clone();
+    damaged[1000] ^= 1;
+    assert_eq!(
+        [restore(&damaged), restore(&snapshot[..5000]), restore(b"")],
+        ["400"; 3]
+    );
+    assert_eq!(get(&mut client, "/later"), Ok("data".into()));
+    assert_eq!(restore(&snapshot), "200");
+    client.receive().expect_err("its connection is closed");
+    servers.kill(1);
+    servers.restart(1);
+    for at in 0..3 {
+        let mut client = servers.connect(at, Session::default(), 10_000);
+        let read =
+            ["/c", "/closed", "/later"].map(|node| get(&mut client, node).map(|data| data.len()));
+        assert_eq!(read, [Ok(large.len()), Err(NO_AUTH), Err(NO_NODE)]);
+        assert_eq!(
+            get(&mut client, "/zookeeper/config").map(|text| text.lines().count()),
+            Ok(4)
+        );
+    }
+}
+
+#[test]
+fn only_a_client_with_every_right_on_the_root_gets_or_replaces_protected_nodes() {
+    let (mut servers, admin) = start(1);
+    let mut client = servers.connect(0, Session::default(), 40_000);
+    let both = |fields| {
+        [
+            status(admin[0], "GET /commands/snapshot", fields, b""),
+            status(admin[0], "POST /commands/restore", fields, b""),
+        ]
+    };
+    assert_eq!(both(""), ["401"; 2]);
+    assert_eq!(both("Authorization: Basic YTpi\r\n"), ["401"; 2]);
+    assert_eq!(both(AS_ANYBODY), ["200", "400"], "nothing is protected");
+    assert_eq!(add_auth(&mut client, "digest", "root:r"), 0);
+    assert_eq!(create_for(&mut client, "/closed", ("digest", "a:b")), 0);
+    assert_eq!(both(AS_ANYBODY), ["403"; 2]);
+    let only_root = path("/")
+        .int(2)
+        .int(31)
+        .text("auth")
+        .text("")
+        .int(15)
+        .text("world")
+        .text("anyone");
+    assert_eq!(client.call(7, only_root.int(-1)).expect("a reply").0, 0);
+    assert_eq!(both("Authorization: digest root:wrong\r\n"), ["403"; 2]);
+    assert_eq!(both("Authorization: digest root:r\r\n"), ["200", "400"]);
+
+    servers.restart_with(
+        0,
+        "admin.restore.enabled=false\nadmin.rateLimiterIntervalInMS=300000",
+    );
+    servers.connect(0, Session::default(), 10_000);
+    assert_eq!(
+        [both(AS_SUPER), both(AS_SUPER)],
+        [["200", "503"], ["429", "503"]]
+    );
+}
