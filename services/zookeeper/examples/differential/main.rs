@@ -151,6 +151,7 @@ impl Server {
             Step::Words => self.heard = words::answers(self.port, &self.sessions())?,
         }
         // The reply to a ping comes after all events.
+        let before = self.heard.len();
         for at in 0..CLIENTS {
             self.clients[at].send(&Packet::default().int(-2).int(PING))?;
             loop {
@@ -160,6 +161,10 @@ impl Server {
                 }
                 self.hear(at, 0, packet);
             }
+        }
+        // ZooKeeper deletes the nodes of a closed session in the order of a hash set.
+        if let Step::Visit { .. } = step {
+            self.heard[before..].sort();
         }
         Ok(())
     }

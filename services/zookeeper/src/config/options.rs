@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use common::properties::{self, Property};
+use strsim::osa_distance;
 
 /// The options that were not taken yet, by their name in lower case. Each has its name as it was written, and its value.
 #[derive(Clone, Debug, Default)]
@@ -101,7 +102,7 @@ impl Options {
                 None => (other.clone(), value.as_str()),
             });
         let mut on = lines.filter(|(_, value)| !value.eq_ignore_ascii_case("false"));
-        match on.find(|(other, _)| letters(other) == letters(key)) {
+        match on.find(|(other, _)| osa_distance(&letters(other), &letters(key)) <= 1) {
             Some((other, _)) if value.is_none() => {
                 Err(format!("{other:?} is no option; write {key}"))
             }

@@ -100,6 +100,10 @@ impl Sources {
 
     pub(super) fn options(&self) -> Result<(Options, Base), String> {
         let (mut options, base) = (Options::default(), self.base());
+        // Those images write a file from their variables.
+        if !matches!(base, Base::File(_)) {
+            self.refuse_foreign_protections()?;
+        }
         if let Base::Flags { .. } = base {
             options.set("4lw.commands.whitelist", "*");
             options.set("admin.enableServer", "false");
@@ -117,7 +121,9 @@ impl Sources {
             Base::Flags { .. } => {}
         }
         if let Some(file) = options.take("dynamicConfigFile") {
-            options.extend(Options::read(file.as_ref())?);
+            options.extend(
+                Options::read(file.as_ref()).map_err(|why| format!("dynamicConfigFile: {why}"))?,
+            );
             options.take("version");
         }
         Ok((options, base))
@@ -146,7 +152,7 @@ impl Sources {
         }
     }
 
-    fn of_variables(&self) -> Result<Options, String> {
+    fn refuse_foreign_protections(&self) -> Result<(), String> {
         let is_off =
             |value: &str| ["", "no", "false", "0"].contains(&&*value.trim().to_ascii_lowercase());
         for (name, value) in &self.variables {
@@ -160,6 +166,10 @@ impl Sources {
                 ));
             }
         }
+        Ok(())
+    }
+
+    fn of_variables(&self) -> Result<Options, String> {
         let mut options = Options::default();
         options.set("dataDir", &self.data.to_string_lossy());
         for (name, key) in VARIABLES {

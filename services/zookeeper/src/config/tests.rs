@@ -226,7 +226,11 @@ fn a_switch_that_is_not_understood_is_never_off() {
         with(&format!("{key}=false")).expect(key);
         let values = ["yes", "1", "", "ture", "true # on", "${ON}"];
         let wrong = values.map(|value| format!("{key}={value}"));
-        let misspelled = [format!("{key}_=true"), format!("zookeeper.{key}=true")];
+        let misspelled = [
+            format!("{key}_=true"),
+            format!("{key}d=true"),
+            format!("zookeeper.{key}=true"),
+        ];
         for line in wrong.iter().chain(&misspelled) {
             let error = with(line).expect_err(line);
             assert!(error.contains(key), "{line}: {error}");

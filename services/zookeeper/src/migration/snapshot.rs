@@ -36,8 +36,12 @@ pub(super) fn read(bytes: &[u8], zxid: i64) -> Result<Data, String> {
 /// Reads a snapshot that comes without a name and without a log.
 pub(crate) fn read_alone(bytes: &[u8]) -> Result<Data, String> {
     let (mut data, rest) = read_nodes(bytes, 0)?;
-    // Since version 3.9, the last part is the zxid of the last change.
-    if [8, NO_DIGEST.len() + SEAL + 8].contains(&rest.len().wrapping_sub(SEAL + 5)) {
+    // A digest may follow, and since version 3.9 the zxid of the last change.
+    let (trailer, digest) = (rest.len().wrapping_sub(SEAL - 8), NO_DIGEST.len() + SEAL);
+    if ![0, digest].contains(&trailer) {
+        if ![0, digest].contains(&trailer.wrapping_sub(8 + SEAL)) {
+            return Err("it ends early, or is damaged".into());
+        }
         let mut last = Input(&bytes[bytes.len() - SEAL - 8..]);
         data.zxid = last.long().unwrap_or(0);
         if last.long() != Ok(checksum::of(&bytes[..bytes.len() - SEAL])) {

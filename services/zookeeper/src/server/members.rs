@@ -6,17 +6,23 @@
 //! | is from a `reconfig` | are as it says, or were changed otherwise meanwhile | writes the same text, which ends the request |
 //! | is from the servers | differ: a list or an administrator has changed them | writes the members |
 //!
+//! A new voter that does not answer stays a learner until it does. The rest of the `reconfig` does not wait for it.
+//!
 //! The leader writes with an ordinary `setData` of the super user, which servers of every version apply alike.
 
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use ringraft::{ChangeError, Index, Member, MemberChange, Members};
+use ringraft::{ChangeError, Index, Member, MemberChange, Members, Status};
 
 use super::Server;
 use crate::protocol::jute::Output;
 use crate::protocol::reconfiguration::{self, Configured};
 use crate::protocol::records::{Ids, OwnedIds, SUPER, op};
 use crate::store::tree::CONFIG;
+
+/// How long the leader waits for the first answer of a new voter.
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// What the leader of a term knows.
 #[derive(Debug, Default)]
@@ -27,6 +33,8 @@ pub(super) struct Leading {
     has_applied: bool,
     /// While a `reconfig` is carried out: the entry of the members that the leader has seen last.
     seen: Option<Index>,
+    /// Since when it has seen them.
+    seen_since: Option<Instant>,
     /// The members that it has asked for since. One for an earlier text may still be under way.
     asked: Vec<Vec<Member>>,
     /// The version of the node whose `reconfig` was given up.
@@ -87,13 +95,14 @@ impl Server {
         let is_overtaken = seen.is_some() && has_changed && !leading.asked.contains(&members.list);
         if has_changed {
             leading.asked.clear();
+            leading.seen_since = Some(Instant::now());
         }
         // The backup of an ensemble brings its text along.
         let is_member = |line: &Member| members.list.iter().any(|one| one.addr == line.addr);
         let is_foreign =
             members.index == 0 && node.zxid >> 32 < zxid >> 32 && !wanted.iter().any(is_member);
         let next = MemberChange::Set(wanted).next_step(&members.list, true);
-        let Some(next) = next.ok().flatten() else {
+        let Some(mut next) = next.ok().flatten() else {
             return false;
         };
         if leading.given_up == Some(node.version) {
@@ -104,9 +113,25 @@ impl Server {
             leading.given_up = Some(node.version);
             return false;
         }
+        let has_waited = (leading.seen_since).is_some_and(|since| since.elapsed() >= PATIENCE);
+        let postponed = match has_waited {
+            true => postpone_silent(&mut next, &members.list, &self.node.status()),
+            false => Vec::new(),
+        };
         if !leading.asked.contains(&next) {
-            tracing::info!("changing the servers after a reconfig; new ones have to catch up");
+            match &postponed[..] {
+                [] => tracing::info!(
+                    "changing the servers after a reconfig; new ones have to catch up"
+                ),
+                _ => tracing::warn!(
+                    "reconfig is incomplete: {} will vote only when it runs",
+                    postponed.join(", ")
+                ),
+            }
             leading.asked.push(next.clone());
+        }
+        if next == members.list {
+            return true;
         }
         // It fails if a new server has not caught up, for example, and is tried again.
         let log = |error: ChangeError| tracing::debug!("servers not changed yet: {error}");
@@ -126,4 +151,23 @@ impl Server {
         body.int(node.version);
         self.update_as(ids.get(), op::SET_DATA, &body);
     }
+}
+
+/// Leaves the learners that do not answer without their vote, if the other voters of `next` are a majority. Returns their addresses.
+fn postpone_silent(next: &mut [Member], present: &[Member], status: &Status) -> Vec<String> {
+    let is_silent = |member: &Member| {
+        let is_learner = present.iter().any(|one| one.id == member.id && !one.votes);
+        let mut peers = status.peers.iter();
+        member.votes && is_learner && peers.any(|peer| peer.id == member.id && !peer.active)
+    };
+    let voters = next.iter().filter(|member| member.votes).count();
+    let silent: Vec<&mut Member> = next.iter_mut().filter(|it| is_silent(it)).collect();
+    if 2 * silent.len() >= voters {
+        return Vec::new();
+    }
+    let postpone = |member: &mut Member| {
+        member.votes = false;
+        member.addr.clone()
+    };
+    silent.into_iter().map(postpone).collect()
 }

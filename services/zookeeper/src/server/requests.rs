@@ -61,7 +61,11 @@ impl Server {
         if len > self.config.max_request {
             self.clients.counters.large_requests += 1;
             let most = self.config.max_request;
-            let reason = "its request is longer than jute.maxbuffer";
+            let reason = match first {
+                [0x16, 3, ..] => "it speaks TLS at a port without it",
+                _ if first.iter().all(u8::is_ascii_alphabetic) => "its four-letter word is unknown",
+                _ => "its request is longer than jute.maxbuffer",
+            };
             cut_off_with(
                 connection.socket.peer,
                 reason,

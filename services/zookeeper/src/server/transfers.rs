@@ -170,7 +170,8 @@ impl Server {
         if self.settings.auth.skips_acl {
             ids.add(&UNCHECKED.into());
         }
-        need(!proven.is_empty(), UNAUTHORIZED, "Not authenticated".into())?;
+        let why = "Not authenticated: send `Authorization: digest USER:PASSWORD`, `ip`, or `x509` with admin.needClientAuth";
+        need(!proven.is_empty(), UNAUTHORIZED, why.into())?;
         let is_required = required.iter().any(|one| one.as_bytes() == scheme);
         let why = format!(
             "Not authorized: this server requires {}, or the super user",

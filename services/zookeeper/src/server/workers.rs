@@ -37,22 +37,20 @@ pub(super) enum Outcome {
     },
 }
 
+type Report = (ConnectionId, Outcome);
 type Job = Box<dyn FnOnce() + Send>;
 
 pub(super) struct Workers {
     /// By [`Work`]. A thread starts with its first job, and ends with the server.
     queues: [Option<Sender<Job>>; 3],
-    outcomes: (
-        Sender<(ConnectionId, Outcome)>,
-        Receiver<(ConnectionId, Outcome)>,
-    ),
+    outcomes: (Sender<Report>, Receiver<Report>),
     waker: Waker,
 }
 
 /// A job's way back to its connection.
 pub(super) struct Reporter {
     connection: ConnectionId,
-    outcomes: Sender<(ConnectionId, Outcome)>,
+    outcomes: Sender<Report>,
     waker: Waker,
 }
 
@@ -96,7 +94,7 @@ impl Workers {
         queue.is_some()
     }
 
-    pub(super) fn next(&self) -> Option<(ConnectionId, Outcome)> {
+    pub(super) fn next(&self) -> Option<Report> {
         self.outcomes.1.try_recv().ok()
     }
 }

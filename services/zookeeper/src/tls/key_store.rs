@@ -54,8 +54,16 @@ impl KeyStore {
     }
 
     fn read(&self) -> Result<Content, String> {
-        let bytes = fs::read(&self.path).map_err(|error| self.wrong(error))?;
-        decode(&bytes, &self.password).map_err(|why| self.wrong(why))
+        let bytes = fs::read(&self.path).map_err(|error| {
+            self.wrong(format_args!(
+                "the key store or trust store cannot be read: {error}"
+            ))
+        })?;
+        decode(&bytes, &self.password).map_err(|why| match &*why {
+            WRONG_PASSWORD if self.password.is_empty() => self
+                .wrong("it needs a password. Set the store's option `password` or `passwordPath`"),
+            _ => self.wrong(why),
+        })
     }
 }
 

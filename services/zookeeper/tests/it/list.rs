@@ -156,6 +156,31 @@ fn an_administrator_has_the_last_word_over_a_reconfig_and_over_an_unchanged_list
 }
 
 #[test]
+fn a_reconfig_removes_a_server_although_a_new_one_does_not_run_yet() {
+    let mut site = Site::new(
+        "reconfigEnabled=true\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=",
+    );
+    site.start(&[0, 1, 2], &[0, 1, 2]);
+    let mut client = site.client(0);
+    assert_eq!(client.create("/kept", 0).expect("a reply"), 0);
+    site.until_ensemble(&[0, 1, 2]);
+    assert_eq!(crate::add_auth(&mut client, "digest", "super:test"), 0);
+    let change = path(&site.line(3)).text("2").int(-1).long(-1);
+    assert_eq!(client.call(16, change).expect("a reply").0, 0);
+    let until_voters = |site: &Site, expected: usize| {
+        let mut admin = site.admin(1);
+        site.servers.until("the voters have changed", || {
+            let members = admin.leader(0).ok()??.1.members.list;
+            let voters = members.iter().filter(|member| member.votes).count();
+            (members.iter().all(|member| member.id != 2) && voters == expected).then_some(())
+        });
+    };
+    until_voters(&site, 2);
+    site.start(&[3], &[0, 1, 3]);
+    until_voters(&site, 3);
+}
+
+#[test]
 fn a_line_that_leads_to_another_ensemble_changes_neither() {
     let (mut site, mut other) = (Site::new(""), Site::new(""));
     for site in [&mut site, &mut other] {

@@ -66,8 +66,14 @@ fn a_snapshot_restored_at_one_server_replaces_the_state_of_all() {
     let mut damaged = snapshot.clone();
     damaged[1000] ^= 1;
     assert_eq!(
-        [restore(&damaged), restore(&snapshot[..5000]), restore(b"")],
-        ["400"; 3]
+        [
+            &damaged[..],
+            &snapshot[..5000],
+            &snapshot[..snapshot.len() - 1],
+            b""
+        ]
+        .map(restore),
+        ["400"; 4]
     );
     assert_eq!(get(&mut client, "/later"), Ok("data".into()));
     assert_eq!(restore(&snapshot), "200");
