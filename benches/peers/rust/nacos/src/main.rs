@@ -1,6 +1,8 @@
-//! Measures servers with Nacos's HTTP interface: requests per second, and how long one takes.
+//! Measures servers with Nacos's HTTP interface, or with gRPC (`grpc.rs`): requests per second, and how long one takes.
 //!
 //! `benches/peers/nacos` starts it. Requests are written to plain sockets, since the servers need the processor.
+
+mod grpc;
 
 use std::fmt::Write;
 use std::io;
@@ -53,6 +55,10 @@ enum Operation {
     Listen,
     /// Each client stands for 100 ephemeral instances that send beats, and asks for lists with the port of a subscriber
     Beat,
+    /// Only by gRPC: each client subscribes to one service, which changes once a second
+    Subscribe,
+    /// Only by gRPC: each client sends nothing but a health check every 5 s
+    Idle,
 }
 
 #[derive(Parser)]
@@ -60,6 +66,9 @@ struct Args {
     /// The addresses of the servers; the clients take turns
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:8848")]
     server: Vec<String>,
+    /// The addresses are those for gRPC
+    #[arg(long)]
+    grpc: bool,
     #[arg(long, default_value_t = 64)]
     clients: usize,
     #[arg(long, value_enum, default_value_t = Operation::Publish)]
@@ -193,11 +202,15 @@ fn get(data_id: &str) -> String {
 
 /// The request of a client that waits for another content than this.
 fn listen(data_id: &str, content: &str) -> String {
-    let digest = Md5::digest(content);
-    let md5: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let md5 = md5(content);
     let listening = format!("Listening-Configs={data_id}%02DEFAULT_GROUP%02{md5}%01");
     let path = "cs/configs/listener";
     form(path, "Long-Pulling-Timeout: 30000\r\n", &listening)
+}
+
+fn md5(content: &str) -> String {
+    let digest = Md5::digest(content);
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Another one for each number. The formatter would write the zeros one by one.
@@ -224,14 +237,19 @@ fn has_all_instances(list: &[u8]) -> bool {
 }
 
 impl Run {
+    /// Waits for the other clients, and returns when the time is over.
+    async fn start(&self) -> Instant {
+        self.all.wait().await;
+        *self.begin.get_or_init(Instant::now) + Duration::from_secs(self.args.seconds)
+    }
+
     /// Calls with the requests of `next` until the time is over, and returns how long each took.
     async fn repeat(
         &self,
         client: &mut Client,
         mut next: impl FnMut(usize) -> String,
     ) -> io::Result<Vec<Duration>> {
-        self.all.wait().await;
-        let end = *self.begin.get_or_init(Instant::now) + Duration::from_secs(self.args.seconds);
+        let end = self.start().await;
         let mut took = Vec::new();
         let mut since = Instant::now();
         while since < end {
@@ -251,7 +269,11 @@ impl Run {
     async fn client(&self, at: usize) -> io::Result<Vec<Duration>> {
         let Args { name, clients, .. } = &self.args;
         let servers = &self.args.server;
-        let mut client = Client::connect(&servers[at % servers.len()]).await?;
+        let server = &servers[at % servers.len()];
+        if self.args.grpc {
+            return grpc::run(self, server, at).await;
+        }
+        let mut client = Client::connect(server).await?;
         let own = format!("{name}-{at}");
         match self.args.operation {
             Operation::Publish => {
@@ -289,6 +311,7 @@ impl Run {
             }
             Operation::Listen => self.listen(&mut client, at).await,
             Operation::Beat => self.beat(&mut client, at).await,
+            Operation::Subscribe | Operation::Idle => Err(io::Error::other("this needs --grpc")),
         }
     }
 
