@@ -87,6 +87,23 @@ async fn run(options: &ImportOptions, report: &mut Report<'_>) -> Result<(), Str
         target.client,
         namespaces.len()
     ));
+    if options.namespace.is_empty() {
+        report.line(format_args!(
+            "a namespace that the source does not list is copied only with --namespace"
+        ));
+    }
+    for namespace in &namespaces {
+        let is_unlisted = namespace.listed_as.is_none() && !namespace.id.is_empty();
+        if is_unlisted
+            && source.configurations(namespace).await?.is_empty()
+            && source.services(namespace).await?.is_empty()
+        {
+            return Err(format!(
+                "--namespace: the source has nothing in {:?}, and does not list it. Name a namespace by its id",
+                namespace.id
+            ));
+        }
+    }
     for namespace in namespaces.iter().filter(|_| !options.check) {
         copy::namespace(&servers, namespace, &present, report).await?;
     }

@@ -1,5 +1,5 @@
 //! One lease covers all connections of a server's run, so idle connections add nothing to the log. When a run is no longer reported,
-//! the leader releases its connections. Clients that are alive hold their instances on another server long before that.
+//! the leader releases its connections. Clients that are alive hold their instances on another server before that.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use crate::store::naming::holds::Run;
 use crate::store::naming::state::{Change, State};
 
-/// How long the instances of a lost connection wait for their client.
-pub(super) const GRACE: Duration = Duration::from_secs(30);
+/// How long the instances of a lost connection wait for their client. Python's client registers again only every 30 s.
+pub(super) const GRACE: Duration = Duration::from_secs(35);
 
 /// When the leader has last heard of each run that holds something. A new leader begins with none, and so grants each its full time.
 #[derive(Debug, Default)]

@@ -99,6 +99,7 @@ fn an_import_copies_what_differs_and_compares_both_servers() {
     assert_says(import(&[]), true, &["2 persistent instances", "are equal"]);
     assert_has_contents(&target);
     assert_says(import(&["--namespace", "wild"]), true, &["101 created"]);
+    assert_says(import(&["--namespace", "wlid"]), false, &["has nothing"]);
 
     let changes = || target.get(0, "console/cluster", &[]).json()["configurationChanges"].take();
     let before = changes();
