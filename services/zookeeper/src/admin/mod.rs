@@ -4,3 +4,4 @@ pub(crate) mod dump;
 pub(crate) mod four_letter;
 pub(crate) mod http;
 pub(crate) mod metrics;
+pub(crate) mod transfer;

@@ -337,3 +337,10 @@ impl Service for Server {
         Ok(())
     }
 }
+
+/// The connection is closed after the text.
+fn end_with(connection: &mut Connection, text: String) -> Taken {
+    connection.socket.out.extend(text.into_bytes());
+    connection.is_closing = true;
+    Taken::Yes
+}

@@ -2,11 +2,12 @@
 
 use ringraft::{Consistency, Index, ReadError};
 
-use super::{Server, Taken, transfers};
+use super::{Server, Taken, end_with};
 use crate::admin::dump;
 use crate::admin::four_letter::{self, Context};
 use crate::admin::http;
 use crate::admin::metrics::Sample;
+use crate::admin::transfer::Kind;
 use crate::clients::connection::{Connection, Pending};
 use crate::protocol::jute::Malformed;
 use crate::store::query::Query;
@@ -56,10 +57,7 @@ impl Server {
         };
         let context = self.context();
         let name = request.command(&context);
-        if let Some(kind) = name
-            .and_then(transfers::Kind::of)
-            .filter(|_| context.is_serving())
-        {
+        if let Some(kind) = name.and_then(Kind::of).filter(|_| context.is_serving()) {
             return Ok(self.begin_transfer(connection, at, kind, &request));
         }
         let word = name
@@ -137,11 +135,4 @@ impl Server {
             started: self.started,
         }
     }
-}
-
-/// The connection is closed after the text.
-pub(super) fn end_with(connection: &mut Connection, text: String) -> Taken {
-    connection.socket.out.extend(text.into_bytes());
-    connection.is_closing = true;
-    Taken::Yes
 }

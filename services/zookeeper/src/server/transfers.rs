@@ -8,10 +8,10 @@ use std::time::Instant;
 use ringraft::Node;
 use serde_json::json;
 
-use super::operators::end_with;
 use super::workers::{Outcome, Reporter, Work};
-use super::{Server, Taken};
+use super::{Server, Taken, end_with};
 use crate::admin::http::{self, OK, Request, UNAVAILABLE};
+use crate::admin::transfer::{Ending, Kind};
 use crate::clients::connection::{Connection, Transfer};
 use crate::clients::counters::Counters;
 use crate::migration::{self, snapshot};
@@ -29,34 +29,6 @@ const UNAUTHORIZED: &str = "401 Unauthorized";
 const FORBIDDEN: &str = "403 Forbidden";
 const BAD_REQUEST: &str = "400 Bad Request";
 const FAILED: &str = "500 Internal Server Error";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Snapshot,
-    Restore,
-}
-
-impl Kind {
-    pub(super) fn of(command: &str) -> Option<Self> {
-        match http::word(command)? {
-            "snap" => Some(Self::Snapshot),
-            "rest" => Some(Self::Restore),
-            _ => None,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        ["snapshot", "restore"][self as usize]
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
-    Done,
-    /// The client may not do it.
-    Refused,
-    Failed,
-}
 
 /// A status of HTTP, and its reason.
 type Refusal = (&'static str, String);

@@ -7,7 +7,7 @@ use std::thread;
 
 use common::event_loop::Waker;
 
-use super::transfers;
+use crate::admin::transfer::{Ending, Kind};
 use crate::auth::{Login, Step};
 use crate::store::watches::ConnectionId;
 
@@ -31,10 +31,7 @@ pub(super) enum Outcome {
     /// A transfer has more to send.
     Bytes,
     /// The last outcome of a transfer.
-    Transferred {
-        kind: transfers::Kind,
-        ending: transfers::Ending,
-    },
+    Transferred { kind: Kind, ending: Ending },
 }
 
 type Report = (ConnectionId, Outcome);

@@ -3,7 +3,7 @@
 use sha1::{Digest, Sha1};
 use x509_parser::asn1_rs::{FromDer, Sequence};
 
-use super::key_store::{Content, WRONG_PASSWORD};
+use super::content::{Content, WRONG_PASSWORD};
 use crate::protocol::jute::{Input, Malformed};
 
 const MAGIC: i32 = 0xfeed_feed_u32 as i32;

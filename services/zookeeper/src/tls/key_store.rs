@@ -8,11 +8,11 @@ use p12_keystore::error::Error;
 use p12_keystore::{KeyStore as Pkcs12, Pkcs12Archive, Pkcs12ImportPolicy};
 use rustls::pki_types::PrivateKeyDer;
 
+use super::content::{Content, WRONG_PASSWORD};
 use super::{jks, pem};
 
 /// What a store of Java in the format JCEKS begins with.
 const JCEKS: [u8; 4] = [0xce; 4];
-pub(super) const WRONG_PASSWORD: &str = "the password is wrong, or the key store is damaged";
 
 /// A file with certificates, or with a key and its certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,14 +21,6 @@ pub struct KeyStore {
     pub path: PathBuf,
     /// Protects the store, or the key in a PEM file.
     pub password: String,
-}
-
-/// The content of a key store, in DER.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Content {
-    /// A private key, and the certificates from its own to that of an authority.
-    pub(super) key: Option<(Vec<u8>, Vec<Vec<u8>>)>,
-    pub(super) trusted: Vec<Vec<u8>>,
 }
 
 impl KeyStore {

@@ -1,5 +1,6 @@
 //! TLS for clients and between servers, from the key stores that ZooKeeper's configuration names.
 
+mod content;
 mod jks;
 pub(crate) mod key_store;
 mod pem;

@@ -8,7 +8,7 @@ use pkcs12::pbe_params::{EncryptedPrivateKeyInfo, Pkcs12PbeParams};
 use sha1::Sha1;
 use x509_parser::pem::Pem;
 
-use super::key_store::{Content, WRONG_PASSWORD};
+use super::content::{Content, WRONG_PASSWORD};
 
 const CONVERT: &str = "Convert the key: openssl pkcs8 -topk8 -v2 aes256";
 /// A damaged file must not keep the server busy.
