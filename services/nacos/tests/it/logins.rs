@@ -106,8 +106,10 @@ fn permissions_hold_in_v2_and_v3() {
 #[test]
 fn a_login_to_an_open_server_succeeds_with_a_token_that_opens_nothing_later() {
     let mut servers = Servers::start(1);
-    let real = admin(&servers);
     let guessed = log_in(&servers, "nacos", "nacos");
+    let real = admin(&servers);
+    let wrong = servers.request(0, "POST auth/login?username=nacos&password=nacos", &[]);
+    assert_eq!(wrong.status, 403, "once there are users, passwords count");
     servers.kill(0);
     servers.restart_with(0, &["--auth"]);
     servers.leader();

@@ -66,8 +66,9 @@ fn name(parameters: &Parameters, name: &str) -> Result<Arc<str>, Refusal> {
 async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
     let user = parameters.required("username")?;
     let password = parameters.required("password")?;
+    let is_open = || !app.operators_log_in && app.shared.state().access.users.is_empty();
     match app.check_password(&user, &password).await {
-        Err(refusal) if refusal.status == StatusCode::FORBIDDEN && !app.operators_log_in => {
+        Err(refusal) if refusal.status == StatusCode::FORBIDDEN && is_open() => {
             return login_without_need(&app, &user);
         }
         checked => checked?,
@@ -91,8 +92,8 @@ async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     Ok((bearer, answer).into_response())
 }
 
-/// A client that has a name and a password in its settings logs in, also to a server that answers everybody. Its token is valid
-/// nowhere, and is renewed soon, in case that the servers begin to ask for one.
+/// A client that has a name and a password in its settings logs in, also to a server that answers everybody and has no users. Its
+/// token is valid nowhere, and is renewed soon, in case that the servers begin to ask for one.
 fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
     app.json(&json!({
         "accessToken": "AUTH_DISABLED",
