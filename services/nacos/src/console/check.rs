@@ -112,7 +112,7 @@ fn xml(content: &str) -> Result<(), Problem> {
             }
         }
     }
-    let text = format_args!("more than {MAX_XML_DEPTH} elements are open");
+    let text = format!("more than {MAX_XML_DEPTH} elements are open");
     Err(Problem::new(reader.position().row as usize + 1, text))
 }
 
