@@ -361,8 +361,8 @@ fn is_same(key: &str, name: &str) -> bool {
 /// The login for whose name Nacos may take this one.
 fn resembled_login(key: &str) -> Option<&'static str> {
     let key = letters(key);
-    // Also without its last letter, as the variables of the container image have it.
-    let resembles = |login: &&str| [key.clone(), format!("{key}d")].contains(&letters(login));
+    // Also with one wrong letter: the variables of the container image lack the last one.
+    let resembles = |login: &&str| strsim::osa_distance(&key, &letters(login)) <= 1;
     [LOGIN, ADMIN_LOGIN, CONSOLE_LOGIN]
         .into_iter()
         .find(resembles)

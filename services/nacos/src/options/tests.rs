@@ -326,6 +326,7 @@ fn a_login_switch_that_is_not_understood_is_never_off() {
         ("KEY=true # for all", "true or false"),
         ("NACOS_CORE_AUTH_ENABLED=true", "not understood"),
         ("nacos.core.auth.enable=true", "not understood"),
+        ("nacos.core.auth.enbaled=true", "not understood"),
         ("a=b\n\u{feff}KEY=true", "not understood"),
         (&utf16, "not understood"),
         ("nacos.core.auth.console.enabled=ture", "true or false"),
