@@ -47,8 +47,8 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "checksum",
-            "buffer damage decision medium record",
+            "buffer checksum",
+            "damage decision medium record",
             "membership",
             "error",
             "files",

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::buffer;
 use crate::journal::format::{self, Kind, NAMES, ROUND_LEN};
 use crate::journal::health::Health;
 use crate::journal::pace::Demand;
@@ -62,7 +63,7 @@ impl<F: File> Written<'_, F> {
             return Ok(());
         }
         let at = out.len();
-        out.resize(at + range.len(), 0);
+        buffer::resize(out, at + range.len());
         self.file.read_at(self.range.start, &mut out[at..])
     }
 }

@@ -14,6 +14,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::buffer;
 use crate::medium::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
 use crate::medium::shared_bytes::SharedBytes;
 use crate::medium::{Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, PAGE};
@@ -204,7 +205,7 @@ impl Inode {
 
     fn finish_flush(&mut self) {
         let len = self.durable.len().max(self.in_flight_len);
-        self.durable.resize(len, 0);
+        buffer::resize(&mut self.durable, len);
         for (sector, bytes) in std::mem::take(&mut self.in_flight) {
             put_sector(&mut self.durable, sector, &bytes);
         }
@@ -221,7 +222,7 @@ impl Inode {
                 Loss::Random(_) if coin(random) => grown,
                 Loss::Random(_) => next(random) as usize % (grown + 1),
             };
-            image.resize(self.durable.len() + kept, 0);
+            buffer::resize(&mut image, self.durable.len() + kept);
         }
         for (&sector, bytes) in &self.in_flight {
             if loss == Loss::Nothing || (loss != Loss::All && coin(random)) {

@@ -6,6 +6,7 @@
 
 use std::{fmt, io, mem};
 
+use crate::buffer;
 use crate::error::{Doing, StorageError};
 use crate::medium::{ALIGNMENT, File};
 use crate::snapshot::background::Background;
@@ -42,8 +43,10 @@ impl IoMode {
 
 /// A buffer for part of a file, aligned to [`ALIGNMENT`] in memory and in the file.
 struct Block {
+    /// Has the capacity for the whole block, so it never moves. Only what is used gets initialised: most snapshots are shorter.
     memory: Vec<u8>,
     skip: usize,
+    len: usize,
     /// Its offset in the file, and how many bytes it holds.
     from: u64,
     filled: usize,
@@ -59,29 +62,37 @@ impl Block {
                 .min(MAX_BLOCK_BYTES)
                 .next_multiple_of(ALIGNMENT),
         };
-        let memory = vec![0; len + ALIGNMENT];
+        let mut memory = Vec::<u8>::with_capacity(len + ALIGNMENT);
         let skip = memory.as_ptr().align_offset(ALIGNMENT);
+        // `align_offset` may fail. An unaligned block works too, through the page cache.
+        let skip = if skip < ALIGNMENT { skip } else { 0 };
+        buffer::resize(&mut memory, skip);
         Self {
             memory,
-            // `align_offset` may fail. An unaligned block works too, through the page cache.
-            skip: if skip < ALIGNMENT { skip } else { 0 },
+            skip,
+            len,
             from: 0,
             filled: 0,
         }
     }
 
-    fn len(&self) -> usize {
-        self.memory.len() - ALIGNMENT
+    /// How many more bytes fit.
+    fn free(&self) -> usize {
+        self.len - self.filled
     }
 
     fn bytes(&self) -> &[u8] {
         &self.memory[self.skip..][..self.filled]
     }
 
-    /// The free part of the buffer.
-    fn room(&mut self) -> &mut [u8] {
-        let len = self.len();
-        &mut self.memory[self.skip..][self.filled..len]
+    /// The free part of the buffer, but no more than `most` bytes.
+    fn room(&mut self, most: usize) -> &mut [u8] {
+        let from = self.skip + self.filled;
+        let to = from + most.min(self.free());
+        if self.memory.len() < to {
+            buffer::resize(&mut self.memory, to);
+        }
+        &mut self.memory[from..to]
     }
 
     /// Offset in the file after the last byte in the buffer.
@@ -91,7 +102,7 @@ impl Block {
 
     /// Empties the block, and moves it to the aligned place that contains `at`.
     fn move_to(&mut self, at: u64) {
-        self.from = at - at % ALIGNMENT.min(self.len()) as u64;
+        self.from = at - at % ALIGNMENT.min(self.len) as u64;
         self.filled = 0;
     }
 
@@ -103,7 +114,14 @@ impl Block {
     /// Fills the free part from the file. Reads nothing if any of those bytes cannot be read.
     fn read<F: File>(&mut self, file: &F) {
         let from = self.end();
-        self.filled += file.read_past_cache(from, self.room()).unwrap_or(0);
+        let mut most = self.len;
+        if self.memory.len() < self.skip + self.len
+            && let Ok(length) = file.length()
+        {
+            let left = length.saturating_sub(from).min(most as u64) as usize;
+            most = left.next_multiple_of(ALIGNMENT);
+        }
+        self.filled += file.read_past_cache(from, self.room(most)).unwrap_or(0);
     }
 }
 
@@ -112,9 +130,7 @@ impl fmt::Debug for Block {
         write!(
             f,
             "{} of {} bytes from {}",
-            self.filled,
-            self.len(),
-            self.from
+            self.filled, self.len, self.from
         )
     }
 }
@@ -157,7 +173,7 @@ impl<F: File> BlockWriter<F> {
         let mut block = Block::new(io_mode.chunk_bytes);
         block.move_to(at);
         let before = (at - block.from) as usize;
-        file.read_at(block.from, &mut block.room()[..before])
+        file.read_at(block.from, block.room(before))
             .doing_at("read", file.path(), block.from)?;
         block.filled = before;
         Ok(Self {
@@ -177,12 +193,12 @@ impl<F: File> BlockWriter<F> {
     /// Appends bytes. After an error, the writer must not be used any more.
     pub(super) fn push(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
         while !bytes.is_empty() {
-            let room = self.block.room();
-            let (now, later) = bytes.split_at(bytes.len().min(room.len()));
-            room[..now.len()].copy_from_slice(now);
+            let room = self.block.room(bytes.len());
+            let (now, later) = bytes.split_at(room.len());
+            room.copy_from_slice(now);
             self.block.filled += now.len();
             bytes = later;
-            if self.block.room().is_empty() {
+            if self.block.free() == 0 {
                 self.start_write()?;
             }
         }
@@ -195,7 +211,7 @@ impl<F: File> BlockWriter<F> {
         let end = self.block.end();
         let mut next = spare.unwrap_or_else(|| Block::new(self.io_mode.chunk_bytes));
         next.move_to(end);
-        let is_due = end - self.synced >= SYNC_EVERY * self.block.len() as u64;
+        let is_due = end - self.synced >= SYNC_EVERY * self.block.len as u64;
         if is_due {
             self.synced = end;
         }
@@ -303,7 +319,7 @@ impl<F: File> BlockReader<F> {
             self.block.move_to(at);
             self.block.read(&self.file);
         }
-        if self.io_mode.in_background && goes_on && self.block.room().is_empty() {
+        if self.io_mode.in_background && goes_on && self.block.free() == 0 {
             let mut block = spare.unwrap_or_else(|| Block::new(self.io_mode.chunk_bytes));
             block.move_to(self.block.end());
             let fetch = Fetched {
@@ -399,6 +415,23 @@ mod tests {
         for in_background in [false, true] {
             there_and_back(&Disk::new(dir.path()), in_background);
             there_and_back(&Memory::new(1), in_background);
+        }
+    }
+
+    #[test]
+    fn a_short_file_uses_little_of_a_block_and_a_long_one_does_not_move_it() {
+        let file = Memory::new(1).create_empty("f").expect("created");
+        let mut out = BlockWriter::new(file.clone(), 0, IO_MODE).expect("new");
+        out.push(&bytes(100)).expect("written");
+        out.finish().expect("written");
+        let mut scan = BlockReader::new(file, IO_MODE);
+        scan.read_at(0, &mut [0; 100]).expect("read");
+        for block in [&mut out.block, &mut scan.block] {
+            assert!(block.memory.len() < 2 * ALIGNMENT, "{}", block.memory.len());
+            let place = block.bytes().as_ptr();
+            assert_eq!(block.room(usize::MAX).len(), BLOCK - 100);
+            assert_eq!(block.bytes().as_ptr(), place);
+            assert_eq!(place.addr() % ALIGNMENT, 0);
         }
     }
 
