@@ -155,11 +155,12 @@ impl<M: StateMachine> Cluster<M> {
     /// each event.
     ///
     /// # Panics
-    /// At the first seed that fails, with the failed check, the last events and commands, and how to run it again.
+    /// At the first seed that fails, with the failed check, the last events and commands, and how to run it again. Also if
+    /// `RINGRAFT_SEED` is neither empty nor a number.
     #[track_caller]
     pub fn check(&self, seeds: impl IntoIterator<Item = u64>) {
-        let only = std::env::var(SEED_VARIABLE).ok();
-        if let Some(seed) = only.and_then(|seed| seed.parse().ok()) {
+        let only = std::env::var_os(SEED_VARIABLE).unwrap_or_default();
+        if let Some(seed) = chosen_seed(&only.to_string_lossy()) {
             let report = run_traced(&self.options(seed), &mut |line| println!("{line}"));
             assert!(report.failure.is_none(), "{}", describe(&report));
             return;
@@ -179,6 +180,17 @@ impl<M: StateMachine> Cluster<M> {
         options.hosted = Some(SharedService(Arc::new(self.clone())));
         options
     }
+}
+
+/// The seed that this value of [`SEED_VARIABLE`] names.
+#[track_caller]
+fn chosen_seed(value: &str) -> Option<u64> {
+    let seed = value.parse().ok();
+    assert!(
+        seed.is_some() || value.is_empty(),
+        "{SEED_VARIABLE} is `{value}`, which is not a seed; set it to one number, or unset it to run all seeds"
+    );
+    seed
 }
 
 /// The failure of a run, the events before it, and how to run it again.
@@ -402,6 +414,13 @@ mod tests {
         }
         let reports = [cluster(Bug::None).run(3), cluster(Bug::None).run(3)];
         assert_eq!(reports[0].trace_hash, reports[1].trace_hash);
+    }
+
+    #[test]
+    #[should_panic(expected = "RINGRAFT_SEED is `4..9`, which is not a seed")]
+    fn a_seed_that_is_no_number_is_refused() {
+        assert_eq!((chosen_seed(""), chosen_seed("4")), (None, Some(4)));
+        chosen_seed("4..9");
     }
 
     #[test]
