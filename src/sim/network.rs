@@ -137,6 +137,8 @@ pub(crate) struct State {
     paused: Vec<bool>,
     /// By host and group: bits of the hosts that it dials, also while it is down.
     dialed: Vec<BTreeMap<u32, u64>>,
+    /// By host: the same for all of its groups together.
+    dialed_by_any: Vec<u64>,
     connections: Vec<Connection>,
     channels: Vec<Channel>,
     /// By host: packets in flight, by arrival time.
@@ -161,6 +163,7 @@ impl SimNetwork {
             alive: vec![false; hosts],
             paused: vec![false; hosts],
             dialed: vec![BTreeMap::new(); hosts],
+            dialed_by_any: vec![0; hosts],
             connections: vec![Connection::default(); hosts * hosts],
             channels: (0..hosts * hosts).map(|_| Channel::default()).collect(),
             in_flight: (0..hosts).map(|_| BTreeMap::new()).collect(),
@@ -326,15 +329,21 @@ impl State {
         }
     }
 
-    fn blocked(&mut self, a: usize, b: usize) -> bool {
-        self.channel(a, b).cut || self.channel(b, a).cut || self.paused[a] || self.paused[b]
+    fn blocked(&self, a: usize, b: usize) -> bool {
+        let (channels, paused) = (&self.channels[..], &self.paused[..]);
+        let is_cut = channels[a * self.hosts + b].cut || channels[b * self.hosts + a].cut;
+        is_cut || paused[a] || paused[b]
+    }
+
+    /// Whether an attempt to connect would succeed.
+    fn may_connect(&self, a: usize, b: usize) -> bool {
+        self.alive[a] && self.alive[b] && self.is_dialed(a, b) && !self.blocked(a, b)
     }
 
     fn tick_connection(&mut self, a: usize, b: usize) {
         let now_us = self.now_us;
         let blocked = self.blocked(a, b);
         let stall_us = self.conditions.stall_us;
-        let alive = self.alive[a] && self.alive[b];
         let connection = self.connection(a, b);
         if !blocked {
             connection.blocked_us = None;
@@ -344,7 +353,7 @@ impl State {
                 self.counts.add("path: connection closed after a stall");
                 self.disconnect(a, b);
             }
-        } else if alive && !blocked && now_us >= connection.connect_us && self.is_dialed(a, b) {
+        } else if now_us >= connection.connect_us && self.may_connect(a, b) {
             self.connect(a, b);
         }
     }
@@ -353,10 +362,11 @@ impl State {
     pub(crate) fn set_dialed(&mut self, host: usize, group: u32, ids: impl Iterator<Item = u64>) {
         let bits = ids.fold(0, |bits, id| bits | 1 << (id - 1));
         self.dialed[host].insert(group, bits);
+        self.dialed_by_any[host] = self.dialed[host].values().fold(0, |all, bits| all | bits);
     }
 
     fn dials(&self, host: usize, peer: usize) -> bool {
-        self.dialed[host].values().any(|bits| bits >> peer & 1 == 1)
+        self.dialed_by_any[host] >> peer & 1 == 1
     }
 
     /// Whether at least one of the two dials the other one.
@@ -511,7 +521,7 @@ impl State {
     }
 
     /// Time of the next event inside the network.
-    pub(crate) fn next_us(&mut self) -> u64 {
+    pub(crate) fn next_us(&self) -> u64 {
         let mut next = u64::MAX;
         for a in 0..self.hosts {
             if !self.paused[a] && self.alive[a] {
@@ -522,15 +532,14 @@ impl State {
                 );
             }
             for b in a + 1..self.hosts {
-                let blocked = self.blocked(a, b);
-                let alive = self.alive[a] && self.alive[b];
-                let is_dialed = self.is_dialed(a, b);
-                let (now_us, stall_us) = (self.now_us, self.conditions.stall_us);
-                let connection = self.connection(a, b);
-                if connection.up && blocked {
-                    next = next.min(connection.blocked_us.unwrap_or(now_us) + stall_us);
-                } else if !connection.up && alive && !blocked && is_dialed {
-                    next = next.min(connection.connect_us);
+                let connection = &self.connections[a * self.hosts + b];
+                if !connection.up {
+                    if self.may_connect(a, b) {
+                        next = next.min(connection.connect_us);
+                    }
+                } else if self.blocked(a, b) {
+                    let since_us = connection.blocked_us.unwrap_or(self.now_us);
+                    next = next.min(since_us + self.conditions.stall_us);
                 }
             }
         }

@@ -1,5 +1,8 @@
 //! The only source of randomness: splitmix64, seeded with the run's seed.
 
+/// What each draw adds to the state.
+const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
+
 /// A sequence of pseudo-random numbers, which a seed determines.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
@@ -10,8 +13,13 @@ impl Rng {
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.0 = self.0.wrapping_add(GAMMA);
         mix(self.0)
+    }
+
+    /// Leaves out the next `count` numbers.
+    pub(crate) fn skip(&mut self, count: u64) {
+        self.0 = self.0.wrapping_add(GAMMA.wrapping_mul(count));
     }
 
     /// An independent sequence. Draws of one part of the simulation do not shift those of another.

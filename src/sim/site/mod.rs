@@ -280,16 +280,21 @@ impl<'a> Site<'a> {
             if self.now_us >= until_us {
                 return Ok(());
             }
-            let next_us = self.next_us().min(until_us);
-            self.advance_to(next_us.max(self.now_us + 1))?;
+            let next_us = self.next_us().min(until_us).max(self.now_us + 1);
+            if (0..self.servers.len()).any(|at| self.network.has_input(at)) {
+                // Input waits for a server that is still starting. Each microsecond of that counts as a pick that finds nothing: the
+                // seeds that tests and planted bugs name depend on it.
+                self.rng.skip(next_us - self.now_us - 1);
+            }
+            self.advance_to(next_us)?;
         }
     }
 
     /// Picks a server with work, and one of its tasks.
     fn pick(&mut self) -> Option<(usize, u16)> {
         let (count, random) = (self.servers.len(), self.rng.next());
-        let mut servers = (0..count).map(|turn| (random as u32 as usize + turn) % count);
-        servers.find_map(|at| {
+        let first = random as u32 as usize % count;
+        (first..count).chain(0..first).find_map(|at| {
             let runnable = self.servers[at].running.as_ref()?.runnable;
             let turn = (random >> 60) as u32;
             let first = runnable.rotate_right(turn).trailing_zeros();
@@ -350,14 +355,18 @@ impl<'a> Site<'a> {
     }
 
     fn next_us(&self) -> u64 {
-        let servers = self.servers.iter().map(|server| match &server.running {
-            Some(running) => {
-                let flush_us = running.process.flush_done_us.unwrap_or(u64::MAX);
-                running.wake_us.min(flush_us)
+        let servers = self.servers.iter().enumerate().map(|(at, server)| {
+            let arrival_us = self.network.arrival_us(at);
+            match &server.running {
+                Some(running) => {
+                    let flush_us = running.process.flush_done_us.unwrap_or(u64::MAX);
+                    running.wake_us.min(flush_us).min(arrival_us)
+                }
+                None if arrival_us <= self.now_us => server.start_us,
+                None => server.start_us.min(arrival_us),
             }
-            None => server.start_us,
         });
-        let others = [self.network.next_us(), self.clients.next_us, self.fault_us];
+        let others = [self.network.dial_us(), self.clients.next_us, self.fault_us];
         servers.chain(others).min().expect("there are some")
     }
 

@@ -181,21 +181,23 @@ impl Network {
         Ok(())
     }
 
-    /// The time of the next dial or arrival.
-    pub(super) fn next_us(&self) -> u64 {
-        let each = self.endpoints.iter().flatten().flat_map(|endpoint| {
-            let peers = endpoint.peers.values();
-            let waiting = peers.filter(|peer| peer.connection.is_none());
-            let first = endpoint.inbox.keys().next().map(|key| key.0);
-            waiting.map(|peer| peer.dial_us).chain(first)
-        });
-        each.min().unwrap_or(u64::MAX)
+    /// The time of the next dial.
+    pub(super) fn dial_us(&self) -> u64 {
+        let endpoints = self.endpoints.iter().flatten();
+        let peers = endpoints.flat_map(|endpoint| endpoint.peers.values());
+        let waiting = peers.filter(|peer| peer.connection.is_none());
+        waiting.map(|peer| peer.dial_us).min().unwrap_or(u64::MAX)
+    }
+
+    /// When the first packet arrives that this server has not taken.
+    pub(super) fn arrival_us(&self, at: usize) -> u64 {
+        let endpoint = self.endpoints[at].as_ref();
+        let first = endpoint.and_then(|endpoint| endpoint.inbox.first_key_value());
+        first.map_or(u64::MAX, |(key, _)| key.0)
     }
 
     pub(super) fn has_input(&self, at: usize) -> bool {
-        let first = self.endpoints[at].as_ref();
-        let first = first.and_then(|endpoint| endpoint.inbox.keys().next());
-        first.is_some_and(|key| key.0 <= self.now_us)
+        self.arrival_us(at) <= self.now_us
     }
 
     /// Moves to `now_us`, and makes the dials that are due.

@@ -151,12 +151,16 @@ impl<'a> World<'a> {
         let count = self.hosts.len();
         let first = self.order.below(count as u64) as usize;
         for turn in 0..count {
-            let host = (first + turn) % count;
+            let host = first + turn - if first + turn < count { 0 } else { count };
             let schedulable = self.hosts[host].schedulable();
-            let nodes = self.nodes.on_host(host).iter();
-            let tasks = nodes.map(|node| (node.runnable & schedulable).count_ones());
-            let receives = u32::from(self.may_receive(host));
-            let ready = receives + tasks.sum::<u32>();
+            let receives = u32::from(self.hosts[host].receives && schedulable & RECEIVE != 0);
+            let nodes = self.nodes.on_host(host);
+            let mut ready = receives;
+            for node in nodes {
+                if node.runnable != 0 {
+                    ready += (node.runnable & schedulable).count_ones();
+                }
+            }
             if ready == 0 {
                 continue;
             }
@@ -165,7 +169,7 @@ impl<'a> World<'a> {
                 return Some((Place { group: 0, host }, RECEIVE));
             }
             skip -= receives;
-            for (group, node) in self.nodes.on_host(host).iter().enumerate() {
+            for (group, node) in nodes.iter().enumerate() {
                 let mut left = node.runnable & schedulable;
                 if skip >= left.count_ones() {
                     skip -= left.count_ones();
@@ -273,14 +277,14 @@ impl<'a> World<'a> {
         let node = &mut self.nodes[at];
         let process = node.process.as_mut().expect("it runs");
         let before = (process.stages.append.flushing(), process.shared.term());
-        let steps = node.disk.steps();
+        let steps = task.waits_for_no_disk().then(|| node.disk.steps());
         let stages = (&mut process.stages, &mut process.background);
         // A group that is draining is polled all the time.
         let was_idle = process.shared.stop() == Stop::No
             && Threads::is_idle(task, process.clock.now_us(), stages);
         let host = self.hosts[at.host].process.as_mut().expect("it runs");
         let polled = process.poll(task, &mut host.connections);
-        if task.waits_for_no_disk() && node.disk.steps() != steps {
+        if steps.is_some_and(|before| node.disk.steps() != before) {
             let what = format!("node {}: {task:?} waits for the disk", at.id());
             violation("no disk delays the connections", what)?;
         }
