@@ -422,6 +422,15 @@ impl Session {
     }
 }
 
+impl TlsProblem {
+    /// The problem that an error of a [`Stream`](crate::Stream), or of another stream on rustls, stands for. `None`: TLS is not its cause.
+    pub fn of(error: &io::Error) -> Option<Self> {
+        let cause = error.get_ref()?;
+        let known = cause.downcast_ref().copied();
+        known.or_else(|| cause.downcast_ref().map(problem_of))
+    }
+}
+
 fn problem_of(error: &Error) -> TlsProblem {
     use CertificateError as Certificate;
     match error {

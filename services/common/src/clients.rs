@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use net::TlsProblem;
+
 /// Minimum interval between two lines of one kind.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,17 +57,12 @@ pub fn failed(client: SocketAddr, error: &io::Error) {
         | ErrorKind::ConnectionReset
         | ErrorKind::NotConnected
         | ErrorKind::UnexpectedEof => tracing::debug!(%client, "client gone: {error}"),
-        _ if is_no_tls(error) => cut_off(
+        _ if TlsProblem::of(error) == Some(TlsProblem::NotTls) => cut_off(
             client,
             "its connection failed: it does not use TLS, which this port requires",
         ),
         _ => cut_off_with(client, "its connection failed", error),
     }
-}
-
-fn is_no_tls(error: &io::Error) -> bool {
-    let no_record = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
-    error.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&no_record)
 }
 
 #[cfg(test)]

@@ -291,7 +291,7 @@ pub fn certificates_are_replaced_with_and_without_a_signal(program: &Program) {
 
     server.offend(b"no TLS\r\n\r\n");
     server.until_logged("client disconnected: its connection failed");
-    server.until_logged("does not use TLS");
+    server.until_logged("it does not use TLS, which this port requires");
 
     server.mount("expired", &certify(2001).0);
     server.signal(Signal::HUP);
