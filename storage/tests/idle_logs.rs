@@ -43,8 +43,7 @@ fn usage() -> [usize; 3] {
 
 #[test]
 fn an_idle_log_costs_little() {
-    let logs = std::env::var("LOGS").ok().and_then(|n| n.parse().ok());
-    let count = logs.unwrap_or(100);
+    let count = std::env::var("LOGS").map_or(100, |n| n.parse().expect("LOGS is a number"));
     let dir = tempfile::tempdir().expect("a temporary directory");
     let env = Env::start(dir.path(), FlushBackend::Auto).expect("a flusher");
     let open = |group: usize| {

@@ -273,8 +273,11 @@ fn run(seed: u64) -> Counts {
     run.cluster.counts
 }
 
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
+/// The value of an environment variable, if it is set.
+pub(super) fn number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    let parsed = text.parse();
+    Some(parsed.unwrap_or_else(|_| panic!("{variable} is `{text}`, which is not a number")))
 }
 
 #[test]

@@ -13,12 +13,11 @@ mod machine;
 mod members;
 mod world;
 
-use std::env;
-
 use crate::raft::rng::Rng;
 use crate::raft::{CoreConfig, Membership};
 
 use self::world::World;
+use super::chaos::number;
 
 const ELECTION_US: u64 = 100_000;
 const HEARTBEAT_US: u64 = 20_000;
@@ -257,11 +256,6 @@ fn run(seed: u64, verbose: bool) -> Sum {
 
 #[test]
 fn random_faults_break_no_invariant() {
-    let number = |name: &str| {
-        env::var(name)
-            .ok()
-            .and_then(|text| text.parse::<u64>().ok())
-    };
     if let Some(seed) = number("RINGRAFT_RAFT_SEED") {
         eprintln!("{:?}", run(seed, true));
         return;

@@ -366,9 +366,7 @@ fn play<D: Medium>(dir: D, options: &Options, ops: &[Op]) {
 
 fn runner(cases: u32) -> TestRunner {
     let cases = std::env::var("PROPTEST_CASES")
-        .ok()
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(cases);
+        .map_or(cases, |n| n.parse().expect("PROPTEST_CASES is a number"));
     TestRunner::new(Config {
         cases,
         failure_persistence: None,
