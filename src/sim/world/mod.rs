@@ -151,9 +151,9 @@ impl<'a> World<'a> {
         let count = self.hosts.len();
         let first = self.order.below(count as u64) as usize;
         for turn in 0..count {
-            let host = first + turn - if first + turn < count { 0 } else { count };
+            let host = (first + turn) % count;
             let schedulable = self.hosts[host].schedulable();
-            let receives = u32::from(self.hosts[host].receives && schedulable & RECEIVE != 0);
+            let receives = u32::from(self.may_receive(host));
             let nodes = self.nodes.on_host(host);
             let mut ready = receives;
             for node in nodes {

@@ -114,6 +114,7 @@ impl Block {
     /// Fills the free part from the file. Reads nothing if any of those bytes cannot be read.
     fn read<F: File>(&mut self, file: &F) {
         let from = self.end();
+        // No more memory is zeroed than the rest of the file needs.
         let mut most = self.len;
         if self.memory.len() < self.skip + self.len
             && let Ok(length) = file.length()
