@@ -569,6 +569,24 @@ impl Status {
         }
     }
 
+    /// Why the group cannot count on this member's vote after a loss of data ([`healing`](Status::healing),
+    /// [`is_returning`](Status::is_returning)), on one line. `None` if it can.
+    ///
+    /// Such a node may have applied every entry already. Stop no other member until this is `None`.
+    pub fn why_recovering(&self) -> Option<&'static str> {
+        if self.healing {
+            Some(
+                "recovering: this node has lost data, and cannot help to elect a leader yet. Keep the other members running",
+            )
+        } else if self.is_returning {
+            Some(
+                "recovering: this node has lost its directory, and does not vote again yet. Keep the other members running",
+            )
+        } else {
+            None
+        }
+    }
+
     /// Returns the hops that account for most of the median latency and of the 99th percentile, in this order; for the commit, the
     /// slowest of its parts. `None` if no command was measured.
     pub fn why_slow(&self) -> Option<(&HopStatus, &HopStatus)> {

@@ -25,19 +25,25 @@ type Answer = (u16, String);
 
 impl Monitored {
     fn start(count: usize) -> Self {
+        Self::start_with(count, &[])
+    }
+
+    fn start_with(count: usize, args: &[&str]) -> Self {
         let mut claim = Ports::claim();
-        let ports: Vec<u16> = (0..count).map(|_| claim.next()).collect();
-        let mut cluster = Cluster::prepare(count);
-        for (id, port) in (1..).zip(&ports) {
-            let addr = format!("127.0.0.1:{port}");
-            cluster.start_with_more(id, &["--metrics", &addr]);
-        }
-        cluster.until_leader();
-        Self {
-            cluster,
-            ports,
+        let mut monitored = Self {
+            cluster: Cluster::prepare(count),
+            ports: (0..count).map(|_| claim.next()).collect(),
             _claim: claim,
-        }
+        };
+        (1..=count).for_each(|id| monitored.start_node(id, args));
+        monitored.cluster.until_leader();
+        monitored
+    }
+
+    fn start_node(&mut self, id: usize, args: &[&str]) {
+        let addr = format!("127.0.0.1:{}", self.ports[id - 1]);
+        let args = [&["--metrics", &addr], args].concat();
+        self.cluster.start_with_more(id, &args);
     }
 
     fn get(&self, id: usize, path: &str) -> io::Result<Answer> {
@@ -262,6 +268,28 @@ fn a_server_is_ready_while_it_has_a_leader_and_has_caught_up() {
         answer.expect("an answer").0 == 503
     });
     monitored.cluster.resume(leader);
+}
+
+/// An orchestrator stops the next server as soon as this one is ready.
+#[test]
+fn a_server_that_lost_its_directory_is_ready_only_when_its_vote_counts() {
+    for (of_all, of_lost) in [(&[][..], "--rejoin"), (&["--follow-list"], "--follow-list")] {
+        let mut monitored = Monitored::start_with(3, of_all);
+        assert_eq!(monitored.cluster.incr(1, "a"), 1);
+        monitored.cluster.until_caught_up();
+        let leader = monitored.cluster.until_leader();
+        let lost = leader % 3 + 1;
+        monitored.cluster.kill(lost);
+        monitored.cluster.remove_data(lost);
+        monitored.start_node(lost, &[of_lost]);
+        until("it is ready", || {
+            let answer = monitored.get(lost, "/readyz");
+            answer.is_ok_and(|(status, _)| status == 200)
+        });
+        monitored.cluster.kill(leader);
+        monitored.cluster.until_leader();
+        assert_eq!(monitored.cluster.incr(lost, "a"), 2, "{of_lost}");
+    }
 }
 
 #[test]

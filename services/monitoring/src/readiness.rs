@@ -7,8 +7,9 @@ use ringraft::{Node, Status};
 /// How long a node may take to show that it has caught up. Probes usually wait for a second or longer.
 const LIMIT: Duration = Duration::from_millis(800);
 
-/// Whether the node has a leader and has applied everything that was acknowledged anywhere before this call. Costs the cluster a
-/// round, like a linearizable read. Blocks for less than a second.
+/// Whether the node has a leader, has applied everything that was acknowledged anywhere before this call, and is not
+/// [recovering](Status::why_recovering): an orchestrator stops the next node once this one is ready. Costs the cluster a round, like
+/// a linearizable read. Blocks for less than a second.
 ///
 /// # Errors
 /// The reason why the node is not ready.
@@ -19,10 +20,16 @@ pub fn readiness(node: &Node) -> Result<(), String> {
     }
     let node = node.with_timeout(LIMIT);
     let caught_up = node.until_caught_up().and_then(|pending| pending.wait());
-    caught_up.map(drop).map_err(|error| {
-        let Status { applied, .. } = node.status();
-        format!("not caught up, applied up to entry {applied}: {error}")
-    })
+    // Only the log tells a node with a new directory that it does not vote yet.
+    let status = node.status();
+    match (caught_up, status.why_recovering()) {
+        (Ok(_), None) => Ok(()),
+        (Ok(_), Some(reason)) => Err(reason.into()),
+        (Err(error), _) => Err(format!(
+            "not caught up, applied up to entry {}: {error}",
+            status.applied
+        )),
+    }
 }
 
 /// What keeps the node from serving, whatever it has applied.

@@ -57,7 +57,8 @@ async fn health(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
 async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, &'static str) {
     let has_caught_up =
         async { matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(()))) };
-    match app.is_serving() && has_caught_up.await {
+    let is_recovering = || app.node.status().why_recovering().is_some();
+    match app.is_serving() && has_caught_up.await && !is_recovering() {
         true => (StatusCode::OK, "OK"),
         false => (StatusCode::INTERNAL_SERVER_ERROR, "not ready"),
     }

@@ -140,6 +140,10 @@ fn is_back(servers: &mut Servers, back: usize, other: usize) {
     put_acknowledged(servers, other, "b", json!(1));
     until_read(servers, back, "a", json!(1));
     until_read(servers, back, "b", json!(1));
+    servers.until("it is ready", || {
+        let answer = servers.get(back, "console/health/readiness", &[]);
+        (answer.status == 200).then_some(())
+    });
     servers.kill(3 - back - other); // The leader, unless there is another one by now.
     servers.until("the two elect a leader", || {
         (put(servers, back, "c", json!(1)).status == 200).then_some(())
