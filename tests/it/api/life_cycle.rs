@@ -441,7 +441,11 @@ fn a_survey_names_a_member_that_belongs_to_another_cluster() {
     site.start_all("1 2", "1 2");
     site.until_members("1 2");
     site.wipe(2);
+    // As long as node 2 has no entry, it would take the cluster id of node 1.
+    site.stop(1);
     site.start(2, "2");
+    commit(site.node(2), b"other");
+    site.start(1, "1 2");
     let addrs: Vec<String> = site.list("1 2").into_iter().map(|one| one.addr).collect();
     let survey = |named| Hosts::new(named, Guard::default(), Duration::from_secs(20)).survey(false);
     let found = survey(&addrs[..1]).expect("node 1 answers");
