@@ -1,5 +1,7 @@
 //! The simulator itself: runs are deterministic, sound seeds pass, and every check can fail.
 
+use std::sync::Arc;
+
 use net::SendError;
 use storage::Memory;
 
@@ -7,6 +9,7 @@ use super::*;
 use crate::flow::life_cycle::dialed::place_of;
 use crate::flow::network::link::{Link, LinkEvent, Outgoing};
 use crate::flow::network::presence::GroupEvent;
+use crate::flow::shared::Shared;
 use crate::raft::{Membership, Message};
 use crate::sim::invariants::bounds;
 use crate::sim::invariants::leadership::{Leadership, LogCopy};
@@ -337,6 +340,61 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
         let excluded = process.node.status().excluded;
         assert_eq!(excluded.is_some(), excludes, "by {by}: {excluded:?}");
     }
+}
+
+/// A cluster of three nodes that have rested for a short time, with its leader and a follower.
+fn resting_cluster() -> (World<'static>, Place, Place) {
+    let worlds = (0..).map(|seed| World::new(&one_group(seed), None));
+    let mut world = worlds
+        .take(100)
+        .find(|world| world.hosts.len() == 3 && world.plan.config.group.rest_after.is_some())
+        .expect("many seeds qualify");
+    world.groups[0].clients.retire();
+    world.end_faults().expect("nothing fails");
+    run_for_timeouts(&mut world, 20);
+    assert!((0..3).all(|host| shared(&world, on(host)).is_resting()));
+    let leads = |host: &usize| world.nodes[on(*host)].last_role.0 == Role::Leader;
+    let leader = (0..3).find(leads).expect("one of them");
+    (world, on(leader), on((leader + 1) % 3))
+}
+
+fn run_for_timeouts(world: &mut World<'_>, count: u64) {
+    let election_us = world.plan.config.group.election_timeout.as_micros() as u64;
+    let until_us = world.now_us + count * election_us;
+    world.run(until_us, u64::MAX).expect("a sound seed");
+}
+
+fn shared(world: &World<'_>, at: Place) -> Arc<Shared> {
+    let process = world.nodes[at].process.as_ref();
+    process.expect("it runs").shared.clone()
+}
+
+fn shows_metadata(leader: &Shared, bytes: &[u8]) -> bool {
+    let peers = leader.report.peers();
+    peers.iter().any(|peer| peer.ack_metadata == bytes)
+}
+
+#[test]
+fn a_follower_at_rest_sends_new_metadata_although_its_network_stage_runs_first() {
+    let (mut world, leader, follower) = resting_cluster();
+    shared(&world, follower).set_ack_metadata(b"zone");
+    world.poll(follower, Task::Send).expect("a sound seed");
+    world.schedule_all(follower.host);
+    run_for_timeouts(&mut world, 2);
+    assert!(shows_metadata(&shared(&world, leader), b"zone"));
+}
+
+#[test]
+fn a_leader_shows_new_metadata_although_its_status_was_being_read() {
+    let (mut world, leader, follower) = resting_cluster();
+    let leader = shared(&world, leader);
+    let reading = leader.report.try_peers().expect("nobody else has it");
+    shared(&world, follower).set_ack_metadata(b"zone");
+    world.schedule_all(follower.host);
+    run_for_timeouts(&mut world, 10);
+    drop(reading);
+    run_for_timeouts(&mut world, 2);
+    assert!(shows_metadata(&leader, b"zone"));
 }
 
 /// A network without peers.

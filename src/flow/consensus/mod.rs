@@ -262,7 +262,7 @@ impl Consensus {
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
         let Self { inputs, engine } = self;
         engine.notify_leadership();
-        engine.send_new_metadata(now_us);
+        engine.wake_for_metadata(now_us);
         let mut work = engine.clock(now_us) + engine.give_up_lost_forwards(now_us);
         engine.begin_trim(now_us);
         if !engine.core.is_resting() {
@@ -530,13 +530,17 @@ impl Engine {
         Take::Taken
     }
 
-    /// Whether this node rests, and its leader does not know yet what the embedder attaches to its acknowledgements.
+    /// Whether this node rests, and holds back what the embedder attaches to acknowledgements: as a follower it has not sent the
+    /// bytes, or as the leader it has not copied them for the status.
     fn has_new_metadata(&self) -> bool {
-        let rests = self.core.is_resting() && !self.core.is_leader();
-        rests && self.shared.ack_metadata.has_changed()
+        self.core.is_resting()
+            && match self.core.is_leader() {
+                true => self.publisher.has_new_metadata,
+                false => self.shared.ack_metadata.has_changed(),
+            }
     }
 
-    fn send_new_metadata(&mut self, now_us: u64) {
+    fn wake_for_metadata(&mut self, now_us: u64) {
         if self.has_new_metadata() {
             self.wake(now_us);
         }

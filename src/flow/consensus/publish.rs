@@ -32,7 +32,7 @@ pub(super) struct Publisher {
     peers_due_us: u64,
     /// What each peer last attached to its acknowledgements, until it is copied for the status.
     ack_metadata: Vec<(u64, Vec<u8>)>,
-    has_new_metadata: bool,
+    pub(super) has_new_metadata: bool,
 }
 
 /// A truncation or replacement of the log that is not durable yet: until then the log may hold entries that it removes.

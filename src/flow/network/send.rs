@@ -55,9 +55,8 @@ impl Outbound {
     }
 
     pub(super) fn small(&mut self, link: &mut impl Link) -> usize {
-        self.shared.ack_metadata.refresh(&mut self.ack_metadata);
-        let (group, ack_metadata) = (self.group, &self.ack_metadata);
-        let levels = &self.shared.levels;
+        let (group, ack_metadata) = (self.group, &mut self.ack_metadata);
+        let (levels, newest) = (&self.shared.levels, &self.shared.ack_metadata);
         let send = |slot: &SendSmall| {
             let (mut message, mut head) = (slot.message, wire::Head::default());
             if let Message::TimeoutNow { by_request, .. } = &mut message {
@@ -65,6 +64,7 @@ impl Outbound {
             }
             let kind = wire::encode(&message, &mut head);
             if slot.message.answers_leader() {
+                newest.refresh(ack_metadata);
                 head.attach(ack_metadata);
             }
             // An error loses the message, as any may be lost. Down: the core learns of it from the connection. Full: the peer

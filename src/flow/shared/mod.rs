@@ -14,7 +14,7 @@ pub(crate) mod status;
 pub(crate) mod subscribers;
 pub(crate) mod watermarks;
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -230,6 +230,8 @@ impl Shared {
     /// Attaches these bytes to the node's acknowledgements. All threads are woken: a group that rests sends one.
     pub(crate) fn set_ack_metadata(&self, bytes: &[u8]) {
         self.ack_metadata.set(bytes);
+        // Pairs with the fence before the consensus stage sleeps: it sees the bytes, or this thread sees that it rests.
+        fence(Ordering::SeqCst);
         if self.role.is_resting() {
             self.wake_all();
         }
