@@ -71,7 +71,7 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
     for option in &config.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }
-    if !config.node_dir().exists() && migration::has_data(&config.data_dir) {
+    if !config.has_node() && migration::has_data(&config.data_dir) {
         return Err(format!(
             "{} has data of ZooKeeper's own server, and this server would begin without it. Import it first \
              (docs/migrating-from-zookeeper.md), or name another dataDir",

@@ -23,8 +23,8 @@ pub(crate) fn start_guarded(
         .wildcard_port
         .map(|port| net::all_addresses(port).to_string());
     node.host.guard = guard;
-    // An existing directory knows its cluster.
-    if setup.cluster_name != config::DEFAULT_NAME || !node.host.data_dir.exists() {
+    // The directory of a node knows its cluster.
+    if setup.cluster_name != config::DEFAULT_NAME || !setup.config.has_node() {
         node.host.cluster.clone_from(&setup.cluster_name);
     }
     let options = match &setup.pod {

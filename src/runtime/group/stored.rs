@@ -71,7 +71,7 @@ pub(crate) fn renumber(config: &Config) -> Result<(), StartError> {
     if is_set_aside && !path.exists() {
         let identity = match former.exists() {
             true => cluster_of(config, &inspect::inspect(&former)?),
-            false => config.host.identity(config.unnamed_cluster_id()),
+            false => without_entries(config),
         };
         let host = HostDirectory::open_to_found(Disk::new(&config.host.data_dir), &identity)?;
         if former.exists() {
@@ -145,6 +145,21 @@ fn is_in_the_way(config: &Config, stored: &HostIdentity, members: &Membership) -
     let mut lines = config.group.members.iter();
     let is_taken = lines.any(|line| line.id != config.host.id && line.addr == only.address);
     only.id == stored.node_id && (is_taken || only.id != u64::from(config.host.id.0))
+}
+
+/// As at any start, a configuration without a name leaves the directory in the named cluster that it records.
+fn without_entries(config: &Config) -> HostIdentity {
+    let own = config.host.identity(config.unnamed_cluster_id());
+    let host = inspect::inspect_host(&config.host.data_dir).ok();
+    match host.as_ref().and_then(|host| host.host.value()) {
+        Some(stored) if own.cluster_name.is_empty() && !stored.cluster_name.is_empty() => {
+            HostIdentity {
+                node_id: own.node_id,
+                ..stored.clone()
+            }
+        }
+        _ => own,
+    }
 }
 
 /// The cluster stays: empty nodes may wait to join it already.

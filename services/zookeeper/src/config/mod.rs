@@ -248,6 +248,13 @@ impl Config {
         found.unwrap_or(usual)
     }
 
+    /// Whether [`node_dir`](Self::node_dir) belongs to a node. That it exists says nothing: an operator may have made it, or a first
+    /// start that was killed.
+    pub(crate) fn has_node(&self) -> bool {
+        let dir = self.node_dir();
+        dir.join("host").is_file() || dir.join("group-0").is_dir()
+    }
+
     /// Refuses values with which the server would fail later.
     pub(crate) fn check(&self) -> Result<(), String> {
         let (tick, min, max) = (

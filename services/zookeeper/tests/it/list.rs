@@ -222,6 +222,40 @@ fn founders_may_spell_their_addresses_differently() {
 }
 
 #[test]
+fn a_server_that_was_killed_before_its_directory_had_an_owner_founds_the_ensemble() {
+    let mut site = Site::new("");
+    let node_dir = site.servers.processes.path(1).join("ringraft");
+    fs::create_dir_all(&node_dir).expect("a directory");
+    fs::write(node_dir.join("LOCK"), "").expect("written");
+    site.start(&[1, 2], &[1, 2]);
+    assert_eq!(site.client(1).create("/kept", 0).expect("a reply"), 0);
+}
+
+#[test]
+fn an_empty_folder_of_its_own_does_not_let_a_server_begin_without_zookeepers_data() {
+    let mut site = Site::new("");
+    let data = site.servers.processes.path(1);
+    for folder in ["ringraft", "version-2"] {
+        fs::create_dir_all(data.join(folder)).expect("a directory");
+    }
+    fs::write(data.join("version-2/snapshot.0"), "").expect("written");
+    site.start(&[1], &[1]);
+    site.servers.until_logged("Import it first");
+}
+
+#[test]
+fn a_server_whose_myid_was_corrected_founds_the_ensemble() {
+    let mut site = Site::new("");
+    site.start(&[2], &[1, 2]);
+    (site.servers).until("it runs", || site.servers.ask(2, "ruok"));
+    site.servers.kill(2);
+    let [wrong, right] = [2, 1].map(|id| site.servers.processes.path(id));
+    fs::rename(wrong, right).expect("it was there");
+    site.start(&[1, 2], &[1, 2]);
+    assert_eq!(site.client(1).create("/kept", 0).expect("a reply"), 0);
+}
+
+#[test]
 fn a_changed_list_changes_nothing_if_it_is_not_to_be_followed() {
     let mut site = Site::new("followServerList=false");
     site.start(&[1], &[1]);
