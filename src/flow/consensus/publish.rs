@@ -226,6 +226,7 @@ impl Engine {
             let id = NodeId(id as u32);
             let at = peers.iter().position(|peer| peer.id == id);
             let at = at.unwrap_or_else(|| {
+                peers.reserve_exact(1); // There are few.
                 peers.push(PeerStatus::new(id));
                 peers.len() - 1
             });

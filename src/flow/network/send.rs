@@ -45,7 +45,7 @@ impl Outbound {
             reader,
             shared,
             pool: Arc::new(Pool::new()),
-            ack_metadata: Arc::from([]),
+            ack_metadata: Arc::default(),
             orders: Vec::new(),
         }
     }

@@ -3,19 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct AckMetadata {
     bytes: Mutex<Arc<[u8]>>,
     has_changed: AtomicBool,
-}
-
-impl Default for AckMetadata {
-    fn default() -> Self {
-        Self {
-            bytes: Mutex::new(Arc::from([])),
-            has_changed: AtomicBool::new(false),
-        }
-    }
 }
 
 impl AckMetadata {
