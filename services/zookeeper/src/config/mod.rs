@@ -248,11 +248,12 @@ impl Config {
         found.unwrap_or(usual)
     }
 
-    /// Whether [`node_dir`](Self::node_dir) belongs to a node. That it exists says nothing: an operator may have made it, or a first
-    /// start that was killed.
+    /// Whether [`node_dir`](Self::node_dir) belongs to a node. The folder alone does not show that: an operator or a killed first
+    /// start may have made it. A node that was killed while it got another id may have nothing but its former group.
     pub(crate) fn has_node(&self) -> bool {
         let dir = self.node_dir();
-        dir.join("host").is_file() || dir.join("group-0").is_dir()
+        let names = ["host", "group-0", "group-0.former"];
+        names.iter().any(|name| dir.join(name).exists())
     }
 
     /// Refuses values with which the server would fail later.

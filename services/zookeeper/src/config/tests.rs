@@ -94,6 +94,23 @@ fn a_node_that_was_restored_one_level_off_is_used_there() {
 }
 
 #[test]
+fn a_folder_has_a_node_if_it_has_an_owner_or_a_group() {
+    for (name, has_node) in [
+        ("LOCK", false),
+        ("host.tmp", false),
+        ("host", true),
+        ("group-0", true),
+        ("group-0.former", true),
+    ] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let config = Config::alone(dir.path(), "127.0.0.1:0");
+        std::fs::create_dir(config.node_dir()).expect("created");
+        std::fs::write(config.node_dir().join(name), "").expect("written");
+        assert_eq!(config.has_node(), has_node, "{name}");
+    }
+}
+
+#[test]
 fn a_file_of_zookeeper_is_read() {
     let config = read(
         "# comment\ntickTime=2000\ndataDir=DIR\nclientPort=2181\ninitLimit=5\n\
