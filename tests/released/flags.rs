@@ -11,11 +11,12 @@
 use crate::promises::{self, DEMANDS, Lines};
 use crate::release::{Build, Release};
 
-const PROGRAMS: [&str; 4] = [
+const PROGRAMS: [&str; 5] = [
     "counter",
     "ringraft",
     "ringraft-zookeeper",
     "ringraft-nacos",
+    "ringraft-counter",
 ];
 
 #[test]
@@ -47,10 +48,12 @@ fn an_unknown_flag_or_subcommand_is_noticed() {
 fn record() {
     let (release, build, mut lines) = (Release::chosen(), Build::released(), Lines::new());
     // c85b340 has the first two.
-    for program in &PROGRAMS[..if release.is_whole { 4 } else { 2 }] {
+    for program in &PROGRAMS[..if release.is_whole { 5 } else { 2 }] {
         list(&build, program, &mut lines);
     }
-    assert_eq!(holding(&build, &lines), lines);
+    let holding = holding(&build, &lines);
+    let differing: Vec<_> = holding.symmetric_difference(&lines).collect();
+    assert!(differing.is_empty(), "{differing:#?}");
     promises::record(release, "flags.txt", &lines);
 }
 
@@ -137,7 +140,10 @@ fn list(build: &Build, command: &str, lines: &mut Lines) {
         let listed = listed.and_then(|(_, rest)| rest.split(']').next());
         let explained = item.strip_prefix("- ").and_then(|it| it.split(':').next());
         for value in listed.or(explained).iter().flat_map(|it| it.split(", ")) {
-            lines.insert(format!("accepts {command} {flag}={value}"));
+            lines.insert(match flag {
+                "" => format!("accepts {command} {value}"), // Arguments precede the flags.
+                _ => format!("accepts {command} {flag}={value}"),
+            });
         }
     }
     for word in section(&help, "Commands:").filter(|word| *word != "help") {

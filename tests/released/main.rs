@@ -7,6 +7,7 @@ mod api;
 mod cluster;
 mod counter;
 mod flags;
+mod grpc;
 mod library;
 mod nacos;
 mod promises;

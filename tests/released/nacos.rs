@@ -4,11 +4,12 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Map, Value, json};
-use test_support::processes::DEADLINE;
+use test_support::processes::{DEADLINE, Processes};
 use ureq::Agent;
 use ureq::http::Request;
 
 use crate::cluster::{Nodes, Outcome, Server};
+use crate::grpc::Grpc;
 use crate::release::{Build, Release};
 
 /// The requests of a round, for which `#` stands. No instance is checked or expires, so none changes by itself.
@@ -76,12 +77,39 @@ GET auth/roles?pageNo=1&pageSize=100
 GET auth/permissions?pageNo=1&pageSize=100
 POST auth/login?username=user#&password=secret#";
 
+/// The changes of a round by gRPC, from f7023cfe on. The second content is published only if the first is there. No read shows the locks:
+/// they have ended long before a test reads them.
+const GRPC_CHANGES: &str = r##"
+InstanceRequest {"serviceName":"held#","type":"registerInstance","instance":{"ip":"127.0.0.1","port":5,"weight":3,"metadata":{"round":"#"}}}
+BatchInstanceRequest {"serviceName":"batch#","type":"batchRegisterInstance","instances":[{"ip":"127.0.0.1","port":6,"instanceId":"own"},{"ip":"127.0.0.1","port":7}]}
+InstanceRequest {"serviceName":"left#","type":"registerInstance","instance":{"ip":"127.0.0.1","port":8}}
+InstanceRequest {"serviceName":"left#","type":"deregisterInstance","instance":{"ip":"127.0.0.1","port":8}}
+ConfigPublishRequest {"dataId":"compared#","group":"g","content":"1"}
+ConfigPublishRequest {"dataId":"compared#","group":"g","content":"2","casMd5":"c4ca4238a0b923820dcc509a6f75849b","additionMap":{"encryptedDataKey":"key#"}}
+ConfigPublishRequest {"dataId":"typed#","group":"g","content":"a=#","additionMap":{"type":"toml"}}
+LockOperationRequest {"lockOperationEnum":"ACQUIRE","lockInstance":{"key":"locked#","expiredTime":600000}}
+LockOperationRequest {"lockOperationEnum":"ACQUIRE","lockInstance":{"key":"released"}}
+LockOperationRequest {"lockOperationEnum":"RELEASE","lockInstance":{"key":"released"}}"##;
+
+/// The change of a connection that is closed afterwards.
+const OF_CLOSED: &str = r#"InstanceRequest {"serviceName":"held1","type":"registerInstance","instance":{"ip":"127.0.0.1","port":9}}"#;
+
+/// The requests that show them. After a start, the instances wait 35 s for their client.
+const GRPC_READS: &str = r#"
+ServiceQueryRequest {"serviceName":"held#"}
+ServiceQueryRequest {"serviceName":"batch#"}
+ServiceQueryRequest {"serviceName":"left#"}
+ConfigQueryRequest {"dataId":"compared#","group":"g"}
+ConfigQueryRequest {"dataId":"typed#","group":"g"}"#;
+
 /// Fields that depend on the time of the request.
-const CHANGING: [&str; 2] = ["accessToken", "lastBeat"];
+const CHANGING: [&str; 3] = ["accessToken", "lastBeat", "lastRefTime"];
 
 pub(crate) struct Nacos {
     agent: Agent,
     port: u16,
+    /// The connection that holds this client's instances.
+    holder: Option<Grpc>,
 }
 
 pub(crate) fn http_client() -> Agent {
@@ -118,6 +146,30 @@ impl Nacos {
             (200, text) if text != "false" => Ok(()),
             (status, text) => Err(format!("{line}: {status} {text}").into()),
         }
+    }
+
+    fn write_by_grpc(&mut self, round: u32) -> Outcome<()> {
+        let change = |grpc: &mut Grpc, line: &str| -> Outcome<()> {
+            let answer = grpc.call(line)?;
+            match answer["success"] == true && answer["result"] != false {
+                true => Ok(()),
+                false => Err(format!("{line}: {answer}").into()),
+            }
+        };
+        let (waiting, mut closed) = (Processes::new(), Grpc::connect(self.port)?);
+        waiting.until("the leader has heard the version of each server", || {
+            change(&mut closed, OF_CLOSED).ok()
+        });
+        drop(closed);
+        let holder = self.holder.insert(Grpc::connect(self.port)?);
+        requests(GRPC_CHANGES, round).try_for_each(|line| change(holder, &line))?;
+        waiting.until("the instance of the closed connection is gone", || {
+            let answer = holder.call(r#"ServiceQueryRequest {"serviceName":"held1"}"#);
+            let hosts = answer.ok()?["serviceInfo"]["hosts"].take();
+            let is_gone = hosts.as_array()?.iter().all(|host| host["port"] != 9);
+            is_gone.then_some(())
+        });
+        Ok(())
     }
 }
 
@@ -156,8 +208,11 @@ impl Server for Nacos {
     }
 
     fn connect(port: u16) -> Outcome<Self> {
-        let agent = http_client();
-        Ok(Self { agent, port })
+        Ok(Self {
+            agent: http_client(),
+            port,
+            holder: None,
+        })
     }
 
     fn put(&mut self, key: &str) -> Outcome<()> {
@@ -174,11 +229,15 @@ impl Server for Nacos {
         }
     }
 
-    fn write_everything(&mut self, _: Release, round: u32) -> Outcome<()> {
+    fn write_everything(&mut self, release: Release, round: u32) -> Outcome<()> {
         if round == 1 {
             self.change("POST auth/users/admin?password=secret")?;
         }
-        requests(CHANGES, round).try_for_each(|line| self.change(&line))
+        requests(CHANGES, round).try_for_each(|line| self.change(&line))?;
+        match release.includes("f7023cfe") {
+            true => self.write_by_grpc(round),
+            false => Ok(()),
+        }
     }
 
     fn read_everything(&mut self) -> Outcome<Value> {
@@ -190,6 +249,15 @@ impl Server for Nacos {
                 200 => serde_json::from_str(&text).unwrap_or(json!(text)),
                 _ => json!(status),
             };
+            remove_changing(&mut answer);
+            state.insert(line, answer);
+        }
+        let mut grpc = Grpc::connect(self.port)?;
+        for line in requests(GRPC_READS, 1).chain(requests(GRPC_READS, 2)) {
+            let mut answer = grpc.call(&line)?;
+            if answer["success"] == false {
+                answer = answer["errorCode"].take();
+            }
             remove_changing(&mut answer);
             state.insert(line, answer);
         }

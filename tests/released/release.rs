@@ -38,6 +38,12 @@ impl Release {
         found.unwrap_or_else(|| panic!("tests/released/commits does not list {commit}"))
     }
 
+    /// Whether it is the release `commit`, or a later one.
+    pub(crate) fn includes(&self, commit: &str) -> bool {
+        let position = |commit| Self::all().iter().position(|one| one.commit == commit);
+        position(self.commit) >= Some(position(commit).expect("a release"))
+    }
+
     pub(crate) fn file(&self, name: &str) -> PathBuf {
         root().join("tests/released").join(self.commit).join(name)
     }
@@ -64,6 +70,10 @@ impl Release {
     /// Makes the archive `name` of a directory. Zeros become holes: the files of a journal have 32 MiB each.
     pub(crate) fn pack(&self, name: &str, dir: &Path) {
         let archive = self.new_file(&format!("{name}.tar.gz"));
+        // These name the temporary directory, and each start writes them anew.
+        for config in [files(dir, ".cfg"), files(dir, ".jaas")].concat() {
+            fs::remove_file(config).expect("removed");
+        }
         let holes = ["-type", "f", "-size", "+8k", "-exec", "fallocate", "-d"];
         run(Command::new("find").arg(dir).args(holes).args(["{}", ";"]));
         run(Command::new("tar")

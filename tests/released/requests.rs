@@ -1,4 +1,4 @@
-//! The HTTP routes, four-letter words and commands of the servers: `requests.txt` of each release.
+//! The HTTP routes, requests of gRPC, four-letter words and commands of the servers: `requests.txt` of each release.
 //!
 //! A running server knows a request if it answers it differently from the same request with a name that does not exist. The list of a
 //! release has those that it knows among the quoted words of its source.
@@ -16,12 +16,14 @@ use ureq::http::Request;
 
 use crate::cluster::{Cluster, Nodes, Outcome, Server};
 use crate::counter::Counter;
+use crate::grpc::Grpc;
 use crate::nacos::{Nacos, http_client};
 use crate::promises::{self, Lines};
 use crate::release::{Build, Release, files, from_script};
 use crate::zookeeper::ZooKeeper;
 
 const UNKNOWN: &str = "zzzz";
+const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 /// The counter server's commands with subcommands.
 const WITH_SUBCOMMANDS: [&str; 6] = ["client", "command", "config", "raft", "readmode", "session"];
 
@@ -40,6 +42,9 @@ fn every_released_route_word_and_command_is_known() {
         "counter-metrics GET /gone",
         "nacos GET /nacos/v1/cs/gone",
         "nacos PATCH /nacos/v1/cs/configs",
+        "nacos GET /nacos/v2/cs/gone",
+        "nacos PATCH /nacos/v3/admin/cs/config",
+        "nacos-grpc GoneRequest",
         "zookeeper gone",
         "zookeeper-admin GET /commands/gone",
         "zookeeper-metrics GET /gone",
@@ -59,9 +64,21 @@ fn record() {
     let mut add = |line: String| servers.knows(&line) && lines.insert(line);
     let is_path = |word: &String| word.starts_with('/');
     for path in quoted("services/nacos/src").iter().filter(|it| is_path(it)) {
-        for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+        for method in METHODS {
             for prefix in ["", "/nacos", "/nacos/v1", "/nacos/v1/ns"] {
                 add(format!("nacos {method} {prefix}{path}"));
+            }
+        }
+    }
+    for word in quoted("services/nacos/src") {
+        if word.ends_with("Request") && !word.contains([' ', '/']) {
+            add(format!("nacos-grpc {word}"));
+        }
+        // The later versions have tables of `METHOD path`, or of paths.
+        let (method, path) = word.split_once(' ').unwrap_or(("GET", &word));
+        if METHODS.contains(&method) && path.contains('/') && !path.starts_with('/') {
+            for version in ["v2", "v3", "v3/admin"] {
+                add(format!("nacos {method} /nacos/{version}/{path}"));
             }
         }
     }
@@ -76,7 +93,7 @@ fn record() {
     add("zookeeper-admin GET /commands".into());
     for word in quoted("services/zookeeper/src")
         .iter()
-        .filter(|it| !is_path(it))
+        .filter(|it| !is_path(it) && !it.contains(' '))
     {
         add(format!("zookeeper-admin GET /commands/{word}"));
         if word.len() == 4 {
@@ -94,7 +111,7 @@ fn record() {
     let words: BTreeSet<String> = words.map(|word| word.to_lowercase()).collect();
     for word in words
         .iter()
-        .filter(|word| word.starts_with(char::is_alphabetic))
+        .filter(|word| word.starts_with(char::is_alphabetic) && !word.contains(' '))
     {
         let subcommands = WITH_SUBCOMMANDS.map(|command| format!("{command} {word}"));
         for name in subcommands.iter().chain([word]) {
@@ -105,19 +122,25 @@ fn record() {
     promises::record(release, "requests.txt", &lines);
 }
 
-/// The words and paths between quotes in a folder of the release.
+/// The words and paths between quotes in a folder of the release. A path may follow a method, and loses its query.
 fn quoted(folder: &str) -> BTreeSet<String> {
     let folder = Path::new(&from_script("RELEASED_SOURCE")).join(folder);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/_-".contains(c);
     let mut words = BTreeSet::new();
     for file in files(&folder, ".rs") {
         let text = fs::read_to_string(file).expect("read");
-        let parts = text.split('"').filter(|part| !part.is_empty());
-        words.extend(
-            parts
-                .filter(|it| it.chars().all(is_allowed))
-                .map(String::from),
-        );
+        for part in text.split('"') {
+            let (word, name) = match part.split_once(' ') {
+                Some((method, rest)) if METHODS.contains(&method) => {
+                    let path = rest.split('?').next().unwrap_or_default();
+                    (format!("{method} {path}"), path)
+                }
+                _ => (part.to_owned(), part),
+            };
+            if !name.is_empty() && name.chars().all(is_allowed) {
+                words.insert(word);
+            }
+        }
     }
     words
 }
@@ -187,6 +210,10 @@ impl Servers {
             "counter" => self.command(request),
             "counter-metrics" => self.http(port::<Counter>() + 1, request),
             "nacos" => self.http(port::<Nacos>(), request),
+            "nacos-grpc" => {
+                let answer = Grpc::connect(port::<Nacos>())?.call(&format!("{request} {{}}"))?;
+                Ok(answer.to_string())
+            }
             "zookeeper" => word(request),
             "zookeeper-metrics" => self.http(port::<ZooKeeper>() + 1, request),
             "zookeeper-admin" => self.http(port::<ZooKeeper>() + 2, request),

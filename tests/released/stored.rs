@@ -73,7 +73,7 @@ fn check<S: Server>() {
 }
 
 /// Starts this build on the directories. Every node has to show the expected state, and to take a change.
-fn read_back<S: Server>(nodes: Nodes, dir: &Path, expected: &Path) {
+pub(crate) fn read_back<S: Server>(nodes: Nodes, dir: &Path, expected: &Path) {
     let expected = fs::read(expected).expect("the expected state");
     let expected: Value = serde_json::from_slice(&expected).expect("JSON");
     let mut cluster = Cluster::new(nodes, dir);
@@ -132,7 +132,7 @@ fn record_server<S: Server>(release: Release) {
         cluster.start_all::<S>(&build);
         cluster.until(1, |mut client: S| client.put("first"));
 
-        let state = write_round::<S>(&cluster, release, 1);
+        let (_first_client, state) = write_round::<S>(&cluster, release, 1);
         if release.is_whole {
             let peers = ["--peers", &raft_addr_in_use(&cluster)];
             let tool = || build.command("ringraft");
@@ -148,7 +148,7 @@ fn record_server<S: Server>(release: Release) {
             let has_one = |id| !files(&cluster.data(id), ".snap").is_empty();
             nodes.ids().all(has_one).then_some(())
         });
-        let state = write_round::<S>(&cluster, release, 2);
+        let (_second_client, state) = write_round::<S>(&cluster, release, 2);
         fs::write(file("state.json"), state).expect("written");
         cluster.kill_all();
 
@@ -161,21 +161,17 @@ fn record_server<S: Server>(release: Release) {
                 .args(["backup", "--data"])
                 .args([copy.join(S::OWN_DATA), file("stopped.backup")]));
         }
-        // It names the temporary directory, and each start writes it anew.
-        for config in files(dir.path(), ".cfg") {
-            fs::remove_file(config).expect("removed");
-        }
         release.pack(&name, dir.path());
     }
 }
 
-/// Returns the state that all nodes show afterwards.
-fn write_round<S: Server>(cluster: &Cluster, release: Release, round: u32) -> String {
+/// Returns the client, whose connections may own a part of the state, and the state that all nodes show afterwards.
+fn write_round<S: Server>(cluster: &Cluster, release: Release, round: u32) -> (S, String) {
     let mut client = cluster.until(1, |client: S| Ok(client));
     client.write_everything(release, round).expect("written");
     let state = client.read_everything().expect("read");
     until_all_show::<S>(cluster, &state);
-    format!("{state:#}\n")
+    (client, format!("{state:#}\n"))
 }
 
 /// Where node 1 listens for its peers. A single ZooKeeper server takes any free port.

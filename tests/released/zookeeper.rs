@@ -4,19 +4,32 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use md5::{Digest, Md5};
 use serde_json::{Map, Value, json};
+use test_support::processes::Processes;
 use test_support::zookeeper::{
     CLOSE, CREATE, Client, DELETE, GET, GET_ACL, Packet, SET, SYNC, Session, create,
 };
 
-use crate::cluster::{Nodes, Outcome, Server};
+use crate::cluster::{Cluster, Nodes, Outcome, Server};
+use crate::nacos::http_client;
 use crate::release::{Build, Release};
+use crate::stored::read_back;
 
 const SET_ACL: i32 = 7;
 const GET_CHILDREN: i32 = 8;
 const MULTI: i32 = 14;
 const CREATE_CONTAINER: i32 = 19;
 const CREATE_TTL: i32 = 21;
+const SASL: i32 = 102;
+const NO_AUTH: i32 = -102;
+const USERS: &str =
+    r#"Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_bob="secret"; };"#;
+/// The node of the archive `zookeeper-restored`.
+const RESTORED: Nodes = Nodes {
+    first_port: ZooKeeper::PORTS + 90,
+    count: 1,
+};
 /// No session ends while a test runs.
 const SESSION_MS: i32 = 3_600_000;
 
@@ -31,6 +44,39 @@ impl ZooKeeper {
             (0, reply) => Ok(reply),
             (code, _) => Err(format!("operation {operation}: error {code}").into()),
         }
+    }
+
+    /// A further client, which has logged in as `bob` by SASL with DIGEST-MD5.
+    fn log_in(&self) -> Outcome<Self> {
+        let mut bob = Self::connect(self.port)?;
+        let challenge = bob.ask(SASL, Packet::default().text(""))?.next_text();
+        let nonce = challenge.split('"').nth(3).ok_or("no nonce")?;
+        let hex = |bytes: &[u8]| format!("{:032x}", u128::from_be_bytes(Md5::digest(bytes).into()));
+        let secret = Md5::digest("bob:zk-sasl-md5:secret");
+        let first = hex(&[&secret, format!(":{nonce}:c").as_bytes()].concat());
+        let second = hex(b"AUTHENTICATE:zookeeper/zk-sasl-md5");
+        let proof = hex(format!("{first}:{nonce}:00000001:c:auth:{second}").as_bytes());
+        let response = format!(
+            r#"username="bob",realm="zk-sasl-md5",nonce="{nonce}",cnonce="c",nc=00000001,qop=auth,digest-uri="zookeeper/zk-sasl-md5",response={proof}"#
+        );
+        bob.ask(SASL, Packet::default().text(&response))?;
+        Ok(bob)
+    }
+
+    /// Creates nodes that only `bob` may use. The later changes succeed only if their entries name that user.
+    fn write_private(&self, path: &str) -> Outcome<()> {
+        let create_for = |path: &str, scheme, id| {
+            let node = Packet::default().text(path).text("private");
+            node.int(1).int(31).text(scheme).text(id).int(0)
+        };
+        let mut bob = self.log_in()?;
+        // A new server refuses the scheme until it has heard that all members know it.
+        Processes::new().until("the servers take the scheme sasl", || {
+            bob.ask(CREATE, create_for(path, "sasl", "bob")).ok()
+        });
+        bob.ask(CREATE, create_for(&format!("{path}/own"), "auth", ""))?;
+        let changed = Packet::default().text(path).text("changed").int(-1);
+        bob.ask(SET, changed).map(drop)
     }
 
     /// Adds a node and those below it, each with its data, properties and rules.
@@ -48,8 +94,14 @@ impl ZooKeeper {
         let mut children = self.ask(GET_CHILDREN, named().bool(false))?;
         for _ in 0..children.next_int() {
             let child = format!("{}/{}", path.trim_end_matches('/'), children.next_text());
-            // This node has the present servers.
-            if child != "/zookeeper/config" {
+            if child.ends_with("/private") {
+                let read = Packet::default().text(&child).bool(false);
+                if self.client.call(GET, read)?.0 != NO_AUTH {
+                    return Err(format!("{child} is not protected").into());
+                }
+                self.log_in()?.read_tree(&child, state)?;
+            } else if child != "/zookeeper/config" {
+                // That node has the present servers.
                 self.read_tree(&child, state)?;
             }
         }
@@ -70,6 +122,9 @@ impl Server for ZooKeeper {
             nodes.client_port(id)
         );
         fs::create_dir_all(data).expect("created");
+        let users = data.with_extension("jaas");
+        fs::write(&users, USERS).expect("written");
+        config += &format!("java.security.auth.login.config={}\n", users.display());
         if nodes.count > 1 {
             fs::write(data.join("myid"), format!("{id}\n")).expect("written");
             for id in nodes.ids() {
@@ -103,7 +158,7 @@ impl Server for ZooKeeper {
         Ok(self.client.exists(&format!("/{key}"))?)
     }
 
-    fn write_everything(&mut self, _: Release, round: u32) -> Outcome<()> {
+    fn write_everything(&mut self, release: Release, round: u32) -> Outcome<()> {
         let top = format!("/round-{round}");
         let below = |name: &str| format!("{top}/{name}");
         let set = |path: &str, data: &str| Packet::default().text(path).text(data).int(-1);
@@ -123,6 +178,10 @@ impl Server for ZooKeeper {
         let rules = rules.int(17).text("world").text("anyone");
         let rules = rules.int(31).text("digest").text("ann:aGFzaA==");
         self.ask(SET_ACL, rules.int(-1))?;
+
+        if release.includes("f7023cfe") {
+            self.write_private(&below("private"))?;
+        }
 
         let mut multi = Packet::default();
         let parts = [(CREATE, create(&below("both"), 0)), (SET, set(&top, "too"))];
@@ -157,4 +216,49 @@ impl Server for ZooKeeper {
         }
         Ok(state.into())
     }
+}
+
+#[test]
+fn a_restore_in_the_log_of_a_release_replaces_the_nodes() {
+    let releases = Release::all().into_iter();
+    for release in releases.filter(|release| release.includes("f7023cfe")) {
+        let golden = release.unpack("zookeeper-restored");
+        let state = golden.path().join("state.json");
+        read_back::<ZooKeeper>(RESTORED, golden.path(), &state);
+    }
+}
+
+/// A restore by the admin server ends all sessions, and would hide the other changes. So it has an archive of its own.
+#[test]
+#[ignore = "tests/released/run record"]
+fn record() {
+    let release = Release::chosen();
+    if !release.includes("f7023cfe") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = Cluster::new(RESTORED, dir.path());
+    let mut command = ZooKeeper::command(&Build::released(), RESTORED, 1, &cluster.data(1));
+    let port = RESTORED.client_port(1) + 1;
+    let file = cluster.data(1).with_extension("cfg");
+    let config = fs::read_to_string(&file).expect("read");
+    let admin = format!("admin.serverAddress=127.0.0.1\nadmin.serverPort={port}");
+    fs::write(file, config.replace("admin.enableServer=false", &admin)).expect("written");
+    cluster.processes.start(1, &mut command);
+
+    let uri = |command| format!("http://127.0.0.1:{port}/commands/{command}");
+    cluster.until(1, |mut client: ZooKeeper| client.put("kept"));
+    let request = http_client().get(uri("snapshot"));
+    let mut answer = request.header("Authorization", "ip").call().expect("sent");
+    let snapshot = answer.body_mut().read_to_vec().expect("read");
+    cluster.until(1, |mut client: ZooKeeper| client.put("replaced"));
+    let request = http_client().post(uri("restore"));
+    let answer = request.header("Authorization", "ip").send(&snapshot);
+    assert_eq!(answer.expect("sent").status(), 200);
+    // The properties of the root show that one node is gone.
+    let state = cluster.until(1, |mut client: ZooKeeper| client.read_everything());
+    assert!(state["/kept"].is_object() && state["/replaced"].is_null());
+    fs::write(dir.path().join("state.json"), format!("{state:#}\n")).expect("written");
+    cluster.kill_all();
+    release.pack("zookeeper-restored", dir.path());
 }

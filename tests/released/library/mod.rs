@@ -1,0 +1,418 @@
+//! The golden directories and backups of the library. `library.tar.gz` has a folder for each case, with the data directories, the
+//! backups, and `case.json`. Each group has a snapshot and log after it, and the process was ended by SIGKILL.
+//!
+//! | case | what it adds |
+//! |---|---|
+//! | `plain` | a log whose beginning is purged |
+//! | `sessions` | sessions in the snapshot and in the log, with their replies |
+//! | `groups` | a host whose groups have entries that are only in the journal, as after a power failure |
+//! | `members` | a named cluster with changes of the members before and after the snapshot |
+//! | `three` | of c85b340: three nodes with a cluster id, and a group other than 0 |
+//!
+//! From f7023cfe on, `groups` has a deleted group and one of a later generation, and there are these cases:
+//!
+//! | case | what it adds |
+//! |---|---|
+//! | `timers` | timers that have fired, are cancelled, are due soon or are due in years; sessions, with a retry that subscribers leave out |
+//! | `checkpoints` | the same with a state on disk |
+//! | `repaired` | no snapshot, but settings in entry 1, a change of them, and a command that an operator has skipped |
+//! | `direct` | a single group with an entry that only a direct write to the journal has |
+//! | `list` | members that follow their list |
+
+mod notes;
+mod writer;
+
+use std::fs;
+use std::path::Path;
+
+use ringraft::session::{Answer, Request, SessionLimits};
+use ringraft::{
+    Config, Consistency, GroupConfig, Host, Member, Node, NodeId, Sessions, StartError,
+    StartOptions,
+};
+use serde::{Deserialize, Serialize};
+use test_support::processes::{DEADLINE, Processes};
+
+use self::notes::{FIRED, Notes};
+use crate::release::{Build, Release, claim_ports, files};
+
+/// The longest time for which a test waits for a timer.
+const SOON_US: u64 = 15_000_000;
+
+/// How the nodes of a case are started, and what they have acknowledged.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Case {
+    cluster: String,
+    /// Node `id` has the port `ports + id`.
+    ports: u16,
+    founders: Vec<u32>,
+    /// The nodes that run. Those that are no founders have joined.
+    nodes: Vec<u32>,
+    sessions: bool,
+    is_on_disk: bool,
+    follows_list: bool,
+    settings: Vec<String>,
+    /// The groups that were deleted in generation 0.
+    deleted: Vec<u32>,
+    /// The index of an entry that precedes the newest snapshot and a retry, and the position of its note.
+    subscribe_from: Option<(u64, usize)>,
+    groups: Vec<Group>,
+    /// Of the first group: each file, with what it holds.
+    backups: Vec<(String, Group)>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Group {
+    id: u32,
+    generation: u16,
+    /// Without those of timers.
+    notes: Vec<String>,
+    /// When each timer is due, by its key; `None`: it was cancelled.
+    timers: Vec<Option<u64>>,
+    members: Vec<String>,
+    /// Commands in sessions, with their replies.
+    retries: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// The running nodes of a case, by group.
+struct Running {
+    groups: Vec<Vec<Node>>,
+    hosts: Vec<Host>,
+}
+
+impl Case {
+    fn member(&self, id: u32) -> Member {
+        let port = u32::from(self.ports) + id;
+        Member::voter(NodeId(id), format!("127.0.0.1:{port}"))
+    }
+
+    fn config(&self, dir: &Path, id: u32, group: u32) -> Config {
+        let (own, data) = (self.member(id), dir.join(id.to_string()));
+        let founders = self.founders.iter().map(|id| self.member(*id)).collect();
+        let mut config = match self.founders.contains(&id) {
+            true => Config::new(own.id, data, founders),
+            false => Config::joining(own.id, data, own.addr, ""),
+        };
+        config.host.cluster.clone_from(&self.cluster);
+        config.group = GroupConfig::new(group, config.group.members);
+        config.group.segment_bytes = 64 << 10;
+        config.group.max_entry_bytes = 4 << 10;
+        config.group.trailing_entries = 0;
+        config
+    }
+
+    fn start(&self, dir: &Path) -> Running {
+        let options = StartOptions::new().follow_list(self.follows_list);
+        let (mut groups, mut hosts) = (vec![Vec::new(); self.groups.len()], Vec::new());
+        for &id in &self.nodes {
+            if let [group] = &self.groups[..] {
+                let config = self.config(dir, id, group.id);
+                let notes = Notes {
+                    settings: self.settings.clone(),
+                    file: self.is_on_disk.then(|| dir.join(format!("{id}.state"))),
+                    ..Notes::default()
+                };
+                let sessions = || Sessions::new(notes.clone(), SessionLimits::default());
+                let node = when_free(|| match self.sessions {
+                    true => options.clone().start(config.clone(), sessions()),
+                    false => options.clone().start(config.clone(), notes.clone()),
+                });
+                groups[0].push(node.expect("the node starts"));
+                continue;
+            }
+            let host = when_free(|| Host::start(self.config(dir, id, 0).host));
+            let host = host.expect("the host starts");
+            for (group, nodes) in self.groups.iter().zip(&mut groups) {
+                let config = self.config(dir, id, group.id).group;
+                let node = when_free(|| host.open(config.clone(), Notes::default()));
+                nodes.push(node.expect("the group opens"));
+            }
+            hosts.push(host);
+        }
+        for nodes in &groups {
+            nodes[0].wait_for_leader(DEADLINE).expect("a leader");
+        }
+        Running { groups, hosts }
+    }
+
+    /// A command or a query outside of sessions.
+    fn plain(&self, text: &str) -> Vec<u8> {
+        let mut request = Vec::new();
+        if self.sessions {
+            Request::Plain.encode(&mut request);
+        }
+        [&request, text.as_bytes()].concat()
+    }
+
+    /// The reply of the state machine itself.
+    fn unwrap<'a>(&self, reply: &'a [u8]) -> &'a [u8] {
+        match Answer::decode(reply) {
+            Answer::Applied(inner) if self.sessions => inner,
+            _ => reply,
+        }
+    }
+
+    fn ask(&self, node: &Node, command: &str) -> u64 {
+        let reply = propose(node, &self.plain(command));
+        u64::from_le_bytes(self.unwrap(&reply).try_into().expect("a number"))
+    }
+
+    /// The notes of timers, and the others.
+    fn notes(&self, node: &Node) -> (Vec<String>, Vec<String>) {
+        let reply = Processes::new().until("the node answers a read", || {
+            let pending = node.read(&self.plain(""), Consistency::Linearizable);
+            pending.ok()?.wait().ok()
+        });
+        let state = String::from_utf8_lossy(self.unwrap(&reply.bytes));
+        let notes = state.lines().map(String::from);
+        notes.partition(|note| note.starts_with(FIRED))
+    }
+
+    /// Each timer that is due fires once. The others do not, and are pending unless they were cancelled. Cancels them.
+    fn check_timers(&self, node: &Node, timers: &mut [Option<u64>]) {
+        let mut fired = Vec::new();
+        for (key, timer) in timers.iter_mut().enumerate() {
+            if timer.is_some_and(|due_us| due_us <= self.ask(node, "time") + SOON_US) {
+                fired.push(format!("{FIRED}{key}"));
+            } else {
+                let was_pending = self.ask(node, &format!("cancel {key}")) == 1;
+                assert_eq!(was_pending, timer.take().is_some(), "timer {key}");
+            }
+        }
+        let mut found = Processes::new().until("the due timers fire", || {
+            Some(self.notes(node).0).filter(|found| found.len() >= fired.len())
+        });
+        found.sort();
+        fired.sort();
+        assert_eq!(found, fired);
+    }
+
+    /// Starts the nodes, reads everything back, and adds a note to each group.
+    fn read_back(&mut self, dir: &Path) {
+        let running = self.start(dir);
+        for (at, nodes) in running.groups.iter().enumerate() {
+            let group = &self.groups[at];
+            for (request, reply) in &group.retries {
+                assert_eq!(&propose(&nodes[0], request), reply, "the reply to a retry");
+            }
+            for node in nodes {
+                let (_, notes) = self.notes(node);
+                assert_eq!(notes.len(), group.notes.len(), "group {}", group.id);
+                assert!(notes == group.notes, "the notes of group {}", group.id);
+                assert_eq!(members(node), group.members);
+            }
+            let mut timers = group.timers.clone();
+            self.check_timers(&nodes[0], &mut timers);
+            self.groups[at].timers = timers;
+            propose(&nodes[0], &self.plain("later"));
+            self.groups[at].notes.push("later".into());
+        }
+        running.shut_down();
+    }
+}
+
+impl Running {
+    fn shut_down(self) {
+        for node in self.groups.iter().flatten() {
+            node.shutdown().expect("no fault");
+        }
+        for host in &self.hosts {
+            host.shutdown().expect("no fault");
+        }
+    }
+}
+
+/// Repeats a start while its port or directory is in use. Other tests start processes, and each has a copy of all descriptors until it
+/// executes its program, also of those that a node has closed meanwhile.
+fn when_free<T>(mut start: impl FnMut() -> Result<T, StartError>) -> Result<T, StartError> {
+    Processes::new().until("the port and the directory are free", || {
+        let is_in_use = |error: &StartError| error.to_string().contains("already in use");
+        Some(start()).filter(|started| !started.as_ref().is_err_and(is_in_use))
+    })
+}
+
+fn propose(node: &Node, command: &[u8]) -> Vec<u8> {
+    let pending = node.propose(command).expect("accepted");
+    pending.wait().expect("applied").bytes
+}
+
+fn members(node: &Node) -> Vec<String> {
+    let describe = |member: &Member| match (member.votes, member.priority) {
+        (false, _) => format!("{} learner", member.id),
+        (true, None) => format!("{} voter", member.id),
+        (true, Some(priority)) => format!("{} voter, priority {priority}", member.id),
+    };
+    node.members().list.iter().map(describe).collect()
+}
+
+#[test]
+fn the_library_reads_what_each_release_stored() {
+    for release in Release::all() {
+        let golden = release.unpack("library");
+        let cases = files(golden.path(), "case.json");
+        assert!(cases.len() >= 3, "{cases:?}");
+        for file in cases {
+            println!("{} of {}", file.display(), release.commit);
+            check(file.parent().expect("a folder"));
+        }
+    }
+}
+
+#[test]
+fn a_directory_of_c85b340_is_migrated_only_by_its_own_node_with_its_own_list() {
+    let golden = Release::all()[0].unpack("library");
+    let dir = golden.path().join("three");
+    let mut case = read_case(&dir);
+    let _ports = claim_ports(case.ports);
+    let data = dir.join("1");
+    let contents = || {
+        let files = files(&data.join("group-7"), "").into_iter();
+        let files = files.filter(|path| !path.ends_with("LOCK"));
+        let files = files.map(|path| (fs::read(&path).expect("read"), path));
+        files.collect::<Vec<_>>()
+    };
+    let before = contents();
+    let refusal = |change: fn(&mut Config)| {
+        let mut config = case.config(&dir, 1, 7);
+        change(&mut config);
+        let machine = || Sessions::new(Notes::default(), SessionLimits::default());
+        let refused = when_free(|| Node::start(config.clone(), machine())).expect_err("refused");
+        assert!(contents() == before, "{refused}");
+        refused.to_string()
+    };
+    let tools_say_what_to_do = || {
+        let backup = dir.join("backup").display().to_string();
+        for args in [&["log", "verify"][..], &["backup", &backup, "--data"]] {
+            let mut tool = Build::current().command("ringraft");
+            let output = tool.args(args).arg(&data).output().expect("it runs");
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(said.contains("has to be migrated: start"), "{output:?}");
+        }
+    };
+    tools_say_what_to_do();
+    for change in [
+        (|config| config.group.members.truncate(1)) as fn(&mut Config),
+        |config| config.group.members[2].votes = false,
+        |config| config.host.cluster = "other".into(),
+        |config| config.host.cluster.clear(),
+    ] {
+        let said = refusal(change);
+        assert!(said.contains("c85b340 with another list"), "{said}");
+    }
+    let said = refusal(|config| config.host.id = NodeId(2));
+    assert!(said.contains("group-7/identity"), "{said}");
+    tools_say_what_to_do();
+    case.read_back(&dir);
+}
+
+/// Passes a copy of the case `name` of each release since f7023cfe to `check`. This build has not opened it before.
+fn with_case(name: &str, check: impl Fn(Case, &Path)) {
+    let releases = Release::all().into_iter();
+    for release in releases.filter(|release| release.includes("f7023cfe")) {
+        println!("{name} of {}", release.commit);
+        let golden = release.unpack("library");
+        let dir = golden.path().join(name);
+        let case = read_case(&dir);
+        let _ports = claim_ports(case.ports);
+        check(case, &dir);
+    }
+}
+
+#[test]
+fn only_a_setting_that_differs_from_the_stored_ones_is_proposed() {
+    with_case("repaired", |mut case, dir| {
+        let changed = "setting that an upgrade has changed".to_owned();
+        *case.settings.last_mut().expect("a setting") = changed.clone();
+        case.groups[0].notes.push(changed.clone());
+        let running = case.start(dir);
+        let notes = Processes::new().until("the setting is applied", || {
+            Some(case.notes(&running.groups[0][0]).1).filter(|notes| notes.contains(&changed))
+        });
+        assert!(notes == case.groups[0].notes, "{notes:#?}");
+        running.shut_down();
+    });
+}
+
+#[test]
+fn a_list_that_differs_from_the_stored_one_changes_the_members() {
+    with_case("list", |mut case, dir| {
+        (case.founders, case.nodes) = (vec![1, 2], vec![1, 2]);
+        let running = case.start(dir);
+        Processes::new().until("node 3 is removed", || {
+            (members(&running.groups[0][0]) == ["1 voter", "2 voter"]).then_some(())
+        });
+        running.shut_down();
+    });
+}
+
+#[test]
+fn a_host_keeps_the_stored_deletions_and_generations() {
+    with_case("groups", |case, dir| {
+        let running = case.start(dir);
+        let host = &running.hosts[0];
+        let ids: Vec<u32> = case.groups.iter().map(|group| group.id).collect();
+        assert_eq!(host.stored_groups().expect("listed"), ids);
+        let deleted_in = |id| {
+            let config = case.config(dir, 1, id).group;
+            match host.open(config, Notes::default()) {
+                Err(StartError::GroupDeleted { generation, .. }) => generation,
+                other => panic!("group {id}: {other:?}"),
+            }
+        };
+        assert_eq!(deleted_in(case.deleted[0]), 0);
+        for (group, nodes) in case.groups.iter().zip(&running.groups) {
+            nodes[0].shutdown().expect("no fault");
+            host.delete_group(group.id).expect("deleted");
+            assert_eq!(deleted_in(group.id), group.generation);
+        }
+        host.shutdown().expect("no fault");
+    });
+}
+
+#[test]
+fn a_subscriber_gets_no_retry_from_before_the_stored_snapshot() {
+    for name in ["timers", "checkpoints"] {
+        with_case(name, |case, dir| {
+            let (index, position) = case.subscribe_from.expect("an index");
+            let expected = &case.groups[0].notes[position..];
+            let running = case.start(dir);
+            let mut feed = running.groups[0][0].subscribe(index).expect("in the log");
+            let mut notes = Vec::new();
+            while notes.len() < expected.len() {
+                let batch = feed.wait(DEADLINE).expect("read").expect("in time");
+                let commands = batch.entries().map(|entry| entry.command);
+                let commands = commands.filter(|command| command.starts_with(b"group "));
+                notes.extend(commands.map(|note| String::from_utf8_lossy(note).into_owned()));
+            }
+            assert!(notes == expected, "the notes from entry {index} on");
+            running.shut_down();
+        });
+    }
+}
+
+fn read_case(dir: &Path) -> Case {
+    serde_json::from_slice(&fs::read(dir.join("case.json")).expect("read")).expect("a case")
+}
+
+fn check(dir: &Path) {
+    let mut case = read_case(dir);
+    let _ports = claim_ports(case.ports);
+    case.read_back(dir);
+    case.read_back(dir); // With what this build has added to the directories.
+    for (file, mut group) in case.backups.clone() {
+        println!("{file}");
+        group.members = vec!["1 voter".into()];
+        let restored = tempfile::tempdir().expect("a temporary directory");
+        let mut new = Case {
+            founders: vec![1],
+            nodes: vec![1],
+            groups: vec![group],
+            ..case.clone()
+        };
+        let config = new.config(restored.path(), 1, new.groups[0].id);
+        ringraft::restore(dir.join(file), &config).expect("restored");
+        new.read_back(restored.path());
+    }
+}

@@ -1,0 +1,101 @@
+//! The state machine of the golden directories. Its commands and its files are part of them, so their form never changes.
+//!
+//! | command | effect | reply |
+//! |---|---|---|
+//! | `timer KEY DELAY_US` | sets a timer, which later adds the note `fired KEY` | when it is due |
+//! | `cancel KEY` | cancels it | 1 if it was pending |
+//! | `time` | none | the log time |
+//! | `poison` | `apply` fails | |
+//! | any other | is a note | the length of all notes |
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::PathBuf;
+
+use ringraft::{Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, StateMachine};
+
+pub(super) const FIRED: &str = "fired ";
+pub(super) const POISON: &str = "poison";
+
+#[derive(Clone, Default)]
+pub(super) struct Notes {
+    /// A line for each note.
+    pub(super) text: Vec<u8>,
+    /// Each becomes a note when it is put in force.
+    pub(super) settings: Vec<String>,
+    /// For a state on disk: the file with the last checkpoint and its text, in JSON.
+    pub(super) file: Option<PathBuf>,
+}
+
+impl Notes {
+    fn add(&mut self, note: &str) -> u64 {
+        self.text.extend_from_slice(note.as_bytes());
+        self.text.push(b'\n');
+        self.text.len() as u64
+    }
+}
+
+impl StateMachine for Notes {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        let number = |word: &str| word.parse::<u64>().map_err(io::Error::other);
+        while let Some((entry, _)) = batch.next() {
+            let now_us = entry.time_us;
+            let command = match entry.timer {
+                Some(key) => format!("{FIRED}{key}"),
+                None => String::from_utf8_lossy(entry.command).into(),
+            };
+            let reply = match command.split(' ').collect::<Vec<_>>()[..] {
+                ["timer", key, delay_us] => {
+                    let due_us = now_us + number(delay_us)?;
+                    let set = batch.set_timer(number(key)?, due_us);
+                    set.map(|()| due_us).map_err(io::Error::other)?
+                }
+                ["cancel", key] => batch.cancel_timer(number(key)?).into(),
+                ["time"] => now_us,
+                [POISON] => return Err(io::Error::other("this command has to be skipped")),
+                _ => self.add(&command),
+            };
+            batch.reply().extend_from_slice(&reply.to_le_bytes());
+        }
+        Ok(())
+    }
+
+    fn query(&self, _query: &[u8], reply: &mut Vec<u8>) {
+        reply.extend_from_slice(&self.text);
+    }
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        let text = self.text.clone();
+        Ok(Box::new(move |to| to.write_all(&text)))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.text.clear();
+        from.read_to_end(&mut self.text).map(drop)
+    }
+
+    fn settings(&self) -> Vec<Vec<u8>> {
+        self.settings.iter().cloned().map(Vec::from).collect()
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        self.file.is_some().then_some(self)
+    }
+}
+
+/// The process is killed only between two checkpoints, so the file needs no flush.
+impl DurableState for Notes {
+    fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>> {
+        let saved = serde_json::to_vec(&(checkpoint.to_bytes(), &self.text))?;
+        fs::write(self.file.as_ref().expect("a file"), saved).map(|()| None)
+    }
+
+    fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
+        let Some(file) = self.file.as_ref().filter(|file| file.exists()) else {
+            return Ok(None);
+        };
+        let (checkpoint, text): (Vec<u8>, _) = serde_json::from_slice(&fs::read(file)?)?;
+        self.text = text;
+        Checkpoint::from_bytes(&checkpoint).map(Some)
+    }
+}

@@ -1,0 +1,342 @@
+//! Writes the cases of a new release, each in a process of its own.
+
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+use ringraft::session::{Answer, Request};
+use ringraft::{Member, Node, NodeId, StartOptions};
+use rustix::process::{Signal, getpid, kill_process};
+use test_support::processes::{DEADLINE, Processes};
+
+use super::notes::{FIRED, Notes, POISON};
+use super::{Case, Group, Running, SOON_US, members, propose, read_case};
+use crate::release::{Build, Release, files, from_script, run};
+
+/// Each has ten ports.
+const CASES: [&str; 9] = [
+    "plain",
+    "sessions",
+    "groups",
+    "members",
+    "timers",
+    "checkpoints",
+    "repaired",
+    "direct",
+    "list",
+];
+const FOUR_YEARS_US: u64 = 4 * 365 * 86_400_000_000;
+
+/// Writes the cases with the library of this tree, which the script `run` has compared with the release.
+#[test]
+#[ignore = "tests/released/run record"]
+fn record() {
+    let (release, build) = (Release::chosen(), Build::released());
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let write = |writer: &mut Command| {
+        let output = writer.output().expect("it runs");
+        let said = [output.stdout, output.stderr].concat();
+        let said = String::from_utf8_lossy(&said);
+        assert_eq!(output.status.signal(), Some(9), "{said}");
+    };
+    if !release.is_whole {
+        write(build.command("write").arg(dir.path()));
+        return release.pack("library", dir.path());
+    }
+    for name in CASES {
+        let dir = dir.path().join(name);
+        write(
+            Command::new(env::current_exe().expect("the path of this executable"))
+                .args(["--ignored", "--exact", "--nocapture"])
+                .arg("library::writer::write")
+                .env("RELEASED_CASE", &dir),
+        );
+        let mut case = read_case(&dir);
+        if ["groups", "direct"].contains(&name) {
+            keep_only_in_journal(&case, &dir);
+        }
+        if case.is_on_disk {
+            continue; // Only a running node can back up such a state.
+        }
+        // From a copy: the tool replays the journal.
+        let copy = tempfile::tempdir().expect("a temporary directory");
+        run(Command::new("cp")
+            .arg("-a")
+            .arg(dir.join("1/."))
+            .arg(copy.path()));
+        let group = case.groups[0].clone();
+        run(build
+            .command("ringraft")
+            .args(["backup", "--group", &group.id.to_string(), "--data"])
+            .args([copy.path(), &dir.join("stopped.backup")]));
+        case.backups.push(("stopped.backup".into(), group));
+        write_case(&case, &dir);
+    }
+    release.pack("library", dir.path());
+}
+
+fn write_case(case: &Case, dir: &Path) {
+    let text = serde_json::to_vec(case).expect("JSON");
+    fs::write(dir.join("case.json"), text).expect("written");
+}
+
+/// Does what a power failure may do: a segment that was not flushed loses its last note, which the journal has.
+fn keep_only_in_journal(case: &Case, dir: &Path) {
+    let find = |bytes: &[u8], note: &str| {
+        let mut places = bytes.windows(note.len());
+        places.position(|place| place == note.as_bytes())
+    };
+    let journal = fs::read(dir.join("1/journal-0")).expect("a journal");
+    let mut lost = 0;
+    for group in &case.groups {
+        let note = group.notes.last().expect("a note");
+        if find(&journal, note).is_none() {
+            continue;
+        }
+        for segment in files(&dir.join(format!("1/group-{}", group.id)), ".seg") {
+            let mut bytes = fs::read(&segment).expect("read");
+            if let Some(at) = find(&bytes, note) {
+                bytes[at..].fill(0);
+                fs::write(segment, bytes).expect("written");
+                lost += 1;
+            }
+        }
+    }
+    let is_enough = lost >= case.groups.len().min(2);
+    assert!(is_enough, "too few groups have used the journal; try again");
+}
+
+/// The process that writes one case.
+#[test]
+#[ignore = "`record` starts it"]
+fn write() {
+    let dir = from_script("RELEASED_CASE");
+    let dir = Path::new(&dir);
+    let mut case = Case {
+        founders: vec![1],
+        nodes: vec![1],
+        groups: vec![Group::default()],
+        ..Case::default()
+    };
+    let group = |id| Group {
+        id,
+        ..Group::default()
+    };
+    let position = CASES.iter().position(|name| dir.ends_with(name));
+    let position = position.expect("a case");
+    let name = CASES[position];
+    case.ports = 11_000 + 10 * position as u16;
+    match name {
+        "sessions" | "timers" => case.sessions = true,
+        "checkpoints" => (case.sessions, case.is_on_disk) = (true, true),
+        "groups" => case.groups = (1..=13).map(group).collect(),
+        "members" => (case.founders, case.nodes) = (vec![1, 2, 3], (1..=5).collect()),
+        "list" => (case.founders, case.nodes) = (vec![1, 2, 3], vec![1, 2, 3]),
+        _ => {}
+    }
+    case.follows_list = name == "list";
+    if case.nodes.len() > 1 || case.groups.len() > 1 {
+        case.cluster = "golden".into();
+    }
+    let running = match name {
+        "repaired" => write_and_repair(&mut case, dir),
+        _ => write_with_snapshots(&mut case, name, dir),
+    };
+    for (group, nodes) in case.groups.iter_mut().zip(&running.groups) {
+        group.members = members(&nodes[0]);
+    }
+    write_case(&case, dir);
+    kill_process(getpid(), Signal::KILL).expect("killed");
+}
+
+/// Three rounds of notes, with a snapshot after each of the first two.
+fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
+    let mut running = case.start(dir);
+    if name == "groups" {
+        delete_groups(case, &mut running, dir);
+    }
+    let has_timers = ["timers", "checkpoints"].contains(&name);
+    let first = &running.groups[0][0];
+    // Only a process with a subscription saves which entries were retries.
+    let _feed = has_timers.then(|| first.subscribe(1).expect("in the log"));
+    for round in 0..3 {
+        if name == "members" {
+            change_members(case, &running.groups[0], round);
+        }
+        if has_timers && round == 1 {
+            let next = first.status().applied + 1;
+            case.subscribe_from = Some((next, case.groups[0].notes.len()));
+        }
+        write_round(case, &running, round);
+        if has_timers {
+            let (request, reply) = case.groups[0].retries.last().expect("a command");
+            assert_eq!(&propose(first, request), reply);
+            set_timers(case, first);
+        }
+        for node in running.groups.iter().flatten().filter(|_| round < 2) {
+            let id = node.status().id;
+            if first.members().list.iter().any(|member| member.id == id) {
+                case.notes(node);
+                node.snapshot().expect("accepted").wait().expect("taken");
+            }
+        }
+        // A backup takes a whole snapshot, and the newest one of a state on disk is to mark a checkpoint.
+        if round == u32::from(!case.is_on_disk) {
+            let mut file = fs::File::create(dir.join("running.backup")).expect("created");
+            first.export_snapshot(&mut file).expect("exported");
+            let group = case.groups[0].clone();
+            case.backups.push(("running.backup".into(), group));
+        }
+    }
+    if has_timers {
+        let (fired, _) = case.notes(first);
+        assert_eq!(fired.len(), 3, "too slow for the timers; try again");
+    }
+    if name == "members" {
+        case.nodes.retain(|id| *id != 3);
+    }
+    while name == "direct" && first.status().direct_flushes < 20 {
+        let notes = &mut case.groups[0].notes;
+        assert!(notes.len() < 10_000, "this machine makes no direct writes");
+        let note = format!("short note {}.", notes.len());
+        propose(first, note.as_bytes());
+        notes.push(note);
+    }
+    running
+}
+
+/// Deletes the last two groups, and founds the first of them again.
+fn delete_groups(case: &mut Case, running: &mut Running, dir: &Path) {
+    let host = &running.hosts[0];
+    for _ in 0..2 {
+        let nodes = running.groups.pop().expect("a group");
+        propose(&nodes[0], b"deleted with its group");
+        nodes[0].shutdown().expect("no fault");
+        let id = case.groups.pop().expect("a group").id;
+        host.delete_group(id).expect("deleted");
+        case.deleted.push(id);
+    }
+    let (id, generation) = (case.deleted.pop().expect("a group"), 1);
+    let options = StartOptions::new().generation(generation);
+    let node = host.open_with(case.config(dir, 1, id).group, &options, Notes::default());
+    let node = node.expect("the group opens");
+    node.wait_for_leader(DEADLINE).expect("a leader");
+    running.groups.push(vec![node]);
+    case.groups.push(Group {
+        id,
+        generation,
+        ..Group::default()
+    });
+}
+
+/// Adds a timer that has fired, one that is due soon, one that is due in years, and a cancelled one.
+fn set_timers(case: &mut Case, node: &Node) {
+    let first = case.groups[0].timers.len();
+    for (key, delay_us) in (first..).zip([1_000, SOON_US, FOUR_YEARS_US]) {
+        let due_us = case.ask(node, &format!("timer {key} {delay_us}"));
+        case.groups[0].timers.push(Some(due_us));
+    }
+    let key = first + 3;
+    case.ask(node, &format!("timer {key} {SOON_US}"));
+    assert_eq!(case.ask(node, &format!("cancel {key}")), 1);
+    case.groups[0].timers.push(None);
+    let note = format!("{FIRED}{first}");
+    Processes::new().until("the timer fires", || {
+        case.notes(node).0.contains(&note).then_some(())
+    });
+}
+
+/// A command stops the node, and is skipped. Then the node starts with a changed setting.
+fn write_and_repair(case: &mut Case, dir: &Path) -> Running {
+    case.settings = vec!["setting that stays".into(), "setting at first".into()];
+    case.groups[0].notes.clone_from(&case.settings);
+    let running = case.start(dir);
+    write_round(case, &running, 0);
+    let node = &running.groups[0][0];
+    let last = node.propose(b"time").expect("accepted").wait();
+    let index = last.expect("applied").index + 1;
+    let pending = node.propose(POISON.as_bytes()).expect("accepted");
+    pending.wait().expect_err("the node stops");
+    let _ = node.shutdown(); // It returns the fault.
+    drop(running);
+    run(Build::released()
+        .command("ringraft")
+        .args(["repair", "--yes", "--unsafe-skip-command"])
+        .arg(index.to_string())
+        .arg(dir.join("1")));
+
+    let changed = "setting after a restart".to_owned();
+    case.settings[1].clone_from(&changed);
+    let running = case.start(dir);
+    let file = dir.join("1/group-0/settings");
+    Processes::new().until("the setting is applied and recorded", || {
+        let recorded = fs::read(&file).ok()?;
+        recorded.ends_with(changed.as_bytes()).then_some(())
+    });
+    case.groups[0].notes.push(changed);
+    write_round(case, &running, 1);
+    running
+}
+
+/// Node 4 joins and votes, node 3 leaves, and after the last snapshot node 5 joins and node 2 gets a priority.
+fn change_members(case: &Case, nodes: &[Node], round: u32) {
+    let learner = |id| Member::learner(NodeId(id), case.member(id).addr);
+    let voters = |ids: &[u32]| ids.iter().map(|id| case.member(*id)).collect::<Vec<_>>();
+    let list = match round {
+        0 => [voters(&[1, 2, 3]), vec![learner(4)]].concat(),
+        1 => voters(&[1, 2, 4]),
+        _ => {
+            let preferred = case.member(2).with_priority(0);
+            [voters(&[1, 4]), vec![preferred, learner(5)]].concat()
+        }
+    };
+    Processes::new().until("node 1 leads, and has changed the members", || {
+        let transfer = |node: &Node| node.transfer_leadership(Some(NodeId(1))).ok();
+        for pending in nodes.iter().filter_map(transfer) {
+            let _ = pending.wait(); // Only the leader takes it, and the change fails unless node 1 leads.
+        }
+        let node = &nodes[0];
+        let pending = node.change_members(&list, node.members().index);
+        let changed = pending.and_then(|pending| pending.wait());
+        changed.inspect_err(|error| println!("{error}")).ok()
+    });
+}
+
+/// Adds notes to all groups at the same time, so that their logs share flushes.
+fn write_round(case: &mut Case, running: &Running, round: u32) {
+    let session = case.sessions.then(|| {
+        let mut request = Vec::new();
+        Request::Open.encode(&mut request);
+        match Answer::decode(&propose(&running.groups[0][0], &request)) {
+            Answer::Opened { session, .. } => session,
+            other => panic!("{other:?}"),
+        }
+    });
+    let count = 100 / case.groups.len() as u64;
+    for sequence in 0..count {
+        let mut pending = Vec::new();
+        for (group, nodes) in case.groups.iter_mut().zip(&running.groups) {
+            let padding = ".".repeat(700);
+            let note = format!("group {} round {round} note {sequence} {padding}", group.id);
+            let mut request = Vec::new();
+            if let Some(session) = session {
+                let numbered = Request::Numbered {
+                    session,
+                    sequence,
+                    acked_below: None,
+                };
+                numbered.encode(&mut request);
+            }
+            request.extend_from_slice(note.as_bytes());
+            group.notes.push(note);
+            pending.push((nodes[0].propose(&request).expect("accepted"), request));
+        }
+        for (pending, request) in pending {
+            let reply = pending.wait().expect("applied").bytes;
+            if case.sessions && sequence == count - 1 {
+                case.groups[0].retries.push((request, reply));
+            }
+        }
+    }
+}
