@@ -123,7 +123,7 @@ fn run(options: &Options, chosen: Vec<Box<dyn Nemesis>>) -> Result<bool, Error> 
     let mut runnable = Vec::new();
     for nemesis in chosen {
         match nemesis.missing_requirement() {
-            Some(reason) => println!("skipped: {}: {reason}", nemesis.name()),
+            Some(reason) => test_support::skip::skip(format_args!("{}: {reason}", nemesis.name())),
             None => runnable.push(nemesis),
         }
     }

@@ -259,7 +259,7 @@ fn redis_cli_connects_with_tls_and_a_password() {
     let tls = ["--tls", "--cacert", &certificate, "--sni", "localhost"];
     let ask = |more: &[&str]| redis_cli(&cluster, 1, &[&tls, more].concat());
     let Some(reply) = ask(&["--pass", "secret", "--no-auth-warning", "incr", "a"]) else {
-        eprintln!("skipped: there is no redis-cli");
+        test_support::skip::skip("there is no redis-cli");
         return;
     };
     assert_eq!(reply.trim(), "1");

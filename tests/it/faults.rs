@@ -188,11 +188,14 @@ impl SmallDisk {
             Ok(done) if done.status.success() => Some(Self { dir }),
             Ok(done) => {
                 let output = String::from_utf8_lossy(&done.stderr);
-                println!("skipped: cannot mount a small disk: {}", output.trim());
+                test_support::skip::skip(format_args!(
+                    "cannot mount a small disk: {}",
+                    output.trim()
+                ));
                 None
             }
             Err(error) => {
-                println!("skipped: cannot run mount: {error}");
+                test_support::skip::skip(format_args!("cannot run mount: {error}"));
                 None
             }
         }

@@ -246,7 +246,7 @@ fn the_commands_of_the_operating_manual_work_from_top_to_bottom() {
     let mut machines = Machines::new(6);
     for step in &steps {
         if !machines.run(step) {
-            eprintln!("not run, from here on: {}", step.text);
+            test_support::skip::skip(format_args!("from here on: {}", step.text));
             return;
         }
     }

@@ -283,8 +283,11 @@ mod tests {
         for method in Method::ALL {
             let mut probe = match Probe::open(dir.path(), method, (1 << 20) - 5) {
                 Ok(probe) => probe,
-                // Direct I/O, io_uring or other methods may be missing here.
-                Err(_) if !matches!(method, Method::MapMsync | Method::WriteFdatasync) => continue,
+                Err(_) if method == Method::WriteUring && !cfg!(feature = "io-uring") => continue,
+                Err(e) if !matches!(method, Method::MapMsync | Method::WriteFdatasync) => {
+                    crate::tests::skip(format_args!("{}: {e}", method.name()));
+                    continue;
+                }
                 Err(e) => panic!("{}: {e}", method.name()),
             };
             for _ in 0..6 {

@@ -395,9 +395,10 @@ mod tests {
     use crate::medium::disk::Disk;
     use crate::medium::{Dir, File, FlushError};
 
-    /// `None` if this machine forbids io_uring. The other tests use the thread then.
+    /// Skips the test if this machine forbids io_uring.
     fn uring() -> Option<Uring> {
-        Uring::start().ok()
+        let skip = |error| crate::tests::skip(format_args!("there is no io_uring: {error}"));
+        Uring::start().map_err(skip).ok()
     }
 
     /// Starts a flush, and returns its ticket.
@@ -473,7 +474,7 @@ mod tests {
         let tickets = [(); 2].map(|()| start(&uring, vec![file.clone()]));
         let since = Instant::now().checked_sub(MAX_REFUSAL);
         if since.is_none() {
-            return; // The machine has been up for less time than that.
+            return crate::tests::skip("this machine has only just started");
         }
         uring.requests().refused_since = since;
         uring.reap();

@@ -75,6 +75,7 @@ mod tests {
     use super::*;
     use crate::medium::disk::Disk;
     use crate::medium::{Dir, File};
+    use crate::tests::skip;
 
     #[test]
     fn only_an_error_of_the_disk_or_the_ring_is_final() {
@@ -89,34 +90,46 @@ mod tests {
         assert!(matches!(outcome_of(Err(of_ring)), WriteOutcome::Failed(_)));
     }
 
-    #[test]
-    fn a_write_reaches_the_file_unless_the_kernel_refuses_its_offset() {
+    /// Writes 5,000 sevens to a file of zeros, and returns the outcome and the file. Skips the test where there are no direct writes.
+    fn write_at(offset: u64) -> Option<(WriteOutcome, DiskFile)> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = Disk::new(dir.path()).create("f", 16384).expect("created");
         let Some(uring) = Uring::start().ok().filter(|_| file.takes_direct_writes()) else {
-            eprintln!("skipped: no direct writes in {}", dir.path().display());
-            return;
+            skip("the temporary directory has no direct writes through io_uring");
+            return None;
         };
         let (report, outcomes) = mpsc::channel();
         let on_written = move |outcome| report.send(outcome).expect("the test waits");
         let writer = UringWriter::new(Arc::new(uring), Arc::new(on_written));
-        let mut pages = Arc::new(Pages::with_capacity(8192));
-        let mut write = |offset| {
-            let unshared = Arc::get_mut(&mut pages).expect("the writer has dropped it");
-            unshared.fill(&[7; 5000]);
-            writer.start(file.clone(), offset, pages.clone());
-            writer.poll(true);
-            outcomes.try_recv().expect("reported")
+        let mut pages = Pages::with_capacity(8192);
+        pages.fill(&[7; 5000]);
+        let pages = Arc::new(pages);
+        writer.start(file.clone(), offset, pages.clone());
+        writer.poll(true);
+        assert_eq!(Arc::strong_count(&pages), 1, "the writer has dropped them");
+        Some((outcomes.try_recv().expect("reported"), file))
+    }
+
+    #[test]
+    fn a_write_reaches_the_file() {
+        let Some((outcome, file)) = write_at(4096) else {
+            return;
         };
-        assert!(matches!(write(4096), WriteOutcome::Durable));
+        assert!(matches!(outcome, WriteOutcome::Durable), "{outcome:?}");
         let mut found = [1; 8192];
         file.read_at(4096, &mut found).expect("read");
         assert!(found[..5000] == [7; 5000] && found[5000..] == [0; 3192]);
-        // Some file systems make a write at such an offset through the page cache.
-        let outcome = write(1);
-        assert!(
-            matches!(outcome, WriteOutcome::Unsupported | WriteOutcome::Durable),
-            "{outcome:?}"
-        );
+    }
+
+    #[test]
+    fn a_write_that_the_kernel_refuses_is_unsupported() {
+        let Some((outcome, file)) = write_at(1) else {
+            return;
+        };
+        let direct = file.direct().expect("it has direct I/O");
+        if rustix::io::pwrite(direct, &[7], 1) != Err(Errno::INVAL) {
+            return skip("the temporary directory takes direct writes at any offset");
+        }
+        assert!(matches!(outcome, WriteOutcome::Unsupported), "{outcome:?}");
     }
 }

@@ -310,7 +310,7 @@ fn a_full_real_disk_is_an_error_and_not_a_signal() {
         .stderr(std::process::Stdio::null())
         .status();
     if !mounted.is_ok_and(|status| status.success()) {
-        return;
+        return skip("this user cannot mount a tmpfs");
     }
     struct Mounted<'a>(&'a std::path::Path);
     impl Drop for Mounted<'_> {

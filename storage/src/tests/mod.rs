@@ -20,6 +20,8 @@ mod reset;
 mod reset_members;
 mod rot;
 mod scrub;
+#[path = "../../../tests/support/src/skip.rs"]
+mod skip;
 mod skip_command;
 mod snapshot;
 mod truncate;
@@ -33,6 +35,8 @@ use crate::{
 };
 use std::io::{Read as _, Write as _};
 use std::sync::LazyLock;
+
+pub(crate) use skip::skip;
 
 pub(crate) const CLUSTER: u64 = 0xC1;
 pub(crate) const GROUP: u32 = 5;

@@ -103,8 +103,13 @@ impl Nemesis for DuringDirectWrites {
                 };
                 let count = &raft["direct_flushes"];
                 let has_grown = first.get_or_insert_with(|| count.clone()) != count;
-                // Without io_uring there are none.
-                Ok((has_grown || raft["flush_backend"] != "io_uring").then_some(()))
+                if raft["flush_backend"] != "io_uring" {
+                    test_support::skip::skip(
+                        "power-direct: there is no io_uring, so these are plain power cuts",
+                    );
+                    return Ok(Some(()));
+                }
+                Ok(has_grown.then_some(()))
             };
             let none = || Error::Violation(format!("node {id} makes no direct write in {LIMIT:?}"));
             poll(LIMIT, writes_directly)?.ok_or_else(none)?;

@@ -515,7 +515,7 @@ impl Volume {
             .output()
             .is_ok_and(|done| done.status.success());
         if !is_mounted {
-            eprintln!("skipped: it needs root");
+            test_support::skip::skip("it needs root");
         }
         is_mounted.then(|| Self(dir))
     }

@@ -45,7 +45,7 @@ pub fn enter(server: Option<&Path>) -> ExitCode {
             .map(|error| error.to_string())
     };
     if let Some(reason) = tools::missing_program(&needed).or_else(allowed) {
-        println!("skipped: cannot create namespaces: {reason}");
+        crate::skip::skip(format_args!("cannot create namespaces: {reason}"));
         return ExitCode::SUCCESS;
     }
     let server = match server.map_or_else(build, |path| Ok(path.to_path_buf())) {

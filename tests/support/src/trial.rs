@@ -32,7 +32,7 @@ pub fn main(server: &str, run: fn(&Options, u64) -> Fallible<String>) -> ExitCod
         return sandbox::enter(Some(server.as_ref()));
     }
     if let Some(reason) = network::missing_requirement() {
-        println!("skipped: {reason}");
+        crate::skip::skip(reason);
         return ExitCode::SUCCESS;
     }
     let seed = options.seed.unwrap_or_else(rng::random_seed);

@@ -15,7 +15,7 @@ fn open(servers: &Servers, language: &str, place: &str) -> Option<Browser> {
     let url = format!("http://127.0.0.1:{}/nacos/#/{place}", servers.port(0));
     let page = Browser::open_in(language, &url);
     if page.is_none() {
-        eprintln!("not tested: there is no Chromium");
+        test_support::skip::skip("there is no Chromium");
     }
     page
 }

@@ -48,7 +48,7 @@ impl Files {
 #[test]
 fn clients_use_https_and_certificates_change_while_the_server_runs() {
     if Command::new("curl").arg("--version").output().is_err() {
-        eprintln!("not tested: there is no curl");
+        test_support::skip::skip("there is no curl");
         return;
     }
     let files = Files(tempfile::tempdir().expect("a directory"));

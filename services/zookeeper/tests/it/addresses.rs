@@ -150,7 +150,7 @@ fn a_single_server_with_a_wildcard_grows_into_an_ensemble() {
 #[test]
 fn servers_on_ipv6_listen_on_other_addresses_only_if_asked_to() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
-        eprintln!("skipped: this machine has no IPv6");
+        test_support::skip::skip("this machine has no IPv6");
         return;
     }
     let mut site = Site::new("[::1]");

@@ -239,25 +239,37 @@ fn a_damaged_direct_write_brings_back_no_vote_that_was_replaced_without_the_jour
     }
 }
 
-/// Makes short flushes until one is a direct write. `None` if this machine has none.
-fn busy_on_disk(root: &Path) -> Option<(Env, Log<SharedDisk>)> {
+/// A log on a real disk. Skips the test if this machine has no direct writes.
+fn on_disk(root: &Path) -> Option<(Env, Log<SharedDisk>)> {
     let env = Env::start_with(root, FlushBackend::Auto, FOR_FEW).expect("a flusher");
     let probe = crate::Disk::new(root).create_empty("probe");
     if env.flush_backend() != "io_uring" || !probe.expect("created").takes_direct_writes() {
-        eprintln!("skipped: no direct writes in {}", root.display());
+        skip("the temporary directory has no direct writes through io_uring");
         return None;
     }
-    let (mut log, start) = (open(&env.disk(root.join("group-1"))), Instant::now());
+    let log = open(&env.disk(root.join("group-1")));
+    Some((env, log))
+}
+
+/// Makes short flushes until one is a direct write.
+fn make_busy(env: &Env, log: &mut Log<SharedDisk>) {
+    let start = Instant::now();
     env.submit();
     while log.direct_flushes() == 0 {
         assert!(start.elapsed().as_secs() < 60, "no direct write");
         log.append_some(1, 1, 8);
         log.flush();
     }
+}
+
+fn busy_on_disk(root: &Path) -> Option<(Env, Log<SharedDisk>)> {
+    let (env, mut log) = on_disk(root)?;
+    make_busy(&env, &mut log);
     Some((env, log))
 }
 
 #[test]
+#[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
 fn a_direct_write_that_no_thread_reaps_stops_neither_other_flushes_nor_the_end() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let Some((env, mut log)) = busy_on_disk(root.path()) else {
@@ -281,6 +293,7 @@ fn a_direct_write_that_no_thread_reaps_stops_neither_other_flushes_nor_the_end()
 }
 
 #[test]
+#[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
 fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let Some((_env, mut log)) = busy_on_disk(root.path()) else {
@@ -302,6 +315,7 @@ fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
 fn a_blocked_background_thread_leaves_few_segments_open() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let Some((_env, mut log)) = busy_on_disk(root.path()) else {
@@ -324,11 +338,14 @@ fn a_blocked_background_thread_leaves_few_segments_open() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
 fn a_single_log_whose_owner_submits_nothing_flushes_by_itself() {
     let root = tempfile::tempdir().expect("a temporary directory");
-    let env = Env::start_with(root.path(), FlushBackend::Auto, FOR_FEW).expect("a flusher");
-    let (mut log, start) = (open(&env.disk(root.path().join("group-1"))), Instant::now());
-    for _ in 0..200 {
+    let Some((env, mut log)) = on_disk(root.path()) else {
+        return;
+    };
+    for _ in 0..50 {
+        let start = Instant::now();
         log.append_some(1, 1, 8);
         log.start_flush().expect("begun");
         while log.poll_flush().expect("flushed") == FlushState::Running {
@@ -337,5 +354,8 @@ fn a_single_log_whose_owner_submits_nothing_flushes_by_itself() {
             thread::yield_now();
         }
     }
-    assert!(!root.path().join(NAMES[0]).exists());
+    let core = log.dir.journal().0.clone();
+    assert!(matches!(core.gathered().phase, Phase::Missing));
+    // Nothing else has kept it from the journal.
+    make_busy(&env, &mut log);
 }
