@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use net::Net;
+use storage::medium::file_system::FileSystem;
 use storage::{Disk, Env, FlushBackend, HostDirectory};
 
 use crate::config::Config;
@@ -143,15 +144,30 @@ pub(crate) fn start_driven_host(
 }
 
 fn report_host(host: &HostThreads, config: &HostConfig, threads: &str) {
+    let (flush, file_system) = (host.env().flush_backend(), FileSystem::of(&config.data_dir));
+    let direct_writes = match (file_system.has_durable_direct_writes, flush) {
+        (false, _) => "no: not known to be durable on this file system",
+        (true, "io_uring") => "yes: known to be durable on this file system",
+        (true, _) => "only for snapshots: the log needs io_uring for them",
+    };
     tracing::info!(
         node = config.id.0,
         cluster = format_args!("{:#x}", host.cluster_id()),
         threads,
         cores = layout::cores(),
         idle = ?config.idle,
-        flush = host.env().flush_backend(),
+        flush,
+        file_system = file_system.name,
+        direct_writes,
         "host started"
     );
+    if file_system.ignores_flushes && config.flush != Flush::Never {
+        tracing::warn!(
+            node = config.id.0,
+            file_system = file_system.name,
+            "file system ignores flushes: a power failure may lose acknowledged entries"
+        );
+    }
 }
 
 /// Opens what a process has once. The directory before the port: "in use by another process" is the more helpful error for the

@@ -18,6 +18,8 @@ use rustix::io::Errno;
 #[cfg(target_os = "linux")]
 use crate::medium::ALIGNMENT;
 use crate::medium::descriptor::{Reserve, ReservedFile};
+#[cfg(target_os = "linux")]
+use crate::medium::file_system::has_durable_direct_writes;
 use crate::medium::{File, FileId, Map};
 
 /// How often an interrupted call is repeated at most. More interruptions in a row are not chance but a fault.
@@ -59,6 +61,9 @@ pub(crate) struct OpenFile {
     /// The handle for direct I/O, opened on first use: see [`DiskFile::direct`].
     #[cfg(target_os = "linux")]
     direct: OnceLock<Option<ReservedFile>>,
+    /// See [`DiskFile::may_write_directly`].
+    #[cfg(target_os = "linux")]
+    may_write_directly: OnceLock<bool>,
 }
 
 impl Deref for OpenFile {
@@ -91,6 +96,8 @@ impl DiskFile {
             file: ReservedFile::new(file, reserve),
             #[cfg(target_os = "linux")]
             direct: OnceLock::new(),
+            #[cfg(target_os = "linux")]
+            may_write_directly: OnceLock::new(),
         };
         DiskFile {
             file: Arc::new(file),
@@ -101,6 +108,12 @@ impl DiskFile {
 
 #[cfg(target_os = "linux")]
 impl DiskFile {
+    /// Whether direct writes are known to be durable on its file system. Asks the system once.
+    fn may_write_directly(&self) -> bool {
+        let ask = || has_durable_direct_writes(&self.file);
+        *self.file.may_write_directly.get_or_init(ask)
+    }
+
     /// A second handle to the same file, for direct I/O. `None` if the file system does not support it.
     pub(crate) fn direct(&self) -> Option<&fs::File> {
         let open = || {
@@ -200,6 +213,9 @@ impl File for DiskFile {
 
     #[cfg(target_os = "linux")]
     fn write_past_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if !self.may_write_directly() {
+            return self.write_at(offset, bytes);
+        }
         let place = (bytes.as_ptr().addr(), bytes.len());
         let done = self.past_cache(offset, place, |file, from, to| {
             rustix::io::pwrite(file, &bytes[from..to], offset + from as u64)
@@ -226,6 +242,9 @@ impl File for DiskFile {
 
     #[cfg(target_os = "linux")]
     fn takes_direct_writes(&self) -> bool {
+        if !self.may_write_directly() {
+            return false;
+        }
         // A file system that cannot work without waiting refuses this flag, also for a read at the end of the file.
         let flags = rustix::io::ReadWriteFlags::NOWAIT;
         let (Some(file), Ok(len)) = (self.direct(), self.length()) else {
@@ -297,8 +316,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = Disk::new(dir.path()).create_empty("f").expect("created");
         let Some(direct) = file.direct() else {
-            eprintln!("skipped: no direct I/O in {}", dir.path().display());
-            return;
+            return crate::tests::skip("the temporary directory has no direct I/O");
         };
         let flags = fcntl_getfl(direct).expect("its flags");
         assert!(flags.contains(OFlags::DIRECT), "{flags:?}");

@@ -13,6 +13,8 @@ pub mod direct;
 pub mod disk;
 pub(crate) mod disk_env;
 pub(crate) mod disk_file;
+#[doc(hidden)]
+pub mod file_system;
 pub(crate) mod flush;
 mod flush_thread;
 pub(crate) mod lock;
@@ -212,7 +214,7 @@ pub trait File: Clone + Send + Sync + 'static {
     /// Fills `out` from `offset` on. Fails if the file ends before.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
-    /// Writes all `bytes` at `offset`, bypassing the page cache where possible and as far as memory and offset are
+    /// Writes all `bytes` at `offset`, bypassing the page cache where that is known to be safe and as far as memory and offset are
     /// aligned to [`ALIGNMENT`]. That does not make them durable: see [`File::sync`].
     fn write_past_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
@@ -227,7 +229,7 @@ pub trait File: Clone + Send + Sync + 'static {
         Ok(len)
     }
 
-    /// Whether the file system lets a [`DirectWriter`] write this file without a thread that waits. Asks the system.
+    /// Whether the writes of a [`DirectWriter`] to this file are known to be durable, and need no thread that waits. Asks the system.
     fn takes_direct_writes(&self) -> bool {
         false
     }

@@ -1,0 +1,163 @@
+//! The journal (`src/journal/`) on real file systems: power cuts, and the way that the short flushes of a single log take.
+#![cfg(target_os = "linux")]
+
+mod power_cut;
+#[path = "../../../tests/support/src/skip.rs"]
+mod skip;
+mod volume;
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use storage::journal::{JournalOptions, replay};
+use storage::record::{Header, encode_into};
+use storage::{
+    Disk, Env, FlushBackend, FlushState, HostDirectory, HostIdentity, Log, Options, Recovered,
+    SharedDisk,
+};
+
+use crate::skip::skip;
+use crate::volume::{EXT4, Kind, Volume, WRITE_BACK};
+
+/// Its files take turns several times.
+const JOURNAL: JournalOptions = JournalOptions {
+    file_bytes: 512 << 10,
+    from_logs: 4,
+};
+
+thread_local! {
+    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+}
+
+struct Counting;
+
+// SAFETY: every call is passed on unchanged to the system's allocator.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller keeps the contract of `alloc`.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: the caller keeps the contract of `dealloc`.
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+/// Skips the test if this machine forbids io_uring.
+fn has_io_uring() -> bool {
+    let started = Env::start(std::env::temp_dir(), FlushBackend::Uring);
+    let skip = |error| skip(format_args!("there is no io_uring: {error}"));
+    started.map_err(skip).is_ok()
+}
+
+fn open(env: &Env, dir: &Path, group: u32) -> (Log<SharedDisk>, Recovered) {
+    let mut options = Options::default();
+    options.segment_bytes = 128 << 10;
+    options.max_record_bytes = 16 << 10;
+    let disk = env.disk(dir.join(format!("group-{group}")));
+    Log::open(disk, options, 0xC1, group, 1).expect("it opens")
+}
+
+fn append(log: &mut Log<SharedDisk>, round: u64) {
+    let (mut records, first) = (Vec::new(), log.last() + 1);
+    for index in first..first + 1 + round % 5 {
+        let header = Header {
+            index,
+            term: 1,
+            time_us: index,
+            origin: 1,
+            token: 0,
+            kind: 1,
+        };
+        encode_into(&mut records, &header, &[index as u8; 700]);
+    }
+    log.append(&records, first, first + round % 5)
+        .expect("written");
+}
+
+/// Flushes all logs in one round.
+fn flush(env: &Env, logs: &mut [Log<SharedDisk>]) {
+    for log in logs.iter_mut() {
+        assert!(log.start_flush().expect("begun"));
+    }
+    env.submit();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    for log in logs {
+        while log.poll_flush().expect("flushed") != FlushState::Done {
+            assert!(Instant::now() < deadline, "a flush does not end");
+            env.reap();
+            std::thread::yield_now();
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
+fn a_short_flush_allocates_nothing_flushes_the_cache_of_the_disk_and_survives_a_power_cut() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let new = || Volume::new(&dir.path().join("image"), EXT4, WRITE_BACK);
+    let Some(mounted) = has_io_uring().then(new).flatten() else {
+        return;
+    };
+    let env = Env::start_with(mounted.path(), FlushBackend::Uring, JOURNAL).expect("a flusher");
+    let mut logs = [open(&env, mounted.path(), 1).0];
+    let (mut direct, mut allocating) = (0, 0);
+    // Both files of the journal are used again.
+    while direct < 300 {
+        assert!(logs[0].flushes() < 20_000, "only {direct} direct writes");
+        append(&mut logs[0], 0);
+        let (cache_flushes, allocations) = (mounted.cache_flushes(), ALLOCATIONS.get());
+        flush(&env, &mut logs);
+        if logs[0].direct_flushes() > direct {
+            direct += 1;
+            allocating += u64::from(ALLOCATIONS.get() > allocations);
+            assert!(mounted.cache_flushes() > cache_flushes, "write {direct}");
+        }
+    }
+    // Buffers grow at first, and each new segment has a name.
+    assert!(allocating < 20, "{allocating} flushes have allocated");
+    let copy = dir.path().join("copy");
+    let last = logs[0].last();
+    mounted.cut_power(&copy);
+    let after = Volume::after_power_cut(&copy, EXT4);
+    replay(&Disk::new(after.path())).expect("replayed");
+    let env = Env::start(after.path(), FlushBackend::Auto).expect("a flusher");
+    assert_eq!(open(&env, after.path(), 1).0.last(), last);
+}
+
+#[test]
+fn a_single_log_gets_no_journal_where_that_is_no_gain_or_space_is_short() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let in_memory = tempfile::tempdir_in("/dev/shm");
+    let in_memory = in_memory.map_err(skip).ok();
+    let bytes = 16 << 20;
+    let small = Volume::new(
+        &dir.path().join("image"),
+        Kind { bytes, ..EXT4 },
+        WRITE_BACK,
+    );
+    let places = [
+        (Some(dir.path()), FlushBackend::Thread),
+        (in_memory.as_ref().map(|dir| dir.path()), FlushBackend::Auto),
+        (small.as_ref().map(Volume::path), FlushBackend::Auto),
+    ];
+    for (place, backend) in places {
+        let Some(place) = place else { continue };
+        let env = Env::start_with(place, backend, JOURNAL).expect("a flusher");
+        let mut logs = [open(&env, place, 1).0];
+        for _ in 0..200 {
+            append(&mut logs[0], 0);
+            flush(&env, &mut logs);
+        }
+        assert_eq!(logs[0].direct_flushes(), 0, "in {place:?}");
+        env.close().expect("closed");
+        assert!(!place.join("journal-run").exists(), "in {place:?}");
+    }
+}
