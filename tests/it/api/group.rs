@@ -230,26 +230,3 @@ fn ack_metadata_reaches_the_leader() {
     }
     until_heard(&|_| vec![b'x'; 64]);
 }
-
-/// The append thread of this plan is not woken by the end of a flush, so it has to know that a direct write runs.
-#[test]
-fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
-    use storage::medium::{Dir, File};
-
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let probe = storage::Disk::new(dir.path()).create_empty("probe");
-    let takes_direct = probe.expect("created").takes_direct_writes();
-    let data = dir.path().join("data");
-    let (node, _) = alone(&data, |config| config.host.threads = PLANS[2].clone());
-    if !takes_direct || node.status().flush_backend != "io_uring" {
-        return;
-    }
-    let start = std::time::Instant::now();
-    while node.status().direct_flushes < 100 {
-        assert!(start.elapsed().as_secs() < 120, "{:?}", node.status());
-        answer(node.propose(b"short").expect("it is taken")).expect("done");
-    }
-    assert!(data.join("journal-0").exists());
-    node.shutdown().expect("it ends");
-    assert!(!data.join("journal-0").exists());
-}

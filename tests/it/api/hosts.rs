@@ -7,12 +7,12 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use ringraft::{
-    Batch, Config, Consistency, GroupConfig, Host, HostConfig, Index, Member, Node, NodeId,
+    Batch, Config, Consistency, Flush, GroupConfig, Host, HostConfig, Index, Member, Node, NodeId,
     ProposeError, Role, ShutdownError, StateMachine,
 };
 use tempfile::TempDir;
 
-use super::{DEADLINE, Journal, Machine, answer, number, small, three_members, until};
+use super::{DEADLINE, Journal, Machine, PLANS, answer, number, small, three_members, until};
 
 /// Three hosts, and the address of each.
 pub(super) struct Hosts {
@@ -91,6 +91,42 @@ pub(super) fn commit(node: &Node, command: &[u8]) -> u64 {
             Err(error) => panic!("{error}"),
         }
     }
+}
+
+/// The append thread of this plan is not woken by the end of a flush, so it has to know that a direct write runs.
+#[test]
+fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
+    use storage::medium::file_system::FileSystem;
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let has_io_uring = storage::Env::start(dir.path(), storage::FlushBackend::Uring).is_ok();
+    if !has_io_uring || !FileSystem::of(dir.path()).has_durable_direct_writes {
+        let reason = "the temporary directory has no direct writes through io_uring";
+        return test_support::skip::skip(reason);
+    }
+    let (mut listeners, members) = three_members();
+    let mut config = host_config(&members[0], dir.path().into());
+    (config.threads, config.flush) = (PLANS[2].clone(), Flush::IoUring);
+    let host = Host::start_on(listeners.remove(0), config).expect("the host starts");
+    let open = |id| host.open(group_config(id, &members[..1]), machine());
+    let groups: Vec<Node> = (0..16).map(|id| open(id).expect("it opens")).collect();
+    groups.iter().for_each(|node| _ = commit(node, b"first"));
+    // A single group gets a journal only at a certain rate of flushes. Groups that flush together get one at any speed.
+    until("the host has a journal", || {
+        let propose = |node: &Node| node.propose(b"short").expect("it is taken");
+        for pending in groups.iter().map(propose).collect::<Vec<_>>() {
+            answer(pending).expect("done");
+        }
+        dir.path().join("journal-run").exists()
+    });
+    let mut commands = 0..5000;
+    while groups[0].status().direct_flushes < 100 {
+        assert!(commands.next().is_some(), "{:?}", groups[0].status());
+        commit(&groups[0], b"short");
+    }
+    assert!(dir.path().join("journal-0").exists());
+    host.shutdown().expect("it ends");
+    assert!(!dir.path().join("journal-0").exists());
 }
 
 #[test]
