@@ -139,7 +139,8 @@ fn accept_shorter_log(inspection: &Inspection) -> Result<RepairPlan, CliError> {
         Some(upto) => format!("; {} are LOST", out::records(last + 1, *upto)),
         None => String::new(),
     };
-    if inspection.vote().is_none() {
+    let lacks_journal = |decision: &Decision| decision.found == Found::JournalMissing;
+    if inspection.vote().is_none() || decisions.iter().any(lacks_journal) {
         lost_text += "; term and vote are LOST: the node may vote twice in a term";
     }
     let changed =

@@ -91,6 +91,8 @@ pub enum Found {
     CopyDamaged,
     /// The file `heal` is damaged: how much has to be refetched is unknown.
     HealDamaged,
+    /// The log has flushed through a journal, which is lost.
+    JournalMissing,
 }
 
 /// What a start does about a finding.
@@ -135,8 +137,8 @@ pub fn decide(found: &Found, heal: bool) -> Action {
         Found::Damaged { .. } => Action::Refuse,
         Found::SegmentDamaged { .. } | Found::Unrecoverable if heal => Action::Remove,
         Found::SegmentDamaged { .. } | Found::Unrecoverable => Action::Refuse,
-        Found::MetaDamaged if heal => Action::Heal,
-        Found::MetaDamaged => Action::Refuse,
+        Found::MetaDamaged | Found::JournalMissing if heal => Action::Heal,
+        Found::MetaDamaged | Found::JournalMissing => Action::Refuse,
         Found::SealDamaged { .. } | Found::CopyDamaged => Action::Rewrite,
         // The file still says that something is missing: the node campaigns again once it has everything.
         Found::HealDamaged => Action::Heal,
@@ -240,6 +242,7 @@ impl fmt::Display for Found {
             Found::MetaSlotTorn => write!(f, "one of its two copies is torn"),
             Found::Snapshot(found) => write!(f, "{found}"),
             Found::MetaDamaged => write!(f, "term and vote are lost"),
+            Found::JournalMissing => write!(f, "missing, with any number of records and votes"),
             Found::CopyDamaged => write!(f, "one of its two copies is damaged"),
             Found::HealDamaged => {
                 write!(f, "damaged, how much has to be refetched is unknown")

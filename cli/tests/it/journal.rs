@@ -3,10 +3,14 @@
 use super::*;
 
 fn after_power_failure() -> tempfile::TempDir {
+    copy_of_golden("v1")
+}
+
+fn copy_of_golden(version: &str) -> tempfile::TempDir {
     let data = tempfile::tempdir().expect("a temporary directory");
-    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../storage/tests/golden/v1/.");
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../storage/tests/golden");
     let copied = Command::new("cp")
-        .args(["-R", golden])
+        .args(["-R", &format!("{golden}/{version}/.")])
         .arg(data.path())
         .status();
     assert!(copied.expect("it runs").success());
@@ -114,4 +118,36 @@ fn a_copy_with_a_link_to_a_running_group_leaves_it_alone() {
     assert!(files_in(&group) == before, "the running group has changed");
     drop(running);
     open().expect("the lock is free again");
+}
+
+#[test]
+fn a_missing_journal_is_reported_by_the_group_that_needs_it() {
+    let data = copy_of_golden("v3");
+    let group = data.path().join("group-7");
+    let elsewhere = tempfile::tempdir().expect("a temporary directory");
+    let copy = elsewhere.path().join("group-7");
+    let copied = Command::new("cp").arg("-R").args([&group, &copy]).status();
+    assert!(copied.expect("it runs").success());
+    assert!(run(&group, &["log", "verify"]).status.success());
+    for name in ["journal-0", "journal-1", "journal-run"] {
+        fs::remove_file(data.path().join(name)).expect("removed");
+    }
+    for dir in [data.path(), &group, &copy] {
+        let done = run(dir, &["log", "verify"]);
+        let output = text(&done);
+        assert_eq!(done.status.code(), Some(1), "{output}");
+        assert_eq!(output.matches("journal of its host is missing").count(), 1);
+        assert!(output.contains("only after recovering"), "{output}");
+    }
+    let other = run(&data.path().join("group-5"), &["log", "verify"]);
+    assert!(other.status.success(), "{}", text(&other));
+
+    let file = elsewhere.path().join("backup").display().to_string();
+    let output = text(&run(&copy, &["backup", "--data", &file]));
+    assert!(output.contains("entries after 1 are damaged"), "{output}");
+    let repair = ["repair", "--unsafe-accept-shorter-log", "--yes"];
+    let output = text(&run(&copy, &repair));
+    assert!(output.contains("an unknown number of records"), "{output}");
+    let output = text(&run(&copy, &["log", "verify"]));
+    assert!(output.contains("SOUND: records 1..=1"), "{output}");
 }

@@ -21,7 +21,7 @@ use crate::damage::{Damage, DataLoss, LostRecords};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::files::meta::{META_NAME, Vote};
-use crate::files::small_file;
+use crate::files::{needs_journal, small_file};
 use crate::medium::is_medium_error;
 use crate::medium::{Dir, File};
 use crate::record::u64_at;
@@ -119,6 +119,17 @@ impl<D: Dir> HealFile<D> {
                     .into(),
         };
         self.record_vote_loss(self.vote_term, damage)
+    }
+
+    /// Records that the journal is lost, with any number of records and votes. Durable when it returns.
+    pub(crate) fn record_journal_loss(&mut self, detail: &str) -> Result<(), StorageError> {
+        let damage = Damage {
+            file: META_NAME.into(),
+            offset: needs_journal::AT,
+            index: None,
+            detail: detail.into(),
+        };
+        self.add(u64::MAX, 0, true, damage)
     }
 
     fn add(

@@ -6,7 +6,7 @@
 //! | `identity` | `identity`, `origin` | cluster, group, node and incarnation of a group's directory; the founding members |
 //! | `founders` | `founders` | who has founded the group that the node has joined |
 //! | `list` | `start_list` | the list of members with which the node was last started |
-//! | `meta` | `meta` | term, vote, an unfinished truncation or reset |
+//! | `meta` | `meta`, `needs_journal` | term, vote, an unfinished truncation or reset; whether the log needs the journal |
 //! | `peers` | `known_peers` | the incarnation of each peer's directory |
 //! | `heal` | `heal` | durable data that was lost and is not refetched yet |
 //! | `excluded` | `exclusion` | why the node takes no part |
@@ -26,6 +26,7 @@ pub(crate) mod identity;
 pub(crate) mod known_peers;
 pub(crate) mod machine_format;
 pub(crate) mod meta;
+pub(crate) mod needs_journal;
 pub(crate) mod old_identity;
 pub(crate) mod origin;
 pub(crate) mod patch;

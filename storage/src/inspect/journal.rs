@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Doing, StorageError};
 use crate::files::host::HOST_NAME;
+use crate::files::needs_journal;
 use crate::inspect::readonly::ReadOnly;
 use crate::journal::{Overlay, Pending};
 use crate::medium::lock::DiskLock;
@@ -81,9 +82,10 @@ impl JournalView {
     pub fn replayed(&self, group: &Path) -> (Replayed, Option<StorageError>) {
         let dir = ReadOnly::new(group);
         // Another host may run it, through a link.
-        let overlay = match self.has_entries() && !is_locked(group) {
+        let is_flagged = || !matches!(needs_journal::read(&dir, ""), Ok(None));
+        let overlay = match (self.has_entries() || is_flagged()) && !is_locked(group) {
             true => self.pending.overlay(dir.clone()),
-            false => Ok(Overlay::unchanged(dir.clone())),
+            false => Ok(Overlay::unchanged(dir.clone()).without_flag()),
         };
         match overlay {
             Ok(overlay) => (overlay, self.refusal.clone()),

@@ -30,7 +30,8 @@ use crate::error::{Doing, StorageError};
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::host::{HOST_NAME, HostIdentity, group_name, groups_in, missing};
 use crate::files::identity::{Identity, IdentityFile, has_changed_cluster};
-use crate::files::meta::Vote;
+use crate::files::meta::{META_NAME, Vote};
+use crate::files::needs_journal;
 use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::options::Options;
@@ -456,7 +457,26 @@ fn outcome<D: Dir>(
     heal: bool,
     healing: bool,
 ) -> Result<Outcome, StorageError> {
-    match decide(dir, identity, meta, folder, heal, healing) {
+    let decided = needs_journal::is_missing(dir, heal).and_then(|lacks_journal| {
+        let healing = healing || lacks_journal;
+        let mut outcome = decide(dir, identity, meta, folder, heal, healing)?;
+        if let Outcome::Opens {
+            lost, decisions, ..
+        } = &mut outcome
+        {
+            if lacks_journal {
+                decisions.push(Decision::healing("journal", Found::JournalMissing));
+            }
+            let lacks_meta = dir
+                .open(META_NAME)
+                .is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound);
+            if lacks_journal || lacks_meta {
+                *lost = Some(u64::MAX);
+            }
+        }
+        Ok(outcome)
+    });
+    match decided {
         // A running node removed a file while it was being read.
         Err(error @ StorageError::Io { .. }) => Err(error),
         Err(error) => Ok(Outcome::Refused(error)),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crate::journal::flags::Flag;
 use crate::journal::pace::Pace;
 use crate::journal::{Journal, LONGEST_PIECE, locked, replay_set_aside};
 use crate::medium::ticket::Ticket;
@@ -138,6 +139,10 @@ impl<D: Dir> Dir for Journaled<D> {
         self.dir.list(folder)
     }
 
+    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
+        self.dir.list_folders(folder)
+    }
+
     fn sync_dir(&self, folder: &str) -> io::Result<()> {
         self.dir.sync_dir(folder)
     }
@@ -159,14 +164,14 @@ impl<D: Dir> Dir for Journaled<D> {
             return Ok(());
         };
         // After a failed flush, only the journal may have the header of a segment. Recovery would remove that segment as a spare.
-        journal.0.release_all(&self.dir.path(""))?;
+        journal.0.leave(&self.dir.path(""))?;
         replay_set_aside(&journal.0.root, &self.dir).map_err(io::Error::other)
     }
 
     fn leave_journal(&self) -> io::Result<()> {
         match &self.journal {
             Some(journal) if !journal.0.is_closing.load(Ordering::Relaxed) => {
-                journal.0.release_all(&self.dir.path(""))
+                journal.0.leave(&self.dir.path(""))
             }
             _ => Ok(()),
         }
@@ -181,6 +186,7 @@ impl<D: Dir> Dir for Journaled<D> {
             sync: options.sync,
             incarnation: options.incarnation,
             pace: Pace::default(),
+            meta: None,
             running: None,
         })
     }
@@ -359,6 +365,8 @@ pub struct JournaledFlusher<D: Dir> {
     sync: bool,
     incarnation: u64,
     pace: Pace,
+    /// The file with the log's flag "needs the journal".
+    meta: Option<D::File>,
     running: Option<Way>,
 }
 
@@ -414,12 +422,25 @@ impl<D: Dir> Flusher for JournaledFlusher<D> {
         });
         match &self.journal {
             Some(journal) => {
+                let flagged = self.meta.as_ref().filter(|_| self.pace.flag.is_due);
+                if let Some(meta) = flagged {
+                    journal.0.set_flag(&mut self.pace.flag, meta)?;
+                }
                 let mut files = locked(&journal.0.files);
                 files.extend(inner);
+                if let Some(meta) = flagged
+                    && files.iter().all(|file| file.path() != meta.path())
+                {
+                    files.push(meta.clone());
+                }
                 self.own.start(&mut files)
             }
             None => self.own.start(&mut inner.collect()),
         }
+    }
+
+    fn set_meta(&mut self, meta: &JournaledFile<D>) {
+        (self.meta, self.pace.flag) = (Some(meta.inner.clone()), Flag::new(false));
     }
 
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>> {

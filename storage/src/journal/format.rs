@@ -20,6 +20,7 @@
 use std::path::Path;
 
 use crate::error::StorageError;
+use crate::files::needs_journal::Run;
 use crate::files::small_file;
 use crate::record::{u16_at, u32_at, u64_at};
 
@@ -41,15 +42,6 @@ pub(super) const ROUND_LEN: usize = 40;
 
 const ENTRY_LEN: usize = 24;
 const KIND_AT: usize = 6;
-
-/// Names a journal: see `run.rs`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Run {
-    /// A random number that all journals of a directory share.
-    pub(super) directory: u64,
-    /// Counts them, from 1.
-    pub(super) number: u64,
-}
 
 /// Whether a start has to write the journal back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

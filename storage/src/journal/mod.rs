@@ -23,13 +23,14 @@
 //! - A round that makes entries void counts when another durable one follows it, because damage to the last round goes unnoticed.
 //! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a durable round says so.
 //! - A journal of another run or directory is not replayed (`run.rs`), and no replay overwrites what is newer (`newer.rs`).
-//! - An entry is replayed only into the directory that it came from, and that directory does not open without it.
+//! - An entry is replayed only into the directory that it came from, and that directory knows that it needs it (`flags.rs`).
 //! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
 //!
 //! Few logs with long flushes do without: they flush their own files, in parallel.
 
 mod dir;
 mod direct;
+mod flags;
 mod format;
 mod gathered;
 mod health;
@@ -54,6 +55,7 @@ use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
 use direct::Guard;
+use flags::Flags;
 use format::STEP;
 use gathered::{Gathered, Live, Phase, Round, Writing, Written};
 pub use overlay::{NoFlusher, Overlay, OverlayFile};
@@ -135,6 +137,7 @@ struct Core<D: Dir> {
     thread: Mutex<Option<JoinHandle<()>>>,
     /// Empty, and keeps its memory: the files of a flush without the journal, on their way to it.
     files: Mutex<Vec<D::File>>,
+    flags: Flags,
 }
 
 fn len(range: &Range<u64>) -> u64 {
@@ -170,6 +173,7 @@ impl<D: Dir> Journal<D> {
             writing_back: Mutex::default(),
             thread: Mutex::default(),
             files: Mutex::default(),
+            flags: Flags::default(),
         });
         core.gathered().takes_direct = core.direct.is_some();
         if D::BACKGROUND {
@@ -261,6 +265,7 @@ impl<D: Dir> Core<D> {
             pace.reset();
         }
         let is_wanted = (is_many || is_short) && may_stay && gathered.is_in_use();
+        let is_wanted = is_wanted && pace.flag.admits();
         let has_entries = |file: &JournaledFile<D>| gathered.has(self.name_of(file.path()));
         if !is_wanted && (gathered.is_settled() || !files.iter().any(has_entries)) {
             let is_missing = matches!(gathered.phase, Phase::Missing);
@@ -423,6 +428,7 @@ impl<D: Dir> Core<D> {
         }
         *writer = Writer::create(&self.root, self.options.file_bytes).ok();
         if let Some(writer) = writer.as_mut() {
+            self.flags.run.get_or_init(|| writer.run);
             let takes_direct = self.direct.is_some() && writer.allow_direct();
             self.gathered().takes_direct = takes_direct;
         }
@@ -665,6 +671,7 @@ impl<D: Dir> Core<D> {
         }
         let next = self.gathered().next;
         self.write_back(next)?;
+        self.clear_flags()?;
         writer::remove(&self.root)?;
         let mut gathered = self.gathered();
         gathered.void(next);

@@ -7,6 +7,8 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::files::meta::META_NAME;
+use crate::files::needs_journal;
 use crate::medium::shared_bytes::SharedBytes;
 use crate::medium::{Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map};
 
@@ -31,11 +33,17 @@ pub(super) type Patches = BTreeMap<String, Arc<Vec<Patch>>>;
 pub struct Overlay<D> {
     dir: D,
     patches: Patches,
+    entry_count: usize,
 }
 
 impl<D> Overlay<D> {
     pub(super) fn new(dir: D, patches: Patches) -> Self {
-        Self { dir, patches }
+        let entry_count = patches.values().map(|patches| patches.len()).sum();
+        Self {
+            dir,
+            patches,
+            entry_count,
+        }
     }
 
     /// The directory of a log for which the journal has nothing.
@@ -43,9 +51,17 @@ impl<D> Overlay<D> {
         Self::new(dir, Patches::new())
     }
 
+    /// The same directory after its flag "needs the journal" was cleared.
+    pub(crate) fn without_flag(mut self) -> Self {
+        let (at, bytes) = (needs_journal::AT, vec![0; needs_journal::LEN]);
+        let of_meta = self.patches.entry(META_NAME.into()).or_default();
+        Arc::make_mut(of_meta).push(Patch { at, bytes });
+        self
+    }
+
     /// The number of entries that the journal has for this log.
     pub fn entry_count(&self) -> usize {
-        self.patches.values().map(|patches| patches.len()).sum()
+        self.entry_count
     }
 }
 

@@ -15,6 +15,7 @@
 use std::time::{Duration, Instant};
 
 use crate::journal::JournalOptions;
+use crate::journal::flags::Flag;
 
 /// The most bytes in a short flush.
 const SHORT_BYTES: u64 = 16 << 10;
@@ -36,6 +37,7 @@ pub(super) struct Pace {
     is_short: bool,
     /// The journal keeps a full segment of the log open until the entries below this number are void.
     pub(super) sealed_below: u64,
+    pub(super) flag: Flag,
 }
 
 impl Pace {

@@ -1,4 +1,4 @@
-//! What a start does with a journal: brings the files to the state of the last flush, and removes it.
+//! What a start does with a journal: brings the files to the state of the last flush, clears the logs' flags, and removes it.
 //!
 //! A log whose directory is missing, exchanged or cannot be written must not keep the others from starting. Its entries are set aside
 //! in a file named after its incarnation: a header and one round. The log does not open before they are replayed.
@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use crate::error::{Doing, StorageError};
 use crate::files::identity::IdentityFile;
+use crate::files::needs_journal::{self, Run};
 use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::journal::format::{self, Entry, HEADER_LEN, Kind, NAMES, ROUND_LEN, Round, STEP, State};
 use crate::journal::overlay::{Overlay, Patch, Patches};
-use crate::journal::run::{self, Standing};
+use crate::journal::run::{self, LastRun, Standing};
 use crate::journal::{newer, writer};
 use crate::medium::{Dir, File, LOCK_NAME, LockError};
 use crate::record::is_zero;
@@ -22,16 +23,22 @@ use crate::record::is_zero;
 /// Begins the name of a file with entries that were set aside.
 const SET_ASIDE: &str = "journal-of-";
 
+/// How many folders below the journal a log is searched for its flag.
+const MAX_DEPTH: usize = 4;
+
 /// Writes what a journal in `root` has to the files below, and removes it. Call it while the directory is locked, before anything
 /// else uses the files. If it ends early, it can be repeated.
 ///
 /// # Errors
-/// [`StorageError::Corrupt`] if the journal is damaged, missing, or not the one that belongs to the files: the right one may have been
-/// the only place of acknowledged records. [`StorageError::Locked`] if a log is in use, by way of a link. And `Version`, `Io`.
+/// [`StorageError::Corrupt`] if the journal is damaged, or not the one that belongs to the files: the right one may have been the only
+/// place of acknowledged records. A log that needs a missing journal says so when it opens.
+/// [`StorageError::Locked`] if a log is in use, by way of a link. And `Version`, `Io`.
 pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
-    let mut logs = needed(root)?;
-    if open_existing(root, NAMES[0])?.is_none() && open_existing(root, NAMES[1])?.is_none() {
-        return Ok(());
+    let (mut logs, covered) = needed(root)?;
+    let has_files =
+        open_existing(root, NAMES[0])?.is_some() || open_existing(root, NAMES[1])?.is_some();
+    if covered.may_contain_any() {
+        add_flagged(root, ("", 0), &covered, &mut logs)?;
     }
     // Nothing is written before all logs are checked. They are locked one at a time, because there may be thousands.
     for log in logs.iter_mut().filter(|log| log.is_in(root)) {
@@ -41,13 +48,17 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     for log in &logs {
         // An error that persists is reported when the log opens.
         let is_restored = log.is_in(root)
-            && (log.lock(root)?)
-                .is_ok_and(|_lock| restore(root, &log.folder, &log.patches).is_ok());
+            && (log.lock(root)?).is_ok_and(|_lock| {
+                restore(root, &log.folder, &log.patches, |run| covered.contains(run)).is_ok()
+            });
         if !is_restored {
             set_aside(root, log.incarnation, &log.patches)?;
         }
     }
-    writer::remove(root).doing("remove", &root.path(NAMES[0]))
+    match has_files {
+        true => writer::remove(root).doing("remove", &root.path(NAMES[0])),
+        false => Ok(()),
+    }
 }
 
 /// Writes the entries to the directory `log` that [`replay`] has set aside for it in `root`, if there are any. Call it while `log` is
@@ -63,9 +74,10 @@ pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
     let Some(file) = open_existing(root, &name)? else {
         return Ok(());
     };
-    let mut patches = decode_set_aside(&read(&file)?, &path)?;
-    newer::spare(log, ("", incarnation), &mut patches, &path)?;
-    restore(log, "", &patches)?;
+    if let Some(mut patches) = decode_set_aside(&read(&file)?, &path)? {
+        newer::spare(log, ("", incarnation), &mut patches, &path)?;
+        restore(log, "", &patches, |_| true)?;
+    }
     // A name that returns after a power failure must not bring back old bytes.
     writer::write_header(&file, State::Empty).doing("write", &path)?;
     root.remove(&name).doing("remove", &path)
@@ -76,6 +88,9 @@ pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
 pub(crate) struct Pending {
     /// The patches for each incarnation, and the file that has them.
     logs: BTreeMap<u64, (Patches, std::path::PathBuf)>,
+    /// The incarnations whose entries were set aside.
+    set_aside: Vec<u64>,
+    covered: Covered,
 }
 
 impl Pending {
@@ -88,7 +103,9 @@ impl Pending {
     /// Reads the journal and the entries that were set aside. Fails where a start would.
     pub(crate) fn read<D: Dir>(root: &D) -> Result<Self, StorageError> {
         let mut pending = Self::read_set_aside(root)?;
-        for mut log in needed(root)? {
+        let logs;
+        (logs, pending.covered) = needed(root)?;
+        for mut log in logs {
             if log.is_in(root) {
                 log.spare_newer(root)?;
             }
@@ -98,19 +115,27 @@ impl Pending {
         Ok(pending)
     }
 
-    /// Reads only the entries that were set aside.
+    /// Reads only the entries that were set aside. For a running host, whose journal has what the flags of its logs ask for.
     pub(crate) fn read_set_aside<D: Dir>(root: &D) -> Result<Self, StorageError> {
         let mut logs = BTreeMap::new();
         for name in root.list("").doing("list", &root.path(""))? {
             if let Some(digits) = name.strip_prefix(SET_ASIDE)
                 && let Ok(incarnation) = u64::from_str_radix(digits, 16)
                 && let Some(file) = open_existing(root, &name)?
+                && let Some(patches) = decode_set_aside(&read(&file)?, file.path())?
             {
-                let patches = decode_set_aside(&read(&file)?, file.path())?;
                 logs.insert(incarnation, (patches, root.path(&name)));
             }
         }
-        Ok(Self { logs })
+        let last = LastRun::read(root).ok().flatten();
+        let current = last
+            .map(|last| last.run)
+            .filter(|_| matches!(open_existing(root, NAMES[0]), Ok(Some(_))));
+        Ok(Self {
+            set_aside: logs.keys().copied().collect(),
+            logs,
+            covered: Covered { current, last },
+        })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -120,6 +145,22 @@ impl Pending {
     /// The directory of a log with its entries. Fails where its replay would.
     pub(crate) fn overlay<D: Dir>(&self, log: D) -> Result<Overlay<D>, StorageError> {
         let incarnation = incarnation_in(&log, "").ok();
+        let is_set_aside = incarnation.is_some_and(|found| self.set_aside.contains(&found));
+        let flag = needs_journal::read(&log, "")?;
+        let overlay = self.patched(log, incarnation)?;
+        Ok(
+            match is_set_aside || flag.is_none_or(|run| self.covered.contains(run)) {
+                true => overlay.without_flag(),
+                false => overlay,
+            },
+        )
+    }
+
+    fn patched<D: Dir>(
+        &self,
+        log: D,
+        incarnation: Option<u64>,
+    ) -> Result<Overlay<D>, StorageError> {
         let Some((incarnation, (patches, path))) =
             incarnation.and_then(|found| self.logs.get_key_value(&found))
         else {
@@ -134,6 +175,57 @@ impl Pending {
         }
         Ok(Overlay::new(log, patches))
     }
+}
+
+/// The runs whose entries the logs have after a replay.
+#[derive(Debug, Default)]
+struct Covered {
+    /// The run of the journal that is replayed.
+    current: Option<Run>,
+    last: Option<LastRun>,
+}
+
+impl Covered {
+    fn contains(&self, run: Run) -> bool {
+        self.current == Some(run) || run::was_replayed_without_flags(self.last, run)
+    }
+
+    fn may_contain_any(&self) -> bool {
+        self.current.is_some() || self.last.is_some_and(|last| !last.has_flags)
+    }
+}
+
+/// Adds the logs in and below `folder` whose flags are covered, and which have no entries: all were written back.
+fn add_flagged<D: Dir>(
+    root: &D,
+    (folder, depth): (&str, usize),
+    covered: &Covered,
+    logs: &mut Vec<OfLog>,
+) -> Result<(), StorageError> {
+    // What cannot be read keeps its flag.
+    let incarnation = incarnation_in(root, folder).ok();
+    if let Some(incarnation) = incarnation
+        && matches!(needs_journal::read(root, folder), Ok(Some(run)) if covered.contains(run))
+        && logs.iter().all(|log| log.incarnation != incarnation)
+        && open_existing(root, &set_aside_name(incarnation))?.is_none()
+    {
+        logs.push(OfLog {
+            folder: folder.into(),
+            incarnation,
+            patches: Patches::new(),
+        });
+    }
+    if depth == 0 || incarnation.is_none() && depth < MAX_DEPTH {
+        for name in root.list_folders(folder).unwrap_or_default() {
+            add_flagged(
+                root,
+                (&format!("{folder}{name}/"), depth + 1),
+                covered,
+                logs,
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// What the journal has for one log.
@@ -172,14 +264,19 @@ impl OfLog {
 }
 
 /// Reads the journal, and checks that it is the one of this directory.
-fn needed<D: Dir>(root: &D) -> Result<Vec<OfLog>, StorageError> {
+fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
     let found = match state(root)? {
         State::InUse { salt, run } => Some((salt, run)),
         State::Empty => None,
     };
     let standing = run::standing(root, found)?;
+    let current = found.and_then(|(_, run)| run);
+    let covered = Covered {
+        current: current.filter(|_| standing != Standing::WrittenBack),
+        last: LastRun::read(root)?,
+    };
     let Some((salt, _)) = found.filter(|_| standing != Standing::WrittenBack) else {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), covered));
     };
     let contents = Contents::read(root, salt)?;
     let logs = needed_entries(&contents.rounds(root)?);
@@ -193,13 +290,13 @@ fn needed<D: Dir>(root: &D) -> Result<Vec<OfLog>, StorageError> {
         incarnation,
         patches: patches_of(entries),
     };
-    Ok(logs.into_iter().map(of_log).collect())
+    Ok((logs.into_iter().map(of_log).collect(), covered))
 }
 
 /// Whether the journal has entries of this file of any log that are not void, whatever the file holds.
 #[cfg(test)]
 pub(super) fn has_entries<D: Dir>(root: &D, file: &str) -> bool {
-    needed(root).is_ok_and(|logs| logs.iter().any(|log| log.patches.contains_key(file)))
+    needed(root).is_ok_and(|(logs, _)| logs.iter().any(|log| log.patches.contains_key(file)))
 }
 
 fn patches_of<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Patches {
@@ -376,8 +473,13 @@ fn incarnation_in<D: Dir>(dir: &D, folder: &str) -> Result<u64, StorageError> {
     Ok(IdentityFile::read_in(dir, folder)?.0.identity.incarnation)
 }
 
-/// Writes the patches of the log in `folder` to their files, and flushes these.
-fn restore<D: Dir>(dir: &D, folder: &str, patches: &Patches) -> Result<(), StorageError> {
+/// Writes the patches of the log in `folder` to their files, and flushes these. Then clears its flag, if that names their run.
+fn restore<D: Dir>(
+    dir: &D,
+    folder: &str,
+    patches: &Patches,
+    is_covered: impl FnOnce(Run) -> bool,
+) -> Result<(), StorageError> {
     for (name, patches) in patches {
         let Some(file) = open_existing(dir, &format!("{folder}{name}"))? else {
             continue; // The log has removed it.
@@ -389,7 +491,7 @@ fn restore<D: Dir>(dir: &D, folder: &str, patches: &Patches) -> Result<(), Stora
         }
         file.sync().doing("flush", file.path())?;
     }
-    Ok(())
+    needs_journal::clear_if(dir, folder, is_covered)
 }
 
 /// Refuses a file that ends before its patches.
@@ -420,14 +522,14 @@ fn set_aside<D: Dir>(root: &D, incarnation: u64, patches: &Patches) -> Result<()
     small_file::replace_file(root, &name, bytes.len() as u64, &bytes, &[0], true)
 }
 
-/// The patches in a file of [`set_aside`]. None are left once they were replayed.
-fn decode_set_aside(bytes: &[u8], path: &Path) -> Result<Patches, StorageError> {
+/// The patches in a file of [`set_aside`]. `None` once they were replayed.
+fn decode_set_aside(bytes: &[u8], path: &Path) -> Result<Option<Patches>, StorageError> {
     let State::InUse { salt, .. } = format::state(bytes, path)? else {
-        return Ok(Patches::new());
+        return Ok(None);
     };
     let damaged = || StorageError::corrupt(path, 0, "its length or checksum is wrong");
     let round = Round::decode(&bytes[HEADER_LEN..], salt).ok_or_else(damaged)?;
-    Ok(patches_of(round.entries().map(|(_, entry)| entry)))
+    Ok(Some(patches_of(round.entries().map(|(_, entry)| entry))))
 }
 
 fn set_aside_name(incarnation: u64) -> String {

@@ -1,11 +1,12 @@
 //! The file `journal-run`: which journal is the one of this directory.
 //!
 //! A *run* is the life of one journal, from the creation of its files to their removal. A copy of a directory may mix the files of
-//! several moments. This file stays when the journal goes, so each copy brings it up to date.
+//! several moments. This file stays when the journal goes, so each copy brings it up to date. Whether a journal is missing is
+//! for each log to say (`files/needs_journal.rs`).
 //!
 //! ```text
-//!  0        8        12    14      15  16          24       32     40
-//!  ├ magic ─┼ crc32c ┼ ver ┼ state ┼ 0 ┼ directory ┼ number ┼ salt ┤     at 0, and again at 4096
+//!  0        8        12    14      15      16          24       32     40
+//!  ├ magic ─┼ crc32c ┼ ver ┼ state ┼ flags ┼ directory ┼ number ┼ salt ┤     at 0, and again at 4096
 //! ```
 //!
 //! Invariants:
@@ -16,8 +17,9 @@
 use std::io;
 
 use crate::error::{Doing, StorageError};
+use crate::files::needs_journal::Run;
 use crate::files::small_file::{self, COPY_LEN};
-use crate::journal::format::{NAMES, Run};
+use crate::journal::format::NAMES;
 use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u64_at;
 
@@ -34,6 +36,8 @@ pub(super) struct LastRun {
     pub(super) salt: u64,
     /// The groups have all its entries.
     pub(super) has_ended: bool,
+    /// The groups that need it have the flag that says so. f7023cfe neither sets nor clears these flags.
+    pub(super) has_flags: bool,
 }
 
 /// What a journal in use is to its directory.
@@ -51,6 +55,7 @@ impl LastRun {
     fn encode(&self) -> [u8; COPY_LEN] {
         let mut out = [0; COPY_LEN];
         out[14] = 1 + u8::from(self.has_ended);
+        out[15] = u8::from(self.has_flags);
         out[16..24].copy_from_slice(&self.run.directory.to_le_bytes());
         out[24..32].copy_from_slice(&self.run.number.to_le_bytes());
         out[32..40].copy_from_slice(&self.salt.to_le_bytes());
@@ -66,6 +71,7 @@ impl LastRun {
             },
             salt: u64_at(bytes, 32),
             has_ended: bytes[14] == 2,
+            has_flags: bytes[15] & 1 != 0,
         }
     }
 
@@ -139,11 +145,18 @@ pub(super) fn end<D: Dir>(root: &D, found: Option<Run>) -> Result<(), StorageErr
     last.write(root)
 }
 
+/// Whether f7023cfe has written this run back, after a return to that release. It has left the flags of the groups set.
+pub(super) fn was_replayed_without_flags(last: Option<LastRun>, run: Run) -> bool {
+    last.is_some_and(|last| {
+        !last.has_flags && run.directory == last.run.directory && run.number <= last.run.number
+    })
+}
+
 /// Compares a journal with the last run of its directory. `found` are salt and run of the journal, if one is in use. A journal of
 /// version 1 names no run.
 ///
 /// # Errors
-/// The journal of a live run is missing, or another one is in its place.
+/// Another journal is in the place of a live run's, or that of a run without flags is missing.
 pub(super) fn standing<D: Dir>(
     root: &D,
     found: Option<(u64, Option<Run>)>,
@@ -161,6 +174,7 @@ pub(super) fn standing<D: Dir>(
         _ if last.has_ended => return Ok(Standing::Current),
         Some(found) if found == (last.salt, Some(last.run)) => return Ok(Standing::Current),
         Some(_) => "another journal is in the place of the one that was in use",
+        None if last.has_flags => return Ok(Standing::Current),
         None => "the journal that was in use is missing",
     };
     let detail = format!(

@@ -1,6 +1,7 @@
 //! Several logs with one journal, on a disk whose power can fail at any moment. `src/tests/model.rs` plays random sessions with it.
 
 mod copies;
+mod missing;
 mod short;
 
 use super::format::{NAMES, ROUND_LEN};
@@ -215,7 +216,7 @@ fn a_closed_journal_leaves_no_files() {
 fn a_damaged_journal_is_refused_unless_it_can_be_its_torn_end() {
     let memory = Memory::new(1);
     let mut groups = open_all(&memory).expect("new directories");
-    for _ in 0..4 {
+    for _ in 0..5 {
         for group in &mut groups {
             group.commit(1, 100).expect("durable");
         }
@@ -347,15 +348,19 @@ fn a_command_does_not_pass_for_a_round() {
     for shift in 0..forged.len() {
         let memory = Memory::new(1);
         let mut log = open(&fresh(&memory));
-        log.append_some(1, 1, 8);
-        log.flush();
+        // The first flush creates the journal, and the second sets the log's flag.
+        for _ in 0..2 {
+            log.append_some(1, 1, 8);
+            log.flush();
+        }
         let mut record = Vec::new();
-        encode_into(&mut record, &header(2, 1), &forged.repeat(150)[shift..]);
-        log.append(&record, 2, 2).expect("written");
+        encode_into(&mut record, &header(3, 1), &forged.repeat(150)[shift..]);
+        log.append(&record, 3, 3).expect("written");
         log.flush();
         let left = memory.power_cut(Loss::All);
+        assert!(verify(&left).expect("sound"), "the journal has the command");
         replay(&left).expect("nothing is damaged");
-        assert_eq!(open(&left).last(), 2);
+        assert_eq!(open(&left).last(), 3);
     }
 }
 

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::error::StorageError;
+use crate::files::needs_journal::Run;
 use crate::journal::format::{self, LONG_HEADER_LEN, NAMES, ROUND_LEN, STEP, State};
 use crate::journal::gathered::Round;
 use crate::journal::run::{self, LastRun};
@@ -25,6 +26,7 @@ pub(super) struct Writer<D: Dir> {
     /// Length of each file.
     len: u64,
     salt: u64,
+    pub(super) run: Run,
     /// The file in use.
     at: usize,
     /// Where its next round begins.
@@ -56,6 +58,7 @@ impl<D: Dir> Writer<D> {
             run,
             salt,
             has_ended: false,
+            has_flags: true,
         };
         let files = create(NAMES[0]).and_then(|first| {
             let second = create(NAMES[1])?;
@@ -70,6 +73,7 @@ impl<D: Dir> Writer<D> {
             files,
             len,
             salt,
+            run,
             at: 0,
             position: STEP,
             next: 0,

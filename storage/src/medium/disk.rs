@@ -110,6 +110,28 @@ impl Disk {
         Ok(DiskFile::of(file, path, Some(reserve.clone())))
     }
 
+    fn list_where(
+        &self,
+        folder: &str,
+        is_wanted: fn(&fs::DirEntry) -> io::Result<bool>,
+    ) -> io::Result<Vec<String>> {
+        let path = self.path(folder);
+        let entries = match self.0.env.reserve().open(|| fs::read_dir(&path)) {
+            Ok(entries) => entries,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(e) => return Err(e),
+        };
+        let mut names = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            if is_wanted(&entry)? {
+                names.extend(entry.file_name().into_string());
+            }
+        }
+        self.0.env.reserve().fill();
+        Ok(names)
+    }
+
     /// Opens a directory to flush it.
     fn open_dir(&self, path: &Path) -> io::Result<ReservedFile> {
         let reserve = self.0.env.reserve();
@@ -195,21 +217,11 @@ impl Dir for Disk {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let path = self.path(folder);
-        let entries = match self.0.env.reserve().open(|| fs::read_dir(&path)) {
-            Ok(entries) => entries,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(e) => return Err(e),
-        };
-        let mut names = Vec::new();
-        for entry in entries {
-            let entry = entry?;
-            if entry.file_type()?.is_file() {
-                names.extend(entry.file_name().into_string());
-            }
-        }
-        self.0.env.reserve().fill();
-        Ok(names)
+        self.list_where(folder, |entry| Ok(entry.file_type()?.is_file()))
+    }
+
+    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
+        self.list_where(folder, |entry| Ok(entry.path().is_dir()))
     }
 
     fn sync_dir(&self, folder: &str) -> io::Result<()> {

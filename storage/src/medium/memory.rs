@@ -565,6 +565,23 @@ impl Dir for Memory {
             .collect())
     }
 
+    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
+        let (world, above) = (self.world(), self.full(folder));
+        let below = |name| {
+            Path::new(name)
+                .parent()?
+                .strip_prefix(&above)
+                .ok()?
+                .iter()
+                .next()
+        };
+        let names: BTreeSet<_> = world.live.keys().filter_map(below).collect();
+        Ok(names
+            .iter()
+            .map(|name| name.to_string_lossy().into())
+            .collect())
+    }
+
     fn sync_dir(&self, folder: &str) -> io::Result<()> {
         let (mut world, folder) = (self.world(), self.full(folder));
         world.step()?;

@@ -115,6 +115,12 @@ pub trait Dir: Clone + Send + Sync + 'static {
     /// The names of the files in `folder`, in any order. Empty if the folder does not exist.
     fn list(&self, folder: &str) -> io::Result<Vec<String>>;
 
+    /// The names of the folders in `folder`, and of links to folders, in any order.
+    #[doc(hidden)]
+    fn list_folders(&self, _folder: &str) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// Makes the names in `folder` durable: `""` is the directory itself, and `".."` the one that names it.
     fn sync_dir(&self, folder: &str) -> io::Result<()>;
 
@@ -265,6 +271,10 @@ pub trait Flusher: Send {
     /// Starts to make everything durable that was written to `files` so far. Drains the vector and keeps its capacity.
     /// Must not be called while a flush is running.
     fn start(&mut self, files: &mut Vec<Self::File>) -> io::Result<()>;
+
+    /// Gives it the log's file `meta`, in which it records whether the log needs a journal.
+    #[doc(hidden)]
+    fn set_meta(&mut self, _meta: &Self::File) {}
 
     /// The result of the flush, returned once. `None` while it is running, unless `wait` is set.
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>>;

@@ -15,13 +15,14 @@ use crate::files::host;
 use crate::files::identity::{IDENTITY_NAME, Identity, IdentityFile};
 use crate::files::known_peers::{KnownPeers, PEERS_NAME};
 use crate::files::meta::{META_LEN, META_NAME, Meta, MetaState};
+use crate::files::needs_journal;
 use crate::files::origin::Origin;
 use crate::files::small_file::Copies;
 use crate::log::Log;
 use crate::log::loaded::{Loaded, Parts};
 use crate::log::preallocate::{Preallocator, SegmentFactory};
 use crate::log::segment::{RECORDS_AT, State};
-use crate::medium::{Dir, File};
+use crate::medium::{Dir, File, Flusher};
 use crate::options::Options;
 use crate::recovery::lost_vote;
 use crate::recovery::plan::TruncationIntent;
@@ -103,9 +104,10 @@ impl<D: Dir> Log<D> {
             meta,
             ..
         } = opening;
-        let flusher = dir
+        let mut flusher = dir
             .flusher(&options.flush_options(identity.incarnation))
             .doing("start flushing in", &root)?;
+        flusher.set_meta(&meta.file);
         let segment_factory = segment_factory(&dir, &options, &identity, loaded.next_seq);
         let preallocator = Preallocator::new(segment_factory);
         let first_index = loaded.segments[0].view.base;
@@ -201,8 +203,18 @@ impl<D: Dir> Opening<D> {
             let file = dir.open(META_NAME).doing("open", &path)?;
             Meta::open(file, identity.incarnation)
         };
+        let lacks_journal = needs_journal::is_missing(&dir, options.heal)?;
+        if lacks_journal {
+            healing.record_journal_loss(needs_journal::MISSING)?;
+            found.push(Decision::healing("journal", Found::JournalMissing));
+        }
         let (meta, bad_slot) = match open_meta() {
             Err(lost) if options.heal && lost_vote::is_loss(&lost) => {
+                if matches!(lost, StorageError::Io { .. }) {
+                    let detail =
+                        "the file is missing, so it is unknown whether a journal is missing too";
+                    healing.record_journal_loss(detail)?;
+                }
                 let covered = snapshots.covered();
                 let remade = lost_vote::remake_meta(
                     &dir,
@@ -225,6 +237,9 @@ impl<D: Dir> Opening<D> {
         if bad_slot {
             // A slot is part of a page, and a part of an unreadable page cannot be written.
             zero_unreadable_pages(&meta.file, 0..META_LEN)?;
+        }
+        if lacks_journal {
+            needs_journal::clear_if(&dir, "", |_| true)?; // The file `heal` has taken its place.
         }
         let mut opening = Self {
             dir,

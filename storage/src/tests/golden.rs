@@ -16,7 +16,7 @@ use crate::medium::memory::Loss;
 use crate::{Disk, Exclusion, HostDirectory, HostIdentity};
 
 /// All versions, the newest last.
-const VERSIONS: [&str; 2] = ["v1", "v2"];
+const VERSIONS: [&str; 3] = ["v1", "v2", "v3"];
 
 /// The members of group 5, which node 2 founded with two others.
 fn founders() -> Membership {
@@ -113,6 +113,9 @@ fn written() -> Files {
     let (mut log, _) =
         Log::open(dir, options(Some(founders())), CLUSTER, 7, NODE).expect("a new directory");
     log.append_some(1, 1, 100);
+    log.flush();
+    // This flush sets the flag "needs the journal".
+    log.vote_for(1, 3);
     log.flush();
     log.append_some(2, 1, 100);
     log.vote_for(2, 3);

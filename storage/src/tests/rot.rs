@@ -331,7 +331,9 @@ fn a_lost_vote_is_reported_until_it_is_settled() {
                 let left = memory.power_cut(Loss::Random(seed));
                 let (mut log, found) = heal(&left);
                 let loss = found.data_loss.clone().expect("it never forgets");
-                assert_eq!((loss.upto, loss.vote_lost), (0, true), "step {step}");
+                // Only the file tells whether a journal has further records.
+                let upto = if missing { u64::MAX } else { 0 };
+                assert_eq!((loss.upto, loss.vote_lost), (upto, true), "step {step}");
                 // The highest term in the log, with a vote for the node itself.
                 let vote = Vote {
                     term: 1,

@@ -106,7 +106,11 @@ fn a_live_run_needs_its_own_journal() {
     put_journal(&first, &left);
     assert_refused_as(&left, "another journal is in the place");
     NAMES.iter().for_each(|name| drop(left.remove(name)));
-    assert_refused_as(&left, "the journal that was in use is missing");
+    let error = open_all(&left).err().expect("refused").to_string();
+    assert!(
+        error.contains("the journal of its host is missing"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -191,6 +195,8 @@ fn entries_that_were_set_aside_are_not_replayed_into_a_later_log() {
     let left = journaled().0.power_cut(Loss::Nothing);
     move_log(&left, "group-1", "away");
     replay(&left).expect("replayed");
+    // As a release does that does not know the flag.
+    crate::files::needs_journal::clear_if(&left, "away/", |_| true).expect("cleared");
     let mut log = open(&left.folder("away"));
     log.append_some(2, 1, 8);
     log.close().expect("closed");

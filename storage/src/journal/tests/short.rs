@@ -18,7 +18,7 @@ fn open_few(memory: &Memory) -> Vec<Group> {
 fn busy() -> (Memory, Vec<Group>) {
     let memory = Memory::new(1);
     let mut groups = open_few(&memory);
-    for _ in 0..8 {
+    for _ in 0..9 {
         groups[0].commit(1, 100).expect("durable");
     }
     assert_eq!(groups[0].log.direct_flushes(), 1);
@@ -92,7 +92,7 @@ fn a_short_flush_is_one_write_and_counts_when_that_has_ended() {
         (1, before.syncs)
     );
     let found = open_few(&memory.power_cut(Loss::All));
-    assert_eq!(found[0].log.last(), 9);
+    assert_eq!(found[0].log.last(), 10);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
             left.damage(name, flip).expect("damaged");
             match open_all(&left) {
                 Ok(found) => {
-                    assert_eq!(found[0].log.last(), 14, "{name} at {at}");
+                    assert_eq!(found[0].log.last(), 15, "{name} at {at}");
                     repaired += 1;
                 }
                 Err(StorageError::Corrupt { .. }) => noticed += 1,
@@ -284,6 +284,8 @@ fn a_direct_write_that_no_thread_reaps_stops_neither_other_flushes_nor_the_end()
     // As the thread that reuses a segment does, while the log's own one waits for that.
     log.dir.leave_journal().expect("flushed");
     assert_eq!(log.poll_flush().expect("flushed"), FlushState::Done);
+    log.append_some(1, 1, 8);
+    log.flush(); // Sets the flag again.
     submit(&mut log);
     let last = log.last();
     drop(log);

@@ -1,0 +1,99 @@
+//! The flag "needs the journal" in the file `meta`: the directory may lack records or a vote that only its host's journal has.
+//!
+//! ```text
+//!  4608     +8       +12   +14 +16         +24      +32
+//!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ directory ┼ number ┤       zeros: the flag is clear
+//! ```
+//!
+//! It is in `meta`, and no file of its own, so that it is copied with the group and not removed with the journal. It has the sector after
+//! the second slot, which no entry of the journal covers.
+//!
+//! Invariants:
+//! - The flag is durable before the journal takes a flush of the log.
+//! - It is cleared only when the files have everything, durably. So a log that finds it set has lost its journal.
+
+use std::io;
+
+use crate::error::{Doing, StorageError};
+use crate::files::meta::{META_NAME, SLOT_STEP};
+use crate::files::small_file;
+use crate::medium::{Dir, File, is_medium_error};
+use crate::record::u64_at;
+
+pub(crate) const AT: u64 = SLOT_STEP + 512;
+pub(crate) const LEN: usize = 32;
+const MAGIC: u64 = u64::from_le_bytes(*b"rr need\n");
+const VERSION: u16 = 1;
+
+/// What a start says of a log whose flag is set.
+pub(crate) const MISSING: &str =
+    "the journal of its host is missing, with acknowledged records that may be nowhere else";
+
+/// Names a journal: see `journal/run.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Run {
+    /// A random number that all journals of a directory share.
+    pub(crate) directory: u64,
+    /// Counts them, from 1.
+    pub(crate) number: u64,
+}
+
+/// Sets the flag in the file `meta`. The caller makes it durable.
+pub(crate) fn set(meta: &impl File, run: Run) -> io::Result<()> {
+    let mut bytes = [0; LEN];
+    bytes[16..24].copy_from_slice(&run.directory.to_le_bytes());
+    bytes[24..].copy_from_slice(&run.number.to_le_bytes());
+    small_file::write_header(&mut bytes, MAGIC, VERSION);
+    meta.write_at(AT, &bytes)
+}
+
+/// The journal that the log in `folder` needs. `folder` is empty, or ends with `/`. Recovery reports a missing or damaged `meta`.
+pub(crate) fn read<D: Dir>(dir: &D, folder: &str) -> Result<Option<Run>, StorageError> {
+    let name = format!("{folder}{META_NAME}");
+    let (path, mut bytes) = (dir.path(&name), [0; LEN]);
+    use io::ErrorKind::{NotFound, UnexpectedEof};
+    match dir
+        .open(&name)
+        .and_then(|file| file.read_at(AT, &mut bytes))
+    {
+        Err(e) if matches!(e.kind(), NotFound | UnexpectedEof) || is_medium_error(&e) => {
+            return Ok(None);
+        }
+        read => read.doing_at("read", &path, AT)?,
+    }
+    if !small_file::is_intact(&bytes, MAGIC) {
+        return Ok(None);
+    }
+    small_file::check_version(&bytes, VERSION, &path)?;
+    let (directory, number) = (u64_at(&bytes, 16), u64_at(&bytes, 24));
+    Ok(Some(Run { directory, number }))
+}
+
+/// Clears the flag of the log in `folder`, durably, if it names a journal that is no longer needed.
+pub(crate) fn clear_if<D: Dir>(
+    dir: &D,
+    folder: &str,
+    is_done: impl FnOnce(Run) -> bool,
+) -> Result<(), StorageError> {
+    if !read(dir, folder)?.is_some_and(is_done) {
+        return Ok(());
+    }
+    let name = format!("{folder}{META_NAME}");
+    let path = dir.path(&name);
+    let file = dir.open(&name).doing("open", &path)?;
+    file.write_at(AT, &[0; LEN]).doing_at("write", &path, AT)?;
+    file.sync().doing("flush", &path)
+}
+
+/// Whether the log in `dir` lacks its journal, after any replay. Without peers to `heal` from, that is an error.
+pub(crate) fn is_missing<D: Dir>(dir: &D, heal: bool) -> Result<bool, StorageError> {
+    let is_missing = read(dir, "")?.is_some();
+    if is_missing && !heal {
+        let detail = format!(
+            "{MISSING}; put the files `journal-*` back beside this folder, or restore a backup, or give these records up with \
+             `ringraft repair --unsafe-accept-shorter-log`"
+        );
+        return Err(StorageError::corrupt(&dir.path(""), 0, detail));
+    }
+    Ok(is_missing)
+}

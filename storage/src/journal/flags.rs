@@ -1,0 +1,109 @@
+//! Sets and clears the flag "needs the journal" (`files/needs_journal.rs`) of the logs of a running journal.
+//!
+//! ```text
+//!              a flush of its own files, with the flag
+//!   clear ───────────────────────────────────────────────▶ set: the journal takes its flushes
+//!         ◀───────────────────────────────────────────────
+//!              the log or the journal closes, or a replay
+//! ```
+//!
+//! The flag stays while the log is idle, so a busy log pays for it once.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use crate::error::StorageError;
+use crate::files::meta::META_NAME;
+use crate::files::needs_journal::{self, Run};
+use crate::journal::{Core, locked};
+use crate::medium::{Dir, File};
+
+/// The logs whose flags name this journal.
+#[derive(Default)]
+pub(super) struct Flags {
+    /// Known once the journal is in use.
+    pub(super) run: OnceLock<Run>,
+    /// By folder, relative to the journal: empty, or with a `/` at its end. Each shares [`Flag::is_set`].
+    logs: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
+}
+
+/// The flag as the flusher of a log knows it.
+#[derive(Debug)]
+pub(super) struct Flag {
+    is_set: Arc<AtomicBool>,
+    /// The next flush has to set it.
+    pub(super) is_due: bool,
+}
+
+impl Flag {
+    pub(super) fn new(is_set: bool) -> Self {
+        let is_set = Arc::new(AtomicBool::new(is_set));
+        let is_due = false;
+        Self { is_set, is_due }
+    }
+
+    /// Whether the journal may take a flush that it wants. Called with the lock of what is gathered.
+    #[inline]
+    pub(super) fn admits(&mut self) -> bool {
+        self.is_due = !self.is_set.load(Ordering::Relaxed);
+        !self.is_due
+    }
+}
+
+impl Default for Flag {
+    /// Files that are no log have no flag to set.
+    fn default() -> Self {
+        Self::new(true)
+    }
+}
+
+impl<D: Dir> Core<D> {
+    /// Writes the flag, for a flush that includes `meta`. The log starts no further one unless that succeeds.
+    pub(super) fn set_flag(&self, flag: &mut Flag, meta: &D::File) -> io::Result<()> {
+        let run = *self.flags.run.get().expect("the journal is in use");
+        locked(&self.flags.logs).insert(self.folder_of(meta.path()), flag.is_set.clone());
+        flag.is_set.store(true, Ordering::Relaxed);
+        flag.is_due = false;
+        needs_journal::set(meta, run)
+    }
+
+    /// Makes the log in `dir` complete without the journal, and clears its flag.
+    pub(super) fn leave(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
+        self.release_all(dir)?;
+        let folder = self.folder_of(&dir.join(META_NAME));
+        let Some(is_set) = locked(&self.flags.logs).get(&folder).cloned() else {
+            return Ok(());
+        };
+        let gathered = self.gathered();
+        if !gathered.files_in(dir).is_empty() {
+            return Ok(()); // The log has flushed again meanwhile.
+        }
+        is_set.store(false, Ordering::Relaxed);
+        drop(gathered);
+        self.clear_flag(&folder)
+    }
+
+    /// Clears the flags of all logs. Everything is written back.
+    pub(super) fn clear_flags(&self) -> io::Result<()> {
+        let folders: Vec<_> = locked(&self.flags.logs).keys().cloned().collect();
+        folders
+            .iter()
+            .try_for_each(|folder| self.clear_flag(folder))
+    }
+
+    fn clear_flag(&self, folder: &str) -> io::Result<()> {
+        // Another directory may be in its place by now.
+        let is_own = |run| self.flags.run.get() == Some(&run);
+        needs_journal::clear_if(&self.root, folder, is_own).map_err(StorageError::into_io)?;
+        locked(&self.flags.logs).remove(folder);
+        Ok(())
+    }
+
+    fn folder_of(&self, meta: &Path) -> String {
+        let name = self.name_of(meta);
+        String::from_utf8_lossy(&name[..name.len() - META_NAME.len()]).into_owned()
+    }
+}
