@@ -130,6 +130,43 @@ fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
 }
 
 #[test]
+fn a_group_that_was_copied_without_its_journal_heals_from_its_peers() {
+    let hosts = Hosts::start();
+    let groups: Vec<Vec<Node>> = (0..8).map(|id| hosts.open_all(id)).collect();
+    groups
+        .iter()
+        .for_each(|group| _ = commit(&group[0], b"first"));
+    let [folder, copy] = ["host-3/group-0", "copy"].map(|name| hosts.dir.path().join(name));
+    until("the copy needs the journal", || {
+        let propose = |group: &Vec<Node>| group[0].propose(b"x").ok();
+        let pending: Vec<_> = groups.iter().filter_map(propose).collect();
+        pending.into_iter().for_each(|one| drop(answer(one)));
+        let _ = std::fs::remove_dir_all(&copy);
+        let mut cp = std::process::Command::new("cp");
+        let is_copied = cp.arg("-R").args([&folder, &copy]).output();
+        let is_missing = |line: &String| line.contains("the journal of its host is missing");
+        is_copied.expect("it runs").status.success()
+            && storage::inspect::inspect(&copy).is_ok_and(|it| it.damage().iter().any(is_missing))
+    });
+    let count = commit(&groups[0][0], b"last");
+    drop(groups);
+    for host in &hosts.hosts {
+        host.shutdown().expect("it ends");
+    }
+    let after_clean_stop = storage::inspect::inspect(&folder).expect("read");
+    assert_eq!(after_clean_stop.damage(), [""; 0]);
+    std::fs::remove_dir_all(&folder).expect("removed");
+    std::fs::rename(&copy, &folder).expect("moved");
+
+    let hosts = hosts.start_again();
+    let copied = hosts.open(2, 0);
+    assert!(copied.status().healing);
+    let _others = [0, 1].map(|at| hosts.open(at, 0));
+    until("it has healed", || !copied.status().healing);
+    assert_eq!(commit(&copied, b"again"), count + 1);
+}
+
+#[test]
 fn a_state_machine_that_panics_ends_its_group_and_no_other() {
     let hosts = Hosts::start();
     let groups: Vec<Vec<Node>> = (0..4).map(|id| hosts.open_all(id)).collect();
