@@ -114,8 +114,8 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// A hash of the state after the last applied entry. The nodes compare theirs at the same index: about once a second under load
-    /// (every 1,024 entries at most), and whenever the group has become idle. A node whose digest differs from that of a majority of
+    /// A hash of the state after the last applied entry. The nodes compare theirs at the same index: once or twice a second while
+    /// commands arrive, and whenever the group has become idle. A node whose digest differs from that of a majority of
     /// the voters stops with [`Fault::Diverged`](crate::Fault::Diverged). Without such a majority the nodes warn.
     ///
     /// The digest has to depend on the state only, whether that came from the log or from a snapshot, and on no seed or address. Nothing

@@ -1,6 +1,8 @@
 //! When the apply stage takes a digest of the state. All nodes have to choose the same entries without asking each other:
 //!
-//! - Under load: an index that is a multiple of 1,024, if its log time is in another second than that of the multiple before.
+//! - Under a light load: the last entry in each second of log time. A node that is far behind the commit index leaves these out, which
+//!   costs only a comparison.
+//! - Under a heavy load: an index that is a multiple of 1,024, if its log time is in another second than that of the multiple before.
 //! - When nothing was applied for a while, the last entry. All nodes of an idle group end there, also one that has just started. This
 //!   comes before the group rests, and no timer is left afterwards.
 
@@ -15,6 +17,9 @@ use crate::types::Index;
 use crate::util::clock::micros;
 
 const INTERVAL: u64 = 1024;
+/// The most entries that are searched for the end of a second.
+const MAX_SEARCHED: u64 = 256;
+const SECOND_US: u64 = 1_000_000;
 const NEVER: u64 = u64::MAX;
 
 pub(crate) struct DigestTrigger {
@@ -56,10 +61,31 @@ impl DigestTrigger {
 }
 
 impl Apply {
+    /// Takes a digest if the next entry begins a new second of log time. Returns the last entry of that entry's second, or `target`.
+    #[inline]
+    pub(super) fn digest_between_seconds(&mut self, target: Index) -> Result<Index, Fault> {
+        let trigger = &self.digests;
+        if trigger.idle_us == NEVER || target - self.applied > MAX_SEARCHED {
+            return Ok(target);
+        }
+        let Some(slice) = self.reader.slice(self.applied + 1, target, u64::MAX) else {
+            return Ok(target);
+        };
+        let mut records = slice.records().map(|record| record.header);
+        let second = records.next().map_or(0, |next| next.time_us / SECOND_US);
+        let was_idle = trigger.seen == self.applied && trigger.due_us == NEVER;
+        if second != self.time_us / SECOND_US && !was_idle {
+            self.take_digest()?;
+        }
+        let end_us = (second + 1).saturating_mul(SECOND_US);
+        let later = records.find(|header| header.time_us >= end_us);
+        Ok(later.map_or(slice.last(), |header| header.index - 1))
+    }
+
     /// A batch has ended at a checkpoint.
     #[cold]
     pub(super) fn checkpoint(&mut self) -> Result<(), Fault> {
-        let second = self.time_us / 1_000_000;
+        let second = self.time_us / SECOND_US;
         match std::mem::replace(&mut self.digests.second, second) == second {
             true => Ok(()),
             false => self.take_digest(),

@@ -257,7 +257,7 @@ impl Apply {
         while self.applied < target {
             let first = self.applied + 1;
             let checkpoint = self.digests.next_checkpoint(self.applied);
-            let last = target.min(checkpoint);
+            let last = self.digest_between_seconds(target)?.min(checkpoint);
             let Some(slice) = self.reader.slice(first, last, self.budget.bytes()) else {
                 assert!(
                     self.next_restore().is_some(),

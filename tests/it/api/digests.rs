@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicU64;
 
 use ringraft::session::{Request, SessionLimits, Sessions};
+use ringraft::sim::TestCluster;
 use ringraft::{CapturedState, Fault, StateDigest};
 
 use super::*;
@@ -176,6 +177,33 @@ fn a_busy_node_takes_a_digest_at_a_checkpoint_unless_its_machine_has_none() {
         match has_none {
             true => assert_eq!(digested.len(), 1, "it is asked once"),
             false => assert!(digested.contains(&1024), "{digested:?}"),
+        }
+    }
+}
+
+#[test]
+fn states_are_compared_every_second_under_a_light_load() {
+    for (burst, pause_ms) in [(1, 200), (8, 70)] {
+        let mut cluster = TestCluster::configured(1, 3, Count::default, |group| {
+            (group.election_timeout, group.rest_after) = (Duration::from_secs(4), None);
+        });
+        let leader = cluster.leader();
+        let mut last = 0;
+        for _ in 0..5 {
+            let (before, end) = (last, cluster.elapsed() + Duration::from_millis(1300));
+            while cluster.elapsed() < end {
+                let node = cluster.node(leader);
+                let sent: Vec<_> = (0..burst).map(|_| node.propose(b"")).collect();
+                for pending in sent {
+                    let reply = cluster.block_on(pending.expect("there is room"));
+                    last = reply.expect("it is applied").index;
+                }
+                cluster.run_for(Duration::from_millis(pause_ms));
+            }
+            for id in 1..=3 {
+                let status = cluster.node(NodeId(id)).status();
+                assert!(status.verified >= before, "before {before}: {status}");
+            }
         }
     }
 }
