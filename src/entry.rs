@@ -10,5 +10,7 @@ pub(crate) use storage::record::KIND_MEMBERSHIP;
 pub(crate) const KIND_QUERY: u8 = 4;
 /// A command that an operator has ordered all nodes to skip.
 pub(crate) use storage::record::KIND_SKIPPED;
+/// The entry of a timer that an operator has ordered all nodes to skip. The timer ends without firing.
+pub(crate) use storage::record::KIND_SKIPPED_TIMER;
 /// A timer is due (`state_machine/timers.rs`). Empty; the token is the timer's key.
-pub(crate) const KIND_TIMER: u8 = 6;
+pub(crate) use storage::record::KIND_TIMER;

@@ -187,7 +187,7 @@ struct RepairKind {
     /// Only on ONE node. If the others still have a majority, the group exists TWICE.
     #[arg(long, verbatim_doc_comment)]
     unsafe_reset_members: bool,
-    /// Let the state machine never get the command at this index, because `apply` fails at it.
+    /// Let the state machine never get the command or timer at this index, because `apply` fails at it.
     /// The effect of the command is LOST, also where it was applied.
     /// Only if ALL nodes fail at it, and then on ALL nodes: those that skip different
     /// commands refuse each other.

@@ -287,10 +287,17 @@ fn skip_command(
             let shown = bytes[..bytes.len().min(SHOWN_BYTES)].escape_ascii();
             let more = if bytes.len() > SHOWN_BYTES { "…" } else { "" };
             let len = bytes.len();
-            (
-                order,
-                format!("command {index} of term {term}, {len} bytes, is skipped: {shown}{more}"),
-            )
+            let change = match order.timer() {
+                Some(key) => format!(
+                    "entry {index} of term {term} is skipped: the timer with the key {key} ends without firing"
+                ),
+                None => {
+                    format!(
+                        "command {index} of term {term}, {len} bytes, is skipped: {shown}{more}"
+                    )
+                }
+            };
+            (order, change)
         }
     };
     let lost = format!(

@@ -32,6 +32,14 @@ pub const KIND_MEMBERSHIP: u8 = 3;
 /// The kind of a command that no state machine gets, because an operator has ordered that ([`SkipCommand`](crate::SkipCommand)).
 pub const KIND_SKIPPED: u8 = 5;
 
+/// The kind of the entry of a timer that is due. Its token is the key of the timer.
+#[doc(hidden)]
+pub const KIND_TIMER: u8 = 6;
+
+/// The kind of a timer's entry that no state machine gets, because an operator has ordered that.
+#[doc(hidden)]
+pub const KIND_SKIPPED_TIMER: u8 = 7;
+
 /// The longest payload that the format allows, in bytes (1 GiB).
 pub const MAX_PAYLOAD: usize = 1 << 30;
 

@@ -26,7 +26,8 @@ use storage::record::{self, Header, Record};
 use storage::{Membership, Reader, SnapshotMeta};
 
 use crate::entry::{
-    KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_TERM_START, KIND_TIMER,
+    KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TERM_START,
+    KIND_TIMER,
 };
 use crate::error::{ChangeError, Fault, StateMachineError, StateMachineFailure};
 use crate::flow::apply::budget::ApplyBudget;
@@ -336,7 +337,10 @@ impl Apply {
                     (self.applied, self.term, self.time_us) = (index, term, time_us);
                     record.bytes.len()
                 }
-                KIND_SKIPPED => {
+                KIND_SKIPPED | KIND_SKIPPED_TIMER => {
+                    if header.kind == KIND_SKIPPED_TIMER {
+                        self.effects.timers.fire(header.token, header.time_us);
+                    }
                     (self.applied, self.term, self.time_us) =
                         (header.index, header.term, header.time_us);
                     record.bytes.len()

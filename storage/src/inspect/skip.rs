@@ -1,4 +1,4 @@
-//! Finds a command that an operator wants all nodes to skip, and checks that this node has not applied it.
+//! Finds a command or a timer's entry that an operator wants all nodes to skip, and checks that this node has not applied it.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -7,7 +7,7 @@ use crate::error::StorageError;
 use crate::inspect::dump::{Dumped, dump};
 use crate::inspect::{Inspection, Outcome};
 use crate::medium::Dir;
-use crate::record::{KIND_COMMAND, KIND_SKIPPED};
+use crate::record::{KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER};
 use crate::recovery::segments::seq_of;
 use crate::recovery::skip_command::{SkipCommand, SkippedRecord, founding_after};
 use crate::snapshot::id::{FOLDER, SnapshotId, WHOLE};
@@ -49,7 +49,7 @@ pub enum NotSkippable {
         /// The last index in the snapshot.
         snapshot: u64,
     },
-    /// The entry is no command.
+    /// The entry is neither a command nor that of a timer.
     NoCommand {
         /// Its kind.
         kind: u8,
@@ -74,8 +74,9 @@ impl fmt::Display for NotSkippable {
             ),
             Self::NoCommand { kind } => write!(
                 f,
-                "the entry is of kind {kind}, and only commands can be skipped. If it is a command on the other nodes, this log has \
-                 an entry there that was never committed: replace this directory"
+                "the entry is of kind {kind}, and only commands and timers can be skipped. Check the index: the log line about the \
+                 fault names it. If the other nodes skip that entry, this log has another one there that was never committed: \
+                 replace this directory"
             ),
             Self::NoLog => f.write_str("there is no intact log"),
             Self::Storage(error) => error.fmt(f),
@@ -145,11 +146,11 @@ pub fn skippable<D: Dir>(
         } = what
         {
             found = match (record.header.kind, seq_of(file.trim_start_matches("log/"))) {
-                (KIND_COMMAND, Some(seq)) => {
+                (KIND_COMMAND | KIND_TIMER, Some(seq)) => {
                     order.record = Some(SkippedRecord::new(seq, offset, &record));
                     Ok(Some((record.header.term, record.payload.to_vec())))
                 }
-                (KIND_SKIPPED, _) => Ok(None),
+                (KIND_SKIPPED | KIND_SKIPPED_TIMER, _) => Ok(None),
                 (kind, _) => Err(NotSkippable::NoCommand { kind }),
             };
         }

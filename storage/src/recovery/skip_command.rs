@@ -1,4 +1,4 @@
-//! Turns a command in the log into one that no state machine gets, by order of an operator (`ringraft repair`).
+//! Turns a command or a timer's entry in the log into one that no state machine gets, by order of an operator (`ringraft repair`).
 //!
 //! First danger: some nodes skip the command and others apply it. So the group gets another number, which follows from its earlier
 //! one and the index. Nodes that skip the same commands have the same number, and refuse all others
@@ -25,7 +25,9 @@ use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::log::segment::segment_name;
 use crate::medium::{Dir, File};
-use crate::record::{self, HEADER_LEN, Header, KIND_SKIPPED, Record, u64_at};
+use crate::record::{
+    self, HEADER_LEN, Header, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record, u64_at,
+};
 
 const SKIP_NAME: &str = "skip";
 const LEN: usize = 48 + HEADER_LEN;
@@ -63,8 +65,12 @@ pub(crate) fn founding_after(founding: u64, index: u64) -> u64 {
 impl SkippedRecord {
     /// The header that makes a state machine skip this record.
     pub(crate) fn new(seq: u64, offset: u64, record: &Record<'_>) -> Self {
+        let kind = match record.header.kind {
+            KIND_TIMER => KIND_SKIPPED_TIMER,
+            _ => KIND_SKIPPED,
+        };
         let skipped = Header {
-            kind: KIND_SKIPPED,
+            kind,
             ..record.header
         };
         let mut bytes = Vec::new();
@@ -79,6 +85,13 @@ impl SkippedRecord {
 }
 
 impl SkipCommand {
+    /// The key of the timer, if the entry is that of a timer.
+    #[doc(hidden)]
+    pub fn timer(&self) -> Option<u64> {
+        let header = record::peek(&self.record.as_ref()?.header).ok()?.header;
+        (header.kind == KIND_SKIPPED_TIMER).then_some(header.token)
+    }
+
     /// Writes the order to the directory. Durable when it returns. The next [`Log::open`](crate::Log::open) carries it out. The caller
     /// holds the lock of the directory, or knows that no process uses it.
     ///

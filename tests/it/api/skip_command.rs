@@ -1,22 +1,23 @@
 //! A command at which the state machine fails on every node, and the way out that docs/operating.md describes.
 
+use std::io;
+use std::path::Path;
 use std::process::Command;
 
-use ringraft::{Fault, NodeId, ProposeError};
+use ringraft::{Batch, Consistency, Fault, NodeId, ProposeError, StateMachine};
 
-use crate::api::answer;
-use crate::api::commit;
 use crate::api::members::Nodes;
+use crate::api::on_disk::start_single;
+use crate::api::{Places, answer, commit, read};
 use crate::cluster::ringraft;
 use crate::{until, until_some};
 
-/// Runs the document's command on the directory of a node that is stopped.
-fn skip(nodes: &Nodes, id: u32, index: u64) {
+/// Runs the document's command on the directory of a node that is stopped, and returns its output.
+fn repair(path: &Path, index: u64) -> String {
     let document = include_str!("../../../docs/operating.md");
     let mut lines = document.lines();
     let line = lines.find(|line| line.starts_with("ringraft repair --unsafe-skip-command"));
     let line = line.expect("the document has the command");
-    let path = nodes.path(id);
     let mut words = line.split_whitespace().skip(1).map(|word| match word {
         "4711" => index.to_string(),
         "/var/lib/counter" => path.display().to_string(),
@@ -24,8 +25,12 @@ fn skip(nodes: &Nodes, id: u32, index: u64) {
     });
     let done = Command::new(ringraft()).args(&mut words).output();
     let done = done.expect("it runs");
-    let output = String::from_utf8_lossy(&done.stdout);
     assert!(done.status.success(), "{done:?}");
+    String::from_utf8_lossy(&done.stdout).into()
+}
+
+fn skip(nodes: &Nodes, id: u32, index: u64) {
+    let output = repair(&nodes.path(id), index);
     assert!(output.contains("is skipped: panic"), "{output}");
 }
 
@@ -95,4 +100,61 @@ fn a_command_that_stops_every_node_can_be_skipped_on_all_of_them() {
         assert_eq!(node.status().id, NodeId(id));
         assert_eq!(journal.commands(), [&b"before"[..], b"after", b"last"]);
     }
+}
+
+/// Each command sets the timers 7 and 8. It fails when the first one fires, and counts the other.
+#[derive(Default)]
+struct Alarms(u64);
+
+impl StateMachine for Alarms {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, _)) = batch.next() {
+            let now_us = entry.time_us;
+            match entry.timer {
+                Some(7) => return Err(io::Error::other("a bug in the code for this timer")),
+                Some(_) => self.0 += 1,
+                None => (7..=8)
+                    .try_for_each(|key| batch.set_timer(key, now_us + key))
+                    .map_err(io::Error::other)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend(self.0.to_le_bytes());
+    }
+}
+
+#[test]
+fn a_timer_that_stops_the_node_can_be_skipped_and_does_not_fire_again() {
+    let places = Places::new();
+    let start = || start_single(&places, Alarms::default()).expect("it starts");
+    let node = start();
+    commit(&node, b"set");
+    let Fault::StateMachine(error) = until_some("it fails", || node.status().error) else {
+        panic!("{}", node.status());
+    };
+    node.shutdown().expect_err("it has failed");
+    let dir = places.config(0).host.data_dir;
+    let output = repair(&dir, error.index);
+    assert!(output.contains("the key 7 ends without firing"), "{output}");
+    assert!(repair(&dir, error.index).contains("is skipped already"));
+
+    // The earlier timer would fire first.
+    let node = start();
+    until("the other timer has fired", || {
+        assert!(node.status().error.is_none(), "{}", node.status());
+        read(&node, Consistency::Linearizable) == 1
+    });
+    let mut feed = node.subscribe(1).expect("it runs");
+    let batch = feed
+        .try_next()
+        .expect("it runs")
+        .expect("there are entries");
+    let timers: Vec<_> = batch.entries().filter_map(|entry| entry.timer).collect();
+    assert_eq!(timers, [8]);
+    // The leader proposes the timers that are due before it answers a later read.
+    read(&node, Consistency::Log);
+    node.shutdown().expect("it has not failed again");
 }
