@@ -31,6 +31,16 @@ impl Core {
         }
     }
 
+    /// Whether a snapshot up to entry `index` of `term` may replace the log. The caller asks before it stores one, because a start
+    /// installs every snapshot that is stored.
+    pub(crate) fn admits_snapshot(&mut self, now_us: u64, index: u64, term: u64) -> bool {
+        self.now_us = now_us;
+        let takes_no_part = self.excluded || self.lost_vote.is_some();
+        let is_invalid = index >= MAX_INDEX || term >= MAX_INDEX;
+        !(self.role == Role::Leader || is_invalid || takes_no_part)
+            && !self.rejects_snapshot_as_diverged(index, term)
+    }
+
     /// Installs a snapshot that was received and is durable here. It covers everything up to entry `index` of `term`.
     /// `membership`: the one at that entry, with the index of its own.
     pub(crate) fn snapshot_received(
@@ -40,15 +50,10 @@ impl Core {
         term: u64,
         membership: (u64, Membership),
     ) {
-        self.now_us = now_us;
-        let takes_no_part = self.excluded || self.lost_vote.is_some();
-        if self.role == Role::Leader || index >= MAX_INDEX || term >= MAX_INDEX || takes_no_part {
+        if !self.admits_snapshot(now_us, index, term) {
             return;
         }
         self.record(Step::ReceiveSnapshot { index });
-        if self.rejects_snapshot_as_diverged(index, term) {
-            return;
-        }
         if index > self.commit {
             if term > self.term {
                 self.become_follower(term, None);

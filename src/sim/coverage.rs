@@ -3,7 +3,7 @@
 use storage::decision::Found;
 
 /// Counters that must not be 0 after a long run.
-pub(crate) const EXPECTED: [&str; 91] = [
+pub(crate) const EXPECTED: &[&str] = &[
     "change: done",
     "change: node has not caught up",
     "change: not the leader",
@@ -36,6 +36,7 @@ pub(crate) const EXPECTED: [&str; 91] = [
     "path: joint members appended",
     "path: leader removed itself",
     "path: majority lost",
+    "path: members changed in the gap before a state on disk",
     "path: members changed without the voters",
     "path: preferred voter took over",
     "path: removed node returned",

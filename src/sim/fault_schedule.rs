@@ -1,5 +1,6 @@
 //! When the next fault is injected, and when lasting ones end.
 
+use crate::sim::nodes::Place;
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
 
@@ -20,6 +21,8 @@ pub(crate) struct FaultSchedule {
     pub(super) next_us: u64,
     /// Once the time has come: polls left until the fault is injected.
     pub(super) in_polls: Option<u64>,
+    /// The next fault is a power cut of this node's host.
+    pub(super) aimed: Option<Place>,
     pub(super) undos: Vec<(u64, Undo)>,
 }
 
@@ -34,6 +37,7 @@ impl FaultSchedule {
             rng,
             next_us,
             in_polls: None,
+            aimed: None,
             undos: Vec::new(),
         }
     }
@@ -42,6 +46,11 @@ impl FaultSchedule {
     pub(crate) fn next_us(&self) -> u64 {
         let undo = self.undos.iter().map(|(at, _)| *at).min();
         self.next_us.min(undo.unwrap_or(u64::MAX))
+    }
+
+    /// Cuts the power of a node's host before the next poll.
+    pub(super) fn aim_power_cut(&mut self, at: Place) {
+        (self.aimed, self.in_polls) = (Some(at), Some(0));
     }
 
     /// The group whose node a fault hits, if it does not hit the whole host.

@@ -146,7 +146,9 @@ pub struct Report {
 pub fn expected() -> impl Iterator<Item = &'static str> {
     let faults = plan::FAULTS.iter().map(|(_, name)| *name);
     let operations = operator::ACTIONS.iter().map(|(_, name)| *name);
-    faults.chain(operations).chain(coverage::EXPECTED)
+    faults
+        .chain(operations)
+        .chain(coverage::EXPECTED.iter().copied())
 }
 
 /// The same for runs with [`Options::erring_operator`].

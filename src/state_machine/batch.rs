@@ -108,6 +108,9 @@ pub(crate) trait Lend {
     /// The pending timers, and the log time of the last entry taken. `None` before the first one.
     fn timers(&mut self) -> Option<(&mut Timers, u64)>;
 
+    /// The state machine has set the first timer since the start or a restore.
+    fn first_timer_set(&mut self) {}
+
     /// Notes that the current command is not applied: a wrapping state machine answers it.
     fn skip_current(&mut self) {}
 }
@@ -134,6 +137,7 @@ struct Records<'a> {
     table: &'a Table,
     own_origin: u64,
     effects: &'a mut Effects,
+    on_first_timer: &'a dyn Fn(),
     /// A snapshot was requested at this point.
     snapshot: bool,
 }
@@ -159,6 +163,7 @@ impl<'a> Batch<'a> {
         table: &'a Table,
         own_origin: u64,
         effects: &'a mut Effects,
+        on_first_timer: &'a dyn Fn(),
     ) -> Self {
         Self(Source::Log(Records {
             rest: records,
@@ -168,6 +173,7 @@ impl<'a> Batch<'a> {
             table,
             own_origin,
             effects,
+            on_first_timer,
             snapshot: false,
         }))
     }
@@ -196,7 +202,8 @@ impl<'a> Batch<'a> {
     ///
     /// The timer fires once, as an entry with [`Entry::timer`], at the same index on every node: the leader appends it when the time has
     /// come, also in a group that rests. Without a leader it fires late, and never early. Pending timers are part of snapshots and
-    /// checkpoints, so a state machine that stores its state itself needs [`StateMachine::durable`](crate::StateMachine::durable).
+    /// checkpoints, so a state machine that stores its state itself needs [`StateMachine::durable`](crate::StateMachine::durable):
+    /// otherwise its next start is refused.
     ///
     /// ```
     /// # fn apply(batch: &mut ringraft::Batch<'_>) -> std::io::Result<()> {
@@ -214,7 +221,12 @@ impl<'a> Batch<'a> {
     /// [`TimerError`]: the time is in the past, or more than five years ahead. If it came from the command, say so in the reply.
     pub fn set_timer(&mut self, key: u64, due_us: u64) -> Result<(), TimerError> {
         let (timers, now_us) = self.timers().ok_or(TimerError::NoEntry)?;
-        timers.set(key, due_us, now_us)
+        let is_first = timers.is_unused();
+        timers.set(key, due_us, now_us)?;
+        if is_first {
+            self.first_timer_set();
+        }
+        Ok(())
     }
 
     /// Cancels a timer, for the entry that was taken last. Returns whether it was pending. It does not fire, even if it is due already.
@@ -286,6 +298,13 @@ impl Lend for Batch<'_> {
         match &mut self.0 {
             Source::Log(log) => Some((&mut log.effects.timers, log.last?.header().time_us)),
             Source::Lent(lender) => lender.timers(),
+        }
+    }
+
+    fn first_timer_set(&mut self) {
+        match &mut self.0 {
+            Source::Log(log) => (log.on_first_timer)(),
+            Source::Lent(lender) => lender.first_timer_set(),
         }
     }
 

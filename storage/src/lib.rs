@@ -98,6 +98,8 @@ pub use files::origin::Origin;
 pub use files::settings::{Settings, SettingsFile};
 pub use files::skipped::{Skipped, SkippedFile};
 pub use files::start_list::StartList;
+#[doc(hidden)]
+pub use files::timers::TimersFile;
 pub use log::origin::OriginFiles;
 pub use log::reader::{Extent, Reader, Slice};
 pub use log::{FlushState, Log};

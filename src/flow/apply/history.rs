@@ -1,5 +1,9 @@
-//! A state that is ahead of the log at the start (`runtime/group/restore.rs`): its last entry is compared with that of the group as soon as the
-//! log has it. No read is answered before.
+//! A state that is ahead of the log at the start (`runtime/group/restore.rs`). The apply stage passes over the entries in the gap, and
+//! needs two facts about them once the log has reached the state:
+//!
+//! - The last entry of the state is compared with that of the group. No read is answered before.
+//! - The members may have changed in the gap, and each later snapshot has to name them. The consensus stage supplies them, because it
+//!   also knows the members of a snapshot that has replaced a part of the gap.
 
 use storage::Reader;
 
@@ -19,16 +23,24 @@ pub(crate) fn stamp_in(reader: &Reader, index: Index) -> Option<EntryStamp> {
 }
 
 impl Apply {
-    /// Compares the last entry of the state with the log, if that is committed and written up to `target` now.
-    pub(super) fn verify_history(&mut self, target: Index) -> Result<(), Fault> {
-        let applied = self.applied;
-        let Some(stamp) = self.unverified.take_if(|_| applied <= target) else {
+    /// Ends the gap, if the log is committed and written up to `target` and that is far enough.
+    pub(super) fn close_gap(&mut self, target: Index) -> Result<(), Fault> {
+        let Some(gap) = self.gap.take_if(|gap| gap.last <= target) else {
             return Ok(());
         };
+        // Without members no snapshot is captured.
+        self.membership = gap.members.get().cloned().unwrap_or_default();
         // A snapshot that ends with this very entry leaves nothing to compare.
-        match stamp_in(&self.reader, applied) {
-            Some(committed) if committed != *stamp => Err(Fault::ForeignState { applied }),
+        match stamp_in(&self.reader, gap.last).zip(gap.stamp) {
+            Some((committed, own)) if committed != own => {
+                Err(Fault::ForeignState { applied: gap.last })
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Whether the last entry of the state has still to be compared with the log.
+    pub(super) fn is_unverified(&self) -> bool {
+        self.gap.as_ref().is_some_and(|gap| gap.stamp.is_some())
     }
 }

@@ -37,6 +37,7 @@ use crate::flow::apply::snapshot_trigger::SnapshotTrigger;
 use crate::flow::apply::timers::TimerProposer;
 use crate::flow::apply::waiting::WaitingReads;
 use crate::flow::rings::ApplyEvent;
+use crate::flow::shared::gap::Gap;
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::flow::shared::watermarks::ApplyWatermarks;
 use crate::flow::shared::{Shared, Stop};
@@ -45,7 +46,7 @@ use crate::request::latency::Stamp;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
 use crate::state_machine::timers::Timers;
-use crate::state_machine::{Batch, Effects, EntryStamp, StateMachine, Taken};
+use crate::state_machine::{Batch, Effects, StateMachine, Taken};
 use crate::types::{Index, Term};
 use crate::util::log_limiter::LogLimiter;
 use crate::util::panic::{self, text};
@@ -69,8 +70,8 @@ pub(crate) struct Apply {
     consensus: Waker,
     /// The state contains everything up to this index. It may start ahead of the log, see `runtime/group/restore.rs`.
     applied: Index,
-    /// The last entry of a state that is ahead of the log, until it is compared with the log (`history.rs`).
-    unverified: Option<Box<EntryStamp>>,
+    /// Until the log has reached a state that started ahead of it (`history.rs`).
+    gap: Option<Arc<Gap>>,
     /// The machine's own files have the entries up to here, which are applied again. No snapshot or digest is taken before.
     replays_to: Index,
     effects: Effects,
@@ -101,8 +102,7 @@ pub(crate) struct Start {
     pub(crate) machine: Box<dyn StateMachine>,
     /// Which entries the state contains.
     pub(crate) state: SnapshotMeta,
-    /// Its last entry, if the state machine has stored that.
-    pub(crate) stamp: Option<EntryStamp>,
+    pub(crate) gap: Option<Arc<Gap>>,
     pub(crate) replays_to: Index,
     pub(crate) timers: Timers,
     pub(crate) timer_proposer: TimerProposer,
@@ -125,7 +125,7 @@ impl Apply {
         let Start {
             machine,
             state,
-            stamp,
+            gap,
             replays_to,
             timers,
             timer_proposer,
@@ -135,9 +135,8 @@ impl Apply {
             digests,
         } = start;
         watermarks.set_applied(state.index.min(reader.written()));
-        let is_ahead = state.index > reader.written();
         Self {
-            unverified: stamp.filter(|_| is_ahead).map(Box::new),
+            gap,
             replays_to,
             effects: Effects {
                 timers,
@@ -244,7 +243,7 @@ impl Apply {
         if self.next_restore().is_some() {
             return Ok(0); // The log may hold other entries than those that are committed.
         }
-        self.verify_history(target)?;
+        self.close_gap(target)?;
         if self.applied >= target {
             // The log catches up with the state.
             let advances = target > self.shared.watermarks.applied.get();
@@ -361,12 +360,14 @@ impl Apply {
 
     /// Gives the commands at the start of `records` to the state machine. Returns their size in bytes.
     fn apply_commands(&mut self, records: &[u8], now_us: u64) -> Result<usize, Fault> {
+        let on_first_timer = || self.shared.exports.record_use_of_timers(self.shared.ids());
         let mut batch = Batch::new(
             records,
             &mut self.reply,
             &self.shared.table,
             self.shared.origin,
             &mut self.effects,
+            &on_first_timer,
         );
         let outcome = apply_batch(here(&mut self.machine), &mut batch);
         let after = self.applied;
@@ -407,7 +408,8 @@ impl Apply {
             [] => &self.settings.first,
             list => list,
         };
-        let mut settings = Founding::new(record.header, list, &mut self.effects.timers);
+        let mut settings =
+            Founding::new(record.header, list, &mut self.effects.timers, &self.shared);
         if settings.is_empty() {
             return Ok(());
         }
@@ -524,7 +526,7 @@ impl Apply {
     }
 
     fn has_due_reads(&self) -> bool {
-        self.waiting.is_due(self.applied) && self.unverified.is_none()
+        self.waiting.is_due(self.applied) && !self.is_unverified()
     }
 
     /// Answers the reads whose index is applied.

@@ -212,16 +212,23 @@ pub(super) struct Founding<'a> {
     rest: &'a [u8],
     reply: Vec<u8>,
     timers: &'a mut Timers,
+    shared: &'a Shared,
 }
 
 impl<'a> Founding<'a> {
-    pub(super) fn new(header: Header, list: &'a [u8], timers: &'a mut Timers) -> Self {
+    pub(super) fn new(
+        header: Header,
+        list: &'a [u8],
+        timers: &'a mut Timers,
+        shared: &'a Shared,
+    ) -> Self {
         Self {
             header,
             command: &[],
             rest: list,
             reply: Vec::new(),
             timers,
+            shared,
         }
     }
 
@@ -247,5 +254,9 @@ impl Lend for Founding<'_> {
 
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
         Some((self.timers, self.header.time_us))
+    }
+
+    fn first_timer_set(&mut self) {
+        self.shared.exports.record_use_of_timers(self.shared.ids());
     }
 }

@@ -76,7 +76,7 @@ impl Apply {
         tracing::info!(node, group, index, term, "snapshot restored");
         (self.applied, self.term, self.time_us) = (index, term, state.time_us);
         self.membership = Arc::new(state.membership);
-        (self.unverified, self.replays_to) = (None, 0);
+        (self.gap, self.replays_to) = (None, 0);
         self.effects.timers = timers;
         self.shared.subscribers.restored(index);
         self.trigger.captured(index, now_us);

@@ -20,7 +20,7 @@ const RETRY_US: u64 = 1_000;
 const LONGEST_SLEEP_US: u64 = 60_000_000;
 
 /// Why a state machine with files of its own cannot have timers.
-const NOT_DURABLE: &str = "the state machine stores its state itself and sets timers, which each start would lose: \
+pub(crate) const NOT_DURABLE: &str = "the state machine stores its state itself and sets timers, which each start would lose: \
                                       implement StateMachine::durable";
 
 pub(crate) struct TimerProposer {

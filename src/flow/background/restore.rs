@@ -9,6 +9,7 @@ use storage::{
 };
 
 use crate::error::{Fault, StartError, StateMachineError};
+use crate::flow::shared::exports::record_use_of_timers;
 use crate::state_machine::call::attempt;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Checkpoint, EntryStamp, StateMachine};
@@ -47,10 +48,11 @@ impl From<RestoreError> for StartError {
     }
 }
 
-/// Opens the snapshot of everything up to `index`.
+/// Opens the snapshot of everything up to `index`, to restore it. `ids`: node and group.
 pub(crate) fn open<D: Dir>(
     snapshots: &Snapshots<D>,
     index: Index,
+    ids: (u32, u32),
 ) -> Result<(SnapshotId, SnapshotReader<D>), RestoreError> {
     // The mark of a checkpoint may have the same index. It is shorter, so it comes first.
     let id = snapshots.list().into_iter().rfind(|id| id.index == index);
@@ -62,6 +64,9 @@ pub(crate) fn open<D: Dir>(
     };
     let id = id.ok_or_else(missing).map_err(RestoreError::Storage)?;
     let reader = snapshots.open(id).map_err(RestoreError::Storage)?;
+    if reader.payload() == SnapshotPayload::TimersAndState {
+        record_use_of_timers(snapshots, ids);
+    }
     Ok((id, reader))
 }
 

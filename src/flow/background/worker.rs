@@ -474,7 +474,8 @@ impl<D: Dir> BackgroundWorker<D> {
     }
 
     fn restore(&self, mut machine: Box<dyn StateMachine>, index: Index) -> Returned {
-        let (reader, begin_us) = (open(&self.snapshots, index), self.shared.clock.now_us());
+        let reader = open(&self.snapshots, index, self.shared.ids());
+        let begin_us = self.shared.clock.now_us();
         let outcome = reader.and_then(|reader| {
             restore(reader, machine.as_mut(), |from| Interruptible {
                 from,

@@ -56,6 +56,7 @@ use crate::flow::rings::{
     PeerEvent, Proposal, ReadRequest, SendBulk, SendSmall, SnapshotRequest, TransferEvent, bit,
 };
 use crate::flow::shared::Shared;
+use crate::flow::shared::gap::Gap;
 use crate::flow::shared::members::{MetNodes, Own};
 use crate::flow::shared::role::RoleWriter;
 use crate::flow::shared::watermarks::ConsensusWatermarks;
@@ -116,6 +117,8 @@ pub(crate) struct Start {
     pub(crate) catch_up_bytes: u64,
     /// The last entry in the state machine's own files, if the log ends before it.
     pub(crate) state_ahead: Option<u64>,
+    /// The entries that the apply stage will pass over.
+    pub(crate) gap: Option<Arc<Gap>>,
     /// Woken for commits.
     pub(crate) apply: Waker,
     /// Woken when a received snapshot has been passed to the core.
@@ -219,6 +222,7 @@ impl Consensus {
                 start.role,
                 start.replaces,
                 start.apply,
+                start.gap,
                 start.core.commit(),
             ),
             core: start.core,
@@ -614,6 +618,16 @@ impl Engine {
             return Take::Stop;
         }
         match *event {
+            TransferEvent::Downloaded { index, term } => {
+                let verdict = SnapshotRequest::Verdict {
+                    index,
+                    term,
+                    is_admitted: self.core.admits_snapshot(now_us, index, term),
+                };
+                // Without room it is lost, and the next offer of the snapshot repeats the question.
+                let ring = &mut self.outputs.snapshot_request;
+                let _ = ring.try_send(|slot| *slot = verdict);
+            }
             TransferEvent::Received {
                 index,
                 term,
@@ -755,7 +769,7 @@ impl Engine {
                 Output::SendSnapshot { to } => {
                     let term = self.core.term();
                     self.retention.hold_for(to, 0, now_us);
-                    let request = SnapshotRequest { to, term };
+                    let request = SnapshotRequest::Send { to, term };
                     let ring = &mut self.outputs.snapshot_request;
                     if ring.try_send(|slot| *slot = request).is_err() {
                         self.core.snapshot_failed(now_us, to);

@@ -7,6 +7,7 @@ use ringbuf::Waker;
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::ApplyEvent;
+use crate::flow::shared::gap::Gap;
 use crate::flow::shared::role::RoleWriter;
 use crate::flow::shared::watermarks::ConsensusWatermarks;
 use crate::raft;
@@ -22,6 +23,8 @@ pub(super) struct Publisher {
     role: RoleWriter,
     replaces: Arc<AtomicBool>,
     apply: Waker,
+    /// Until the commit index has reached its end.
+    gap: Option<Arc<Gap>>,
     /// The core's commit index. `Watermarks::committed` follows it as far as the log holds those entries for certain.
     pub(super) committed: u64,
     pending_truncation: Option<PendingTruncation>,
@@ -48,6 +51,7 @@ impl Publisher {
         role: RoleWriter,
         replaces: Arc<AtomicBool>,
         apply: Waker,
+        gap: Option<Arc<Gap>>,
         committed: u64,
     ) -> Self {
         Self {
@@ -55,6 +59,7 @@ impl Publisher {
             role,
             replaces,
             apply,
+            gap,
             committed,
             pending_truncation: None,
             leading: None,
@@ -121,6 +126,12 @@ impl Engine {
     /// durable.
     pub(super) fn publish_commit(&mut self) {
         let publisher = &mut self.publisher;
+        let committed = publisher.committed;
+        if let Some(gap) = publisher.gap.take_if(|gap| gap.last <= committed)
+            && let Some(members) = self.members.between(0, gap.last).next_back()
+        {
+            gap.members.get_or_init(|| members.clone());
+        }
         let pending = publisher.pending_truncation;
         publisher.pending_truncation = pending.filter(|it| it.write > self.durable_write);
         let upto = publisher

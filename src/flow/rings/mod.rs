@@ -366,11 +366,17 @@ pub(crate) enum ApplyEvent {
     LeaderStop { term: u64 },
 }
 
-/// Ring 10, `snapshot_request`: the leader of `term` asks the transfer stage to send a snapshot to `to`.
+/// Ring 10, `snapshot_request`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SnapshotRequest {
-    pub(crate) to: u64,
-    pub(crate) term: u64,
+pub(crate) enum SnapshotRequest {
+    /// The leader of `term` asks for a snapshot to be sent to `to`.
+    Send { to: u64, term: u64 },
+    /// The answer to [`TransferEvent::Downloaded`].
+    Verdict {
+        index: u64,
+        term: u64,
+        is_admitted: bool,
+    },
 }
 
 /// Ring 11, `send_transfer`.
@@ -423,6 +429,8 @@ const NO_MESSAGE: TransferMessage = TransferMessage::Done {
 /// Ring 13, `transfer_event`.
 #[derive(Clone, Debug)]
 pub(crate) enum TransferEvent {
+    /// All bytes of a snapshot have arrived. It is stored if the core admits it.
+    Downloaded { index: u64, term: u64 },
     /// A snapshot was received and is durable.
     Received {
         index: u64,

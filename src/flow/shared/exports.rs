@@ -1,4 +1,5 @@
-//! The files of a node that its handles read: the newest snapshot for `Node::export_snapshot`, and `skipped` for subscriptions.
+//! The files of a node for code that does not know their medium: the newest snapshot for `Node::export_snapshot`, `skipped` for
+//! subscriptions, and `timers` for the apply stage.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,6 +10,7 @@ use storage::{Dir, Skipped, SnapshotExport, Snapshots, StorageError};
 trait Files: Send {
     fn export(&self) -> Result<Option<SnapshotExport>, StorageError>;
     fn skipped(&self) -> Option<Skipped>;
+    fn record_use_of_timers(&self, ids: (u32, u32));
 }
 
 impl<D: Dir> Files for Snapshots<D> {
@@ -18,6 +20,22 @@ impl<D: Dir> Files for Snapshots<D> {
 
     fn skipped(&self) -> Option<Skipped> {
         self.skipped_file().read()
+    }
+
+    fn record_use_of_timers(&self, ids: (u32, u32)) {
+        record_use_of_timers(self, ids);
+    }
+}
+
+/// Creates the file `timers`, before a state on disk can store the effect of the entry or snapshot that has a timer. A failure stops
+/// nothing: most state machines do not need the file.
+pub(crate) fn record_use_of_timers<D: Dir>(snapshots: &Snapshots<D>, (node, group): (u32, u32)) {
+    if let Err(error) = snapshots.timers_file().create() {
+        tracing::warn!(
+            node,
+            group,
+            "use of timers not recorded: a state on disk without checkpoints may lose them at the next start: {error}"
+        );
     }
 }
 
@@ -49,6 +67,12 @@ impl Exports {
 
     pub(crate) fn skipped(&self) -> Option<Skipped> {
         self.lock().as_ref()?.skipped()
+    }
+
+    pub(crate) fn record_use_of_timers(&self, ids: (u32, u32)) {
+        if let Some(files) = self.lock().as_ref() {
+            files.record_use_of_timers(ids);
+        }
     }
 
     /// The node ends, and its directory has to be free.

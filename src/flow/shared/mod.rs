@@ -4,6 +4,7 @@
 pub(crate) mod ack_metadata;
 pub(crate) mod digests;
 pub(crate) mod exports;
+pub(crate) mod gap;
 pub(crate) mod leader_inbox;
 pub(crate) mod members;
 pub(crate) mod peer_levels;

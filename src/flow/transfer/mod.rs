@@ -13,7 +13,7 @@
 //!    ├──────────────────────────────▶│  verifies and writes each
 //!    │  Written {id, offset}         │
 //!    │◀──────────────────────────────┤  misses a chunk:               Fetch from there on
-//!    │  Done {id}                    │  the file is complete, flushed and named
+//!    │  Done {id}                    │  the file is complete, admitted by the core, flushed and named
 //!    │◀──────────────────────────────┤
 //! ```
 //!
@@ -162,7 +162,14 @@ impl<D: Dir> Transfer<D> {
             if !tools.has_room() {
                 return Take::Stop;
             }
-            sending.begin(tools, now_us, request.to, request.term);
+            match *request {
+                SnapshotRequest::Send { to, term } => sending.begin(tools, now_us, to, term),
+                SnapshotRequest::Verdict {
+                    index,
+                    term,
+                    is_admitted,
+                } => receiving.decided(tools, (index, term), is_admitted),
+            }
             Take::Taken
         });
         work += inputs.messages.drain_while(TURN, |slot| {

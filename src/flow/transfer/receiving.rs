@@ -1,4 +1,7 @@
 //! The follower's half: receives one snapshot at a time.
+//!
+//! A start replaces the log by any later snapshot that it finds. So a file gets a snapshot's name only after the core has admitted it:
+//! one that contradicts the committed entries excludes this node, which has to keep its log (`raft/divergence.rs`).
 
 use std::sync::Arc;
 
@@ -33,6 +36,8 @@ struct Download<D: Dir> {
     owes_ack: bool,
     /// The offset of the missing chunk that was last requested again.
     gap: Option<u64>,
+    /// The file is complete, and the core was asked whether it admits the snapshot.
+    awaits_verdict: bool,
 }
 
 impl<D: Dir> Default for Receiving<D> {
@@ -58,7 +63,7 @@ impl<D: Dir> Receiving<D> {
         if let Some(download) = &mut self.download {
             if download.id == id {
                 download.from = from;
-                download.gap = None;
+                (download.gap, download.awaits_verdict) = (None, false);
                 let offset = download.incoming.offset();
                 tools.send(from, TransferMessage::Fetch { id, offset });
                 return;
@@ -98,6 +103,7 @@ impl<D: Dir> Receiving<D> {
                     acked: offset,
                     owes_ack: false,
                     gap: None,
+                    awaits_verdict: false,
                 }));
                 tools.send(from, TransferMessage::Fetch { id, offset });
             }
@@ -157,7 +163,7 @@ impl<D: Dir> Receiving<D> {
         }
     }
 
-    /// Acknowledges what was written, and completes the file once all of it is.
+    /// Acknowledges what was written, and asks the core about the snapshot once all of it is.
     pub(super) fn turn(&mut self, tools: &mut Tools<D>) -> usize {
         let mut work = 0;
         if !tools.has_room() {
@@ -169,22 +175,13 @@ impl<D: Dir> Receiving<D> {
             download.acknowledge(tools);
             work += 1;
         }
-        if let Some(download) = self.download.take_if(|download| download.is_complete()) {
-            let Download {
-                from, id, incoming, ..
-            } = *download;
+        if let Some(download) = &mut self.download
+            && download.needs_verdict()
+        {
+            download.awaits_verdict = true;
+            let SnapshotId { index, term, .. } = download.id;
+            tools.report(TransferEvent::Downloaded { index, term });
             work += 1;
-            match incoming.finish() {
-                Ok(_) => {
-                    let (node, group) = tools.shared.ids();
-                    tracing::info!(node, group, peer = from, "snapshot {id} received");
-                    self.report_received(tools, from, id);
-                }
-                Err(error) => {
-                    refuse(tools, from, id, &error);
-                    return work;
-                }
-            }
         }
         if let Some(complete) = self.complete.take_if(|it| is_installed(tools, it.1)) {
             let (from, id) = *complete;
@@ -192,6 +189,26 @@ impl<D: Dir> Receiving<D> {
             work += 1;
         }
         work
+    }
+
+    /// Stores the snapshot whose last entry has this index and term, if the core has admitted it.
+    pub(super) fn decided(&mut self, tools: &mut Tools<D>, last: (u64, u64), is_admitted: bool) {
+        let is_meant =
+            |it: &mut Box<Download<D>>| it.is_complete() && (it.id.index, it.id.term) == last;
+        let Some(download) = self.download.take_if(is_meant).filter(|_| is_admitted) else {
+            return;
+        };
+        let Download {
+            from, id, incoming, ..
+        } = *download;
+        match incoming.finish() {
+            Ok(_) => {
+                let (node, group) = tools.shared.ids();
+                tracing::info!(node, group, peer = from, "snapshot {id} received");
+                self.report_received(tools, from, id);
+            }
+            Err(error) => refuse(tools, from, id, &error),
+        }
     }
 
     /// Reports a complete snapshot to the core.
@@ -213,7 +230,7 @@ impl<D: Dir> Receiving<D> {
 
     pub(super) fn has_work(&self, tools: &Tools<D>) -> bool {
         let download = self.download.as_ref();
-        download.is_some_and(|download| download.owes_ack || download.is_complete())
+        download.is_some_and(|download| download.owes_ack || download.needs_verdict())
             || self
                 .complete
                 .as_ref()
@@ -231,6 +248,10 @@ impl<D: Dir> Receiving<D> {
 impl<D: Dir> Download<D> {
     fn is_complete(&self) -> bool {
         self.incoming.offset() == self.id.bytes
+    }
+
+    fn needs_verdict(&self) -> bool {
+        self.is_complete() && !self.awaits_verdict
     }
 
     /// Acknowledges to the sender what is written.

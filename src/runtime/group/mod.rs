@@ -47,6 +47,7 @@ use crate::flow::network::{self, Network, Profile};
 use crate::flow::reply::ReplyStage;
 use crate::flow::rings::{ApplyEvent, Ingress, Proposal};
 use crate::flow::shared::exports::Exports;
+use crate::flow::shared::gap::Gap;
 use crate::flow::shared::members::{MetNodes, Own};
 use crate::flow::shared::report::Report;
 use crate::flow::shared::role::{RoleWriter, published_role};
@@ -148,8 +149,8 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         cluster: recovered.identity.cluster_id,
         group: config.group.id,
         machine: format,
-        unproven_state: match state.meta.index > recovered.last_index {
-            true if state.stamp.is_none() => state.meta.index,
+        unproven_state: match &state.gap {
+            Some(gap) if gap.stamp.is_none() => gap.last,
             _ => 0,
         },
         settings: settings::configured(machine.as_ref()).into(),
@@ -196,6 +197,7 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         },
         catch_up_bytes: beginning.catch_up_bytes,
         state_ahead: Some(state.replays_to).filter(|index| *index > recovered.last_index),
+        gap: state.gap.clone(),
         generation: beginning.generation,
     };
     let peer_files = Arc::new(UpdateRequest::new(
@@ -308,6 +310,7 @@ struct Builder<'a> {
     founding_wait: Duration,
     catch_up_bytes: u64,
     state_ahead: Option<u64>,
+    gap: Option<Arc<Gap>>,
     generation: u16,
 }
 
@@ -361,6 +364,7 @@ impl Builder<'_> {
             first_read: self.nonce >> 2,
             catch_up_bytes: self.catch_up_bytes,
             state_ahead: self.state_ahead,
+            gap: self.gap.clone(),
             apply: self.wakers.apply.clone(),
             transfer: self.wakers.transfer.clone(),
             network: self.wakers.network.clone(),
@@ -431,7 +435,7 @@ impl Builder<'_> {
                 machine,
                 state,
                 membership,
-                stamp: start.stamp,
+                gap: start.gap,
                 replays_to: start.replays_to,
                 timers: start.timers,
                 timer_proposer: TimerProposer::new(propose, start.has_lost_timers),

@@ -10,14 +10,17 @@
 //! makes the comparison that has to wait for the entry (`flow/apply/history.rs`).
 
 use std::io;
+use std::sync::{Arc, OnceLock};
 
 use storage::{Dir, Log, Membership, Recovered, SnapshotMeta};
 
 use crate::config::Config;
-use crate::error::{StartError, StateMachineError};
+use crate::error::{StartError, StateMachineError, StateMachineFailure};
 use crate::flow::apply::history::stamp_in;
 use crate::flow::apply::settings;
+use crate::flow::apply::timers::NOT_DURABLE;
 use crate::flow::background::restore::{open, restore};
+use crate::flow::shared::gap::Gap;
 use crate::state_machine::call::attempt;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Checkpoint, EntryStamp, Kind, StateMachine, format_of};
@@ -31,8 +34,8 @@ const MOST_ENTRIES: u64 = 1 << 60;
 /// The state after which the log is applied.
 pub(crate) struct StartState {
     pub(crate) meta: SnapshotMeta,
-    /// Its last entry, if the state machine has stored that.
-    pub(crate) stamp: Option<EntryStamp>,
+    /// `None` if the log reaches the state.
+    pub(crate) gap: Option<Arc<Gap>>,
     pub(crate) timers: Timers,
     /// The machine's own files have the entries up to here already.
     pub(crate) replays_to: Index,
@@ -108,10 +111,12 @@ pub(crate) fn restore_state<D: Dir>(
     };
     let owes_checkpoint = opened.is_durable && newest.is_some() && newest == with_state;
     if let Some(id) = with_state.filter(|id| needs_snapshot && reaches_log(id.index)) {
-        let (meta, timers) = restore(open(&log.snapshots(), id.index)?, machine, |from| from)?;
+        let ids = (config.host.id.0, config.group.id);
+        let snapshot = open(&log.snapshots(), id.index, ids)?;
+        let (meta, timers) = restore(snapshot, machine, |from| from)?;
         return Ok(StartState {
             meta,
-            stamp: None,
+            gap: None,
             timers,
             replays_to: 0,
             has_lost_timers: false,
@@ -124,6 +129,10 @@ pub(crate) fn restore_state<D: Dir>(
             first,
             has_peers: !is_alone,
         });
+    }
+    let has_lost_timers = own > 0 && !opened.is_durable;
+    if has_lost_timers {
+        check_no_timers(log, own)?;
     }
     if own > last {
         tracing::warn!(
@@ -143,12 +152,33 @@ pub(crate) fn restore_state<D: Dir>(
             membership: membership_of(recovered, own),
             machine: format_of(machine),
         },
-        stamp,
-        has_lost_timers: own > 0 && !opened.is_durable,
+        gap: (own > last).then(|| {
+            Arc::new(Gap {
+                last: own,
+                stamp,
+                members: OnceLock::new(),
+            })
+        }),
+        has_lost_timers,
         timers: opened.checkpoint.map(|it| it.timers()).unwrap_or_default(),
         replays_to: opened.last.0,
         owes_checkpoint,
     })
+}
+
+/// Refuses a state without a checkpoint, whose last entry is `own`, if it may have pending timers.
+fn check_no_timers<D: Dir>(log: &Log<D>, own: Index) -> Result<(), StartError> {
+    let file = log.snapshots().timers_file();
+    if !file.exists()? {
+        return Ok(());
+    }
+    let error = io::Error::other(format!(
+        "{NOT_DURABLE}. If the program no longer needs its timers, remove {}",
+        file.path().display()
+    ));
+    let failure = StateMachineFailure::Error(Arc::new(error));
+    let error = StateMachineError::new("open", own, failure);
+    Err(StartError::StateMachine(error))
 }
 
 /// What shows that a state whose last entry is `own` has not come from this log, if anything does.

@@ -192,11 +192,11 @@ fn transfer_rings(
     of_consensus: &RingSet,
     of_network: &RingSet,
 ) -> TransferRings {
-    // Ring 10, `snapshot_request`: consensus → transfer. Full: the core asks again.
+    // Ring 10, `snapshot_request`: consensus → transfer. Full: the core asks again, or is asked again.
     let (request, requests) = ringbuf::ring(
         "snapshot_request",
         TRANSFER_SLOTS,
-        || SnapshotRequest { to: 0, term: 0 },
+        || SnapshotRequest::Send { to: 0, term: 0 },
         wakers.transfer.clone(),
     );
     // Ring 11, `send_transfer`: transfer → network. Full: the transfer waits.

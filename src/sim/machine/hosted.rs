@@ -171,6 +171,10 @@ impl Lend for HostedBatch<'_, '_> {
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
         self.batch.timers()
     }
+
+    fn first_timer_set(&mut self) {
+        self.batch.first_timer_set();
+    }
 }
 
 impl<M: StateMachine> DurableState for HostedMachine<M> {

@@ -333,6 +333,10 @@ impl Lend for RecordingBatch<'_, '_> {
         self.batch.timers()
     }
 
+    fn first_timer_set(&mut self) {
+        self.batch.first_timer_set();
+    }
+
     fn skip_current(&mut self) {
         self.batch.skip_current();
     }

@@ -47,6 +47,9 @@ impl World<'_> {
     /// Injects a random fault at a random node, with a preference for the leader.
     pub(crate) fn inject_fault(&mut self) -> CheckResult {
         self.faults.in_polls = None;
+        if let Some(at) = self.faults.aimed.take() {
+            return self.inject(FaultKind::PowerCut, at).map(drop);
+        }
         let fault = self.faults.rng.pick(&self.plan.faults);
         let group = self.faults.pick_group(self.groups.len());
         let host = self.faults.rng.below(self.hosts.len() as u64) as usize;

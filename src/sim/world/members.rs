@@ -5,6 +5,7 @@ use crate::raft::Membership;
 use crate::sim::invariants::members::{ChangeKind, is_same};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::nodes::Place;
+use crate::sim::plan::FaultKind;
 use crate::sim::world::World;
 use crate::status::Role;
 
@@ -26,6 +27,9 @@ impl World<'_> {
         if index > before && replaced {
             self.counts.add("path: snapshot brought other members");
         }
+        let right = right.clone();
+        self.aim_at_gap(at, index, index > before);
+        let (node, members) = (&mut self.nodes[at], &self.groups[at.group].members);
         let process = node.process.as_mut().expect("it runs");
         let core = process.stages.consensus.core();
         let is_behind = core.last_index() != last;
@@ -40,7 +44,7 @@ impl World<'_> {
         };
         let term = node.model.term(index);
         let stored = term.and_then(|term| members.of_entry(index, term));
-        let right = &stored.map_or_else(|| right.clone(), |stored| own.ids_of(stored));
+        let right = &stored.map_or(right, |stored| own.ids_of(stored));
         let agrees = found_at == index && (index == 0 || is_same(found, right));
         if agrees || is_behind || process.stages.append.has_entries() {
             return Ok(());
@@ -53,6 +57,23 @@ impl World<'_> {
                 at.id()
             ),
         )
+    }
+
+    /// Opens a gap between a state on disk and its log, with the members of entry `index` in it: slows the disk when the entry `is_new`,
+    /// and cuts the power when the state has it and the disk has not. Random faults seldom hit that moment.
+    fn aim_at_gap(&mut self, at: Place, index: u64, is_new: bool) {
+        let (node, workload) = (&self.nodes[at], &self.groups[at.group].workload);
+        let is_on_disk = workload.own_disk || workload.has_checkpoints;
+        if !is_on_disk || self.fault_free || !self.plan.faults.contains(&FaultKind::PowerCut) {
+            return;
+        }
+        let process = node.process.as_ref().expect("it runs");
+        let durable = process.stages.append.log().durable();
+        if durable < index && index <= node.machine_disk.applied() {
+            self.faults.aim_power_cut(at);
+        } else if is_new && self.faults.rng.chance(200_000) {
+            self.hosts[at.host].slow_until_us = self.now_us + self.plan.fault_duration_us;
+        }
     }
 
     /// Checks members that a leader has written.

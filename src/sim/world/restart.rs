@@ -72,6 +72,12 @@ impl World<'_> {
         self.check_snapshot_members(at, &recovered)?;
         if machine_applied > recovered.last_index {
             self.counts.add("path: state machine ahead of its log");
+            let group = &self.groups[at.group];
+            let (changed, _) = (group.members).committed_at(&group.leadership, machine_applied);
+            if changed > recovered.last_index {
+                self.counts
+                    .add("path: members changed in the gap before a state on disk");
+            }
         }
         let expected = self.expect_after_restart(at, &recovered)?;
         let Some((process, model)) = self.check_recovered_log(at, process, &recovered, expected)?

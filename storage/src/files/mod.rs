@@ -12,6 +12,7 @@
 //! | `excluded` | `exclusion` | why the node takes no part |
 //! | `settings` | `settings` | what the state machine was configured with |
 //! | `skipped` | `skipped` | the entries that the state machine did not get, for subscribers |
+//! | `timers` | `timers` | nothing: it says that the state machine uses timers |
 //! | `group-N.generation` | `generation` | beside `host`: how often the number of a group was used before |
 //!
 //! `small_file` has what they share: header, checksum, version, atomic replacement. `machine_format` is also in snapshots.
@@ -34,3 +35,4 @@ pub(crate) mod settings;
 pub(crate) mod skipped;
 pub(crate) mod small_file;
 pub(crate) mod start_list;
+pub(crate) mod timers;

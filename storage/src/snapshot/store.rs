@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::files::skipped::SkippedFile;
+use crate::files::timers::TimersFile;
 use crate::medium::{Dir, File};
 use crate::options::Options;
 use crate::snapshot::blocks::{BlockReader, IoMode};
@@ -103,6 +104,14 @@ impl<D: Dir> Snapshots<D> {
         let (dir, sync) = self.dir();
         let dir = dir.clone();
         SkippedFile { dir, sync }
+    }
+
+    /// The file `timers` beside the snapshots.
+    #[doc(hidden)]
+    pub fn timers_file(&self) -> TimersFile<D> {
+        let (dir, sync) = self.dir();
+        let dir = dir.clone();
+        TimersFile { dir, sync }
     }
 
     /// All complete snapshots, oldest first.

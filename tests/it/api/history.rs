@@ -1,9 +1,10 @@
-//! A state on a disk of its own has to come from the node's log.
+//! A state on a disk of its own, and a snapshot, have to come from the history of the node's log.
 
 use std::fs::File;
 
 use ringraft::{CapturedState, EntryStamp, Fault};
 
+use super::on_disk::{Tally, fill_and_snapshot, short_log};
 use super::*;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -207,4 +208,104 @@ fn a_reset_of_the_members_refuses_a_state_with_an_entry_that_the_log_had_lost() 
     log.close().expect("it is closed");
     machines[0].saved().index = recovered.last_index + 1;
     assert_refused(&config, &machines[0], "the members were reset");
+}
+
+/// Lets the leader add a learner that never runs.
+pub(super) fn add_learner(leader: &Node, places: &mut Places) {
+    let addr = format!("127.0.0.1:{}", places.ports.next());
+    until("the learner is added", || {
+        let mut members = leader.members();
+        members.list.retain(|member| member.votes);
+        members.list.push(Member::learner(NodeId(4), addr.clone()));
+        let change = leader.change_members(&members.list, members.index);
+        change.and_then(answer).is_ok()
+    });
+}
+
+/// Compacts the log of a follower by snapshots of its own, and stops it.
+pub(super) fn compact_and_stop(leader: &Node, follower: &Node, command: &[u8]) {
+    let last = leader.status().last;
+    until("the follower's log is compacted", || {
+        let index = commit(leader, command).index;
+        if follower.until_applied(index).and_then(answer).is_ok() {
+            drop(follower.snapshot().and_then(answer));
+        }
+        follower.status().first > last
+    });
+    follower.shutdown().expect("an orderly end");
+}
+
+#[test]
+fn a_state_ahead_of_its_log_keeps_the_members_of_the_gap() {
+    for is_gap_compacted in [false, true] {
+        let mut places = Places::new();
+        let machines = [(); 3].map(|()| OnDisk::default());
+        let start = |places: &Places, at: usize| {
+            let mut config = places.config(at);
+            short_log(&mut config.group);
+            Node::start(config, machines[at].clone()).expect("it starts")
+        };
+        let mut nodes = [0, 1, 2].map(|at| start(&places, at));
+        lead(&nodes, 1);
+        commit(&nodes[2], b"+");
+        nodes[2].shutdown().expect("an orderly end");
+        places.copy(2);
+        nodes[2] = start(&places, 2);
+        add_learner(&nodes[0], &mut places);
+        let added = commit(&nodes[0], b"+").index;
+        if is_gap_compacted {
+            fill_and_snapshot(&nodes[0]);
+            until("the log is compacted", || nodes[0].status().first > added);
+        }
+        let count = read(&nodes[2], Consistency::Linearizable);
+        nodes[2].shutdown().expect("an orderly end");
+
+        places.roll_back(2);
+        nodes[2] = start(&places, 2);
+        assert_eq!(read(&nodes[2], Consistency::Linearizable), count);
+        until("its log has the gap", || nodes[2].status().applied >= added);
+        compact_and_stop(&nodes[0], &nodes[2], &[0; 8000]);
+        assert_eq!(nodes[2].status().snapshot.restored, 0);
+        assert_eq!(start(&places, 2).members(), nodes[0].members());
+    }
+}
+
+#[test]
+fn a_snapshot_of_another_history_does_not_replace_the_log_at_the_next_start() {
+    let mut places = Places::new();
+    places.members.truncate(2);
+    places.members[1].votes = false;
+    let start = |at: usize| {
+        let mut config = places.config(at);
+        short_log(&mut config.group);
+        Node::start(config, Tally::default()).expect("it starts")
+    };
+    let commit_in_a_new_term = || {
+        let voter = start(0);
+        let index = commit(&voter, b"+").index;
+        (voter, index)
+    };
+    let learner = start(1);
+    let (voter, index) = commit_in_a_new_term();
+    answer(learner.until_applied(index).expect("there is room")).expect("it follows");
+    voter.shutdown().expect("an orderly end");
+    places.copy(0);
+    commit_in_a_new_term().0.shutdown().expect("an orderly end");
+    let (voter, last) = commit_in_a_new_term();
+    answer(learner.until_applied(last).expect("there is room")).expect("it follows");
+    learner.snapshot().and_then(answer).expect("taken");
+    for node in [learner, voter] {
+        node.shutdown().expect("an orderly end");
+    }
+
+    // The voter's earlier copy writes more entries than the learner has, in a lower term.
+    places.roll_back(0);
+    let voter = start(0);
+    fill_and_snapshot(&voter);
+    until("the log is compacted", || voter.status().first > last + 1);
+    let learner = start(1);
+    until("it is excluded", || learner.status().excluded.is_some());
+    learner.shutdown().expect("an orderly end");
+    let status = start(1).status();
+    assert_eq!((status.last, status.applied), (last, last), "{status}");
 }

@@ -12,7 +12,7 @@ use ringraft::{
 use tempfile::TempDir;
 use test_support::ports::Ports;
 
-use super::{DEADLINE, Journal, Machine, answer, commit, read, small};
+use super::{DEADLINE, Journal, Machine, answer, commit, copy_dir, read, small};
 use crate::{until, until_some};
 
 /// Machines with fixed addresses, on which nodes are started with lists such as `1 2 3`.
@@ -210,14 +210,6 @@ impl Site {
 
 fn ids(list: &str) -> impl Iterator<Item = u32> {
     list.split(' ').map(|id| id.parse().expect("an id"))
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    let copied = std::process::Command::new("cp")
-        .arg("-a")
-        .args([from, to])
-        .status();
-    assert!(copied.expect("cp runs").success());
 }
 
 #[test]

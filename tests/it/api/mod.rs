@@ -323,7 +323,7 @@ fn lead(nodes: &[Node], id: u32) {
 struct Places {
     dir: TempDir,
     members: Vec<Member>,
-    _ports: Ports,
+    ports: Ports,
 }
 
 impl Places {
@@ -333,7 +333,7 @@ impl Places {
         Self {
             dir: tempfile::tempdir().expect("a temporary directory"),
             members: (1..=3).map(member).collect(),
-            _ports: ports,
+            ports,
         }
     }
 
@@ -354,6 +354,31 @@ impl Places {
     fn wipe(&self, at: usize) {
         std::fs::remove_dir_all(self.config(at).host.data_dir).expect("it is removed");
     }
+
+    /// Copies the data directory of a node that is stopped.
+    fn copy(&self, at: usize) {
+        copy_dir(
+            &self.config(at).host.data_dir,
+            &self.dir.path().join("copy"),
+        );
+    }
+
+    /// Replaces the data directory by that copy.
+    fn roll_back(&self, at: usize) {
+        self.wipe(at);
+        copy_dir(
+            &self.dir.path().join("copy"),
+            &self.config(at).host.data_dir,
+        );
+    }
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([from, to])
+        .status();
+    assert!(copied.expect("cp runs").success());
 }
 
 /// Proposes a command until it is applied; a refused one is proposed again.

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringraft::session::SessionLimits;
+use ringraft::session::{Request, SessionLimits};
 use ringraft::sim::TestCluster;
 use ringraft::{
     Batch, CapturedState, Checkpoint, CheckpointFlush, Consistency, DurableState, GroupConfig,
     Host, Index, Node, NodeId, ReadError, Session, Sessions, StartError, StateMachine,
 };
 
+use super::history::{add_learner, compact_and_stop};
 use super::hosts::{group_config, host_config};
 use super::{DEADLINE, Journal, Places, alone, answer, commit, lead, read, until};
 
@@ -257,6 +258,102 @@ fn sessions_and_timers_continue_from_a_checkpoint() {
         disk.snapshots.load(Relaxed) + disk.restores.load(Relaxed),
         0
     );
+}
+
+#[test]
+fn a_checkpoint_ahead_of_its_log_keeps_the_members_settings_and_timers_of_the_gap() {
+    let (mut places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
+    let start = |places: &Places, at: usize| {
+        let mut config = places.config(at);
+        short_log(&mut config.group);
+        let machine = Sessions::new(Tally::on(&disks[at]), SessionLimits::default());
+        let metrics = machine.metrics();
+        (Node::start(config, machine).expect("it starts"), metrics)
+    };
+    let encoded = |request: Request, command: &[u8]| {
+        let mut bytes = Vec::new();
+        request.encode(&mut bytes);
+        [&bytes, command].concat()
+    };
+    let mut nodes = [0, 1, 2].map(|at| start(&places, at).0);
+    lead(&nodes, 1);
+    commit(&nodes[2], &encoded(Request::Plain, b"x"));
+    nodes[2].shutdown().expect("it ends");
+    places.copy(2);
+    nodes[2] = start(&places, 2).0;
+    add_learner(&nodes[0], &mut places);
+    let limits = SessionLimits::default().with_sessions(7);
+    commit(&nodes[0], &encoded(Request::SetLimits(limits), b""));
+    let set = commit(&nodes[0], &encoded(Request::Plain, b"timer 1 3600000")).index;
+    nodes[2]
+        .until_applied(set)
+        .and_then(answer)
+        .expect("applied");
+    nodes[2].snapshot().and_then(answer).expect("taken");
+    nodes[2].shutdown().expect("it ends");
+
+    places.roll_back(2);
+    nodes[2] = start(&places, 2).0;
+    compact_and_stop(&nodes[0], &nodes[2], &encoded(Request::Plain, &[0; 8000]));
+    let (node, metrics) = start(&places, 2);
+    assert_eq!(node.members(), nodes[0].members());
+    assert_eq!(metrics.status().limits, limits);
+    // The library's part of a checkpoint: 32 bytes, the number of timers, and the key of the first.
+    let saved = disks[2].saved.lock().expect("no panic").clone();
+    let timers = [1_u64, 1].map(u64::to_le_bytes).concat();
+    assert_eq!(saved.expect("saved").1[32..48], timers);
+}
+
+/// Stores the index of its last entry, but no checkpoint.
+struct WithoutCheckpoints(Tally, Arc<AtomicU64>);
+
+impl StateMachine for WithoutCheckpoints {
+    fn open(&mut self) -> io::Result<Index> {
+        Ok(self.1.load(Relaxed))
+    }
+
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        self.0.apply(batch)
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.0.restore(from)
+    }
+}
+
+#[test]
+fn a_state_without_checkpoints_does_not_start_once_it_had_a_timer() {
+    for is_from_snapshot in [false, true] {
+        let (places, stored) = (Places::new(), Arc::<AtomicU64>::default());
+        let start = || {
+            start_single(
+                &places,
+                WithoutCheckpoints(Tally::default(), stored.clone()),
+            )
+        };
+        let file = places.config(0).host.data_dir.join("group-0/timers");
+        let node = start_single(&places, Tally::default()).expect("it starts");
+        commit(&node, b"timer 1 cancel");
+        assert!(!file.exists());
+        let set = commit(&node, b"timer 1 3600000").index;
+        node.snapshot().and_then(answer).expect("taken");
+        node.shutdown().expect("it ends");
+        if is_from_snapshot {
+            std::fs::remove_file(&file).expect("removed");
+            let node = start().expect("an empty state gets the timers from the snapshot");
+            node.shutdown().expect("it ends");
+        }
+
+        stored.store(set, Relaxed);
+        let error = start().expect_err("the timer would be lost").to_string();
+        let names_both =
+            error.contains("StateMachine::durable") && error.contains(&*file.to_string_lossy());
+        assert!(names_both, "{error}");
+        std::fs::remove_file(&file).expect("removed");
+        commit(&start().expect("the operator gives the timer up"), b"x");
+    }
 }
 
 #[test]

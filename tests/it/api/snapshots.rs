@@ -13,7 +13,7 @@ use ringraft::{
     Role, SnapshotError, StartError, StateMachine,
 };
 
-use crate::api::{PLANS, alone, answer, commit, number, read, small};
+use crate::api::{PLANS, alone, answer, commit, copy_dir, number, read, small};
 use crate::{until, until_some};
 
 /// The test's handle on a [`Tally`].
@@ -376,18 +376,6 @@ fn one_of_three(dir: &Path, members: &[Member], at: usize, hold: &Hold) -> Node 
     Node::start_on(listener, config, machine).expect("the node starts")
 }
 
-fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder");
-    for entry in std::fs::read_dir(from).expect("it is there") {
-        let entry = entry.expect("an entry");
-        let to = to.join(entry.file_name());
-        match entry.file_type().expect("a type").is_dir() {
-            true => copy_folder(&entry.path(), &to),
-            false => drop(std::fs::copy(entry.path(), &to).expect("copied")),
-        }
-    }
-}
-
 #[test]
 fn a_durable_state_ahead_of_the_log_waits_for_the_peers() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -416,7 +404,7 @@ fn a_durable_state_ahead_of_the_log_waits_for_the_peers() {
     nodes[2].shutdown().expect("an orderly shutdown");
     // The log as a power failure before the next flush would leave it.
     let (log, flushed) = (dir.path().join("3"), dir.path().join("flushed"));
-    copy_folder(&log, &flushed);
+    copy_dir(&log, &flushed);
     nodes[2] = start(2);
     for _ in 0..30 {
         last = commit(&nodes[0], b"+").index;
@@ -424,7 +412,7 @@ fn a_durable_state_ahead_of_the_log_waits_for_the_peers() {
     has_all(&nodes[2], last);
     nodes[2].shutdown().expect("an orderly shutdown");
     std::fs::remove_dir_all(&log).expect("removed");
-    copy_folder(&flushed, &log);
+    copy_dir(&flushed, &log);
     // The peers are down, so the node cannot refetch anything.
     for node in &nodes[..2] {
         node.shutdown().expect("an orderly shutdown");

@@ -46,9 +46,13 @@ fn timers_survive_snapshots_and_leaders_and_wake_a_group_that_rests() {
     }
     for commands in [24, 1] {
         (0..commands).for_each(|_| _ = commit(&mut cluster, [0; 8000]));
-        let leader = cluster.leader();
-        let taken = cluster.node(leader).snapshot().expect("it runs");
-        cluster.block_on(taken).expect("taken");
+        // Any of them may lead while a node is added.
+        for node in [1, 2, 3].map(|id| cluster.node(NodeId(id))) {
+            let caught_up = node.until_caught_up().expect("it runs");
+            cluster.block_on(caught_up).expect("it has a leader");
+            let taken = node.snapshot().expect("it runs");
+            cluster.block_on(taken).expect("taken");
+        }
     }
     // No node that has applied the commands is left.
     for old in 1..=3 {
@@ -62,11 +66,8 @@ fn timers_survive_snapshots_and_leaders_and_wake_a_group_that_rests() {
         .each_ref()
         .map(|node| node.subscribe(from).expect("it is in the log"));
     assert!(nodes.iter().all(|node| node.status().resting));
-    assert!(
-        nodes
-            .iter()
-            .all(|node| node.status().snapshot.restored == 1)
-    );
+    let restored = nodes.each_ref().map(|node| node.status().snapshot.restored);
+    assert_eq!(restored, [1; 3]);
     assert_eq!(fired(&mut feeds[0]), []);
     cluster.run_for(Duration::from_secs(100));
     assert_eq!(

@@ -1,0 +1,20 @@
+//! The gap between a log and a state on disk that starts ahead of it. The consensus stage fills in the members, and the apply stage
+//! closes the gap (`apply/history.rs`).
+
+use std::sync::{Arc, OnceLock};
+
+use storage::Membership;
+
+use crate::state_machine::EntryStamp;
+use crate::types::Index;
+
+/// The entries that the state has and the log lacks.
+#[derive(Debug)]
+pub(crate) struct Gap {
+    /// The last entry in the state.
+    pub(crate) last: Index,
+    /// Its stamp, if the state machine has stored that.
+    pub(crate) stamp: Option<EntryStamp>,
+    /// The members as of `last`. Set before a commit index of at least `last` is published, unless a later snapshot replaces the state.
+    pub(crate) members: OnceLock<Arc<Membership>>,
+}
