@@ -192,7 +192,8 @@ impl<'a> Batch<'a> {
     }
 
     /// Requests a snapshot of exactly the state after the last command taken. The batch ends there; the following commands come in
-    /// another one. So every node takes a snapshot at the same index, except one that is still writing an earlier snapshot.
+    /// another one. So every node takes a snapshot at the same index, except one that is still writing an earlier snapshot, or that joins
+    /// the group and has not applied any entry with its members yet.
     pub fn snapshot_here(&mut self) {
         Lend::snapshot_here(self);
     }

@@ -396,7 +396,7 @@ impl Apply {
             let first = self.shared.watermarks.first.get();
             (self.shared.subscribers).skip(&mut self.effects.skipped, first);
         }
-        if snapshot && !self.shared.handoff.is_taking() && last >= self.replays_to {
+        if snapshot && !self.shared.handoff.is_taking() && self.can_capture() {
             self.capture(now_us, None)?;
         }
         Ok(bytes)

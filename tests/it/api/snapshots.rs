@@ -560,3 +560,38 @@ fn a_node_that_starts_on_a_full_disk_drops_the_log_that_its_snapshot_covers() {
     assert_eq!(snapshots.count(), 1);
     (0..200).for_each(|_| drop(commit(&node, &[7; 8000])));
 }
+
+/// Asks for a snapshot after each command.
+struct Eager;
+
+impl StateMachine for Eager {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while batch.next().is_some() {
+            batch.snapshot_here();
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        Ok(Box::new(|to| to.write_all(b"state")))
+    }
+}
+
+#[test]
+fn a_node_that_joins_takes_no_snapshot_before_it_knows_the_members() {
+    let mut cluster = ringraft::sim::TestCluster::new(1, 1, || Eager);
+    let propose = |cluster: &mut ringraft::sim::TestCluster| {
+        let leader = cluster.leader();
+        let pending = cluster.node(leader).propose(b"x").expect("it leads");
+        cluster.block_on(pending).expect("applied");
+        cluster.run_for(Duration::from_secs(1));
+    };
+    propose(&mut cluster);
+    let joined = cluster.add_node();
+    cluster.run_for(Duration::from_secs(1));
+    assert_eq!(cluster.node(joined).status().snapshot.taken, 0);
+    propose(&mut cluster);
+    assert_eq!(cluster.node(joined).status().snapshot.taken, 1);
+}
