@@ -135,9 +135,10 @@ pub trait StateMachine: Send + 'static {
     /// |---|---|
     /// | a group is founded | those of its first leader: every node gets them in [`apply`](StateMachine::apply), all with index 1 |
     /// | a node joins, or becomes the leader; a backup is restored | the same as before, whatever the node is configured with |
-    /// | a node is started with another command in this list than the last time | the node proposes that command, until it is applied |
+    /// | a node is started with a command in this list that it had not the last time | the node proposes that command, until it is applied |
     ///
-    /// So settings are part of the state: begin with the configured ones, change them in `apply` only, and write them into snapshots.
+    /// So settings are part of the state: begin with the configured ones, change them in `apply` only, and write them into snapshots. A
+    /// state on disk stores them too, because the node does not apply the entries before [`open`](StateMachine::open)'s index again.
     /// Called when the group opens. At most 4 KiB together. Default: none.
     fn settings(&self) -> Vec<Vec<u8>> {
         Vec::new()

@@ -2,7 +2,8 @@
 //!
 //! - Entry 1, with which the first term begins, carries those of the first leader. No command can precede it.
 //! - A node that is started with other settings than before proposes them as ordinary commands. The file `settings` tells it which
-//!   they are: it has only those that need not be proposed, so a change that a stop has interrupted is made again.
+//!   they are: it has only those that need not be proposed, so a change that a stop has interrupted is made again. A node that
+//!   has run without settings has no file, and proposes all of them.
 //!
 //! A list of commands is encoded as `length: u32 │ command` for each.
 
@@ -70,15 +71,16 @@ pub(crate) struct OwnSettings {
 impl OwnSettings {
     /// Compares the configured settings with those of the last start. The node starts even if the file fails: the log decides.
     pub(crate) fn open<D: Dir>(
-        configured: &[u8],
+        shared: &Shared,
         file: SettingsFile<D>,
         propose: &ManySender<Proposal>,
         config: &Config,
     ) -> Self {
-        if configured.is_empty() {
+        let (configured, is_missing) = (&shared.settings[..], file.is_missing());
+        if configured.is_empty() && is_missing {
             return Self::default();
         }
-        let (node, group) = (config.host.id.0, config.group.id);
+        let (node, group) = shared.ids();
         let warn = move |error| {
             tracing::warn!(
                 node,
@@ -93,10 +95,13 @@ impl OwnSettings {
             let (first, known) = (first.into(), known.into());
             file.write(&Settings { first, known }).unwrap_or_else(warn);
         };
-        let Some(Settings { first, known }) = stored else {
-            record(configured, configured);
-            return Self::default();
-        };
+        let Settings { first, known } = stored.unwrap_or_else(|| {
+            let ran_without = is_missing && shared.life_cycle.has_history.get();
+            let known = if ran_without { &[] } else { configured };
+            record(configured, known);
+            let (first, known) = (configured.into(), known.into());
+            Settings { first, known }
+        });
         let is_known = |command: &&[u8]| commands(&known).any(|known| known == *command);
         let (kept, changed): (Vec<_>, Vec<_>) = commands(configured).partition(is_known);
         let kept = encode(kept.into_iter());
@@ -120,7 +125,7 @@ impl OwnSettings {
                 record: Box::new(move || record(&first, &configured)),
             })
         });
-        let first = if first == configured {
+        let first = if first == configured || configured.is_empty() {
             Vec::new()
         } else {
             first

@@ -235,7 +235,7 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
     let from = (&state.meta, replaces, met, follower);
     let consensus = builder.consensus(log.reader(), from, ends.consensus, published);
     let propose = &ends.ingress.propose;
-    let settings = OwnSettings::open(&shared.settings, log.settings(), propose, config);
+    let settings = OwnSettings::open(&shared, log.settings(), propose, config);
     let apply = builder.apply(
         log.reader(),
         (machine, state, settings),

@@ -5,7 +5,7 @@
 //!  ├ magic ─┼ crc32c ┼ ver ┼ len ┼─ first, len bytes ─┼─ known, to the end ─┤
 //! ```
 //!
-//! The settings that are in force are in the log. A damaged file counts as none: that start asks for no change.
+//! The settings that are in force are in the log. A start that finds a damaged file asks for no change.
 
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
@@ -76,6 +76,13 @@ impl<D: Dir> SettingsFile<D> {
             Err(error) if is_medium_error(&error) => Ok(None),
             read => read.doing("read", &path).map(|()| Settings::decode(&bytes)),
         }
+    }
+
+    /// Whether there is no file, not even a damaged one.
+    #[doc(hidden)]
+    pub fn is_missing(&self) -> bool {
+        let opened = self.dir.open(SETTINGS_NAME);
+        opened.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
     }
 
     /// Replaces the file. Durable when it returns.

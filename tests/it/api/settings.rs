@@ -183,25 +183,52 @@ impl StateMachine for Configured {
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
 }
 
+/// Starts the only member with these settings.
+fn start_configured(places: &Places, settings: &[&str]) -> (Node, Journal) {
+    let journal = Journal::default();
+    let machine = Machine {
+        journal: journal.clone(),
+        count: 0,
+    };
+    let settings = settings.iter().map(|one| one.as_bytes().into()).collect();
+    (places.start(0, Configured(machine, settings)), journal)
+}
+
+/// Waits until the state machine has got this command last, and stops the node.
+fn stop_after((node, journal): (Node, Journal), last: &[u8]) -> Vec<Vec<u8>> {
+    until("the setting is applied", || {
+        journal.commands().last().is_some_and(|it| it == last)
+    });
+    node.shutdown().expect("an orderly end");
+    let mut commands = journal.commands();
+    commands.dedup(); // A start repeats a change that the last process has not recorded.
+    commands
+}
+
 #[test]
-fn a_log_that_was_founded_without_settings_is_replayed_with_those_that_the_node_had() {
+fn a_log_that_was_founded_without_settings_gets_them_and_is_replayed_with_the_first_ones() {
     let mut places = Places::new();
     places.members.truncate(1);
-    let start = |settings: &[&str]| {
-        let journal = Journal::default();
-        let machine = Machine {
-            journal: journal.clone(),
-            count: 0,
-        };
-        let settings = settings.iter().map(|one| one.as_bytes().into()).collect();
-        (places.start(0, Configured(machine, settings)), journal)
-    };
-    for settings in [&[][..], &["old"]] {
-        let (node, _) = start(settings);
+    let (node, _) = start_configured(&places, &[]);
+    commit(&node, b"use");
+    node.shutdown().expect("an orderly end");
+    let applied = stop_after(start_configured(&places, &["old"]), b"old");
+    assert_eq!(applied, [b"use", b"old"]);
+    let applied = stop_after(start_configured(&places, &["new"]), b"new");
+    assert_eq!(applied, [b"old", b"use", b"old", b"new"]);
+}
+
+#[test]
+fn a_setting_that_returns_after_a_start_without_any_is_proposed() {
+    let mut places = Places::new();
+    places.members.truncate(1);
+    for settings in [&["set"][..], &[]] {
+        let (node, _) = start_configured(&places, settings);
         commit(&node, b"use");
         node.shutdown().expect("an orderly end");
     }
-    let (_node, journal) = start(&["new"]);
-    until("the change is applied", || journal.count() >= 4);
-    assert_eq!(journal.commands()[..4], [b"old", b"use", b"use", b"new"]);
+    let (node, journal) = start_configured(&places, &["set"]);
+    until("the log is replayed", || journal.count() >= 3);
+    let applied = stop_after((node, journal), b"set");
+    assert_eq!(applied, [b"set", b"use", b"set"]);
 }
