@@ -27,6 +27,8 @@ mod file;
 mod group;
 mod host;
 mod invariants;
+#[cfg(test)]
+mod level_tests;
 pub mod linear;
 mod machine;
 mod network;

@@ -1,8 +1,8 @@
 //! Format levels: what a node can read. Each node announces its level (`presence.rs`).
 //!
 //! A node sends a message only to a peer that has announced the level of its kind. It appends an entry, or writes a snapshot, only
-//! when all members have (`flow/shared/peer_levels.rs`). So nodes of different versions work together while a cluster is upgraded. A release
-//! that adds such a kind adds a level, and a row in `docs/wire_format.md`. Timers need none: no program with an earlier release can set one.
+//! when no member holds its level back (`Shared::check_level`). So nodes of different versions work together while a cluster is upgraded. A
+//! release that adds such a kind adds a level, and a row in `docs/wire_format.md`.
 
 /// A set of kinds of entries, messages and snapshots. It includes those of all lower levels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +15,11 @@ impl Level {
     pub(crate) const LIFE_CYCLE: Self = Self(1);
     /// A request to campaign that says that a caller has asked for it.
     pub(crate) const REQUESTED_LEADERS: Self = Self(2);
+    /// The entries of timers, snapshots with timers, and the commands of settings.
+    pub(crate) const TIMERS_AND_SETTINGS: Self = Self(2);
+    /// What a member is taken to read until it has connected. The release f7023cfe writes the kinds of this level while a member is away,
+    /// and programs rely on that. Every later level waits until all members have announced it.
+    pub(crate) const ASSUMED: Self = Self(2);
     /// What this build reads.
     pub(crate) const OWN: Self = Self::REQUESTED_LEADERS;
 

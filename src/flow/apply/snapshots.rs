@@ -17,6 +17,7 @@ use crate::request::token::Token;
 use crate::state_machine::call::attempt;
 use crate::state_machine::{Checkpoint, CheckpointFlush, EntryStamp};
 use crate::types::Index;
+use crate::wire::level::Level;
 
 impl Apply {
     /// The index of the snapshot that replaces the state, if the state is behind it.
@@ -156,9 +157,10 @@ impl Apply {
         let flush = self.save_checkpoint()?;
         let mut captured = Ok(None);
         if is_needed || !is_durable {
+            let allowed = self.check_level_of_snapshot();
             let machine = here(&mut self.machine);
             guard("snapshot", self.applied, || {
-                captured = machine.snapshot().map(Some)
+                captured = allowed.and_then(|()| machine.snapshot().map(Some))
             })?;
         }
         self.shared
@@ -190,6 +192,16 @@ impl Apply {
             caller,
         })));
         Ok(())
+    }
+
+    /// Whether all members would read a snapshot of the applied state. Any of them may need it.
+    fn check_level_of_snapshot(&self) -> io::Result<()> {
+        let level = match self.effects.timers.len() {
+            0 => Level::BASE,
+            _ => Level::TIMERS_AND_SETTINGS,
+        };
+        let checked = self.shared.check_level(level);
+        checked.map_err(|why| io::Error::other(format!("snapshots with timers held back: {why}")))
     }
 
     /// Lets a state on disk store a checkpoint. So it is durable at least up to each snapshot of this node.

@@ -11,11 +11,15 @@ use ringbuf::ManySender;
 use crate::error::{Fault, StateMachineFailure};
 use crate::flow::apply::{Apply, machine_fault};
 use crate::flow::rings::{Proposal, ProposalKind};
+use crate::flow::shared::Shared;
+use crate::wire::level::Level;
 
 /// The most entries in a round. They take at most a quarter of the propose ring.
 const ROUND: usize = 1024;
 /// The pause after the propose ring was full.
 const RETRY_US: u64 = 1_000;
+/// The pause while a member does not read the entries of timers.
+const HELD_BACK_US: u64 = 1_000_000;
 /// The longest sleep while a timer is pending: the wall clock may be set meanwhile.
 const LONGEST_SLEEP_US: u64 = 60_000_000;
 
@@ -37,6 +41,21 @@ struct Round {
     /// The log time of the last applied entry, and when it was applied.
     reference: (u64, u64),
     due_us: u64,
+    /// A member holds the entries back, and the log has said so.
+    is_held_back: bool,
+}
+
+impl Round {
+    /// Whether all members read the entries of timers.
+    fn may_begin(&mut self, shared: &Shared) -> bool {
+        let checked = shared.check_level(Level::TIMERS_AND_SETTINGS);
+        if let (Err(why), false) = (checked, self.is_held_back) {
+            let (node, group) = shared.ids();
+            tracing::warn!(node, group, "timers held back: {why}");
+        }
+        self.is_held_back = checked.is_err();
+        checked.is_ok()
+    }
 }
 
 impl TimerProposer {
@@ -92,6 +111,7 @@ impl Apply {
                 in_flight: 0,
                 reference: (self.time_us, now_us),
                 due_us: u64::MAX,
+                is_held_back: false,
             })
         });
         if round.reference.0 != self.time_us {
@@ -111,6 +131,7 @@ impl Apply {
                 slot.inline.clear();
             };
             pause_us = match delay_us(due_us, reference, wall_us) {
+                0 if round.in_flight == 0 && !round.may_begin(&self.shared) => HELD_BACK_US,
                 0 if propose.try_send(fill).is_ok() => 0,
                 0 => RETRY_US,
                 delay_us => delay_us.min(LONGEST_SLEEP_US),

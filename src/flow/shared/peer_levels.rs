@@ -1,6 +1,7 @@
 //! The format level that each peer has announced last (`wire/level.rs`). The network stage writes it, and any stage may ask before it
 //! uses a new kind of entry, message or snapshot. Asking takes a lock, so it is not for the path of an entry.
 
+use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use storage::Membership;
@@ -9,6 +10,22 @@ use crate::wire::level::Level;
 
 /// Maximum peers that are remembered: any node of the cluster can connect.
 const MAX_PEERS: usize = 128;
+
+/// A new kind of entry or snapshot cannot be written yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeldBack {
+    pub(crate) member: u64,
+}
+
+impl fmt::Display for HeldBack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let member = self.member;
+        write!(
+            f,
+            "node {member} has not announced a release that reads them; upgrade and start it, or remove it from the members"
+        )
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerLevels(Mutex<Vec<(u64, Level)>>);
@@ -28,6 +45,17 @@ impl PeerLevels {
         let levels = self.locked();
         let found = levels.iter().find(|known| known.0 == peer);
         found.map_or(Level::BASE, |known| known.1)
+    }
+
+    /// A member that may not read the kinds of `level`, if there is one. `own`: this node.
+    pub(crate) fn holds_back(&self, level: Level, members: &Membership, own: u64) -> Option<u64> {
+        let levels = self.locked();
+        let mut others = members.members().iter().filter(|member| member.id != own);
+        let behind = others.find(|member| {
+            let announced = levels.iter().find(|known| known.0 == member.id);
+            announced.map_or(Level::ASSUMED, |known| known.1) < level
+        });
+        behind.map(|member| member.id)
     }
 
     /// The highest level that all of these members read, learners included. `own`: this node.
@@ -71,5 +99,20 @@ mod tests {
         levels.set(4, Level::BASE); // No member.
         assert_eq!(levels.common(&members, 1), Level::OWN);
         assert_eq!(levels.lowest(&members), Level::OWN);
+    }
+
+    #[test]
+    fn a_member_that_has_not_connected_holds_back_only_later_levels() {
+        let members = (1..=3).map(|id| Member::voter(id, ""));
+        let members = Membership::new(7, 0, members.collect()).expect("three members");
+        let (levels, later) = (PeerLevels::default(), Level::from_bits(9));
+        let holds_back = || [Level::ASSUMED, later].map(|it| levels.holds_back(it, &members, 1));
+        levels.set(2, later);
+        levels.set(4, Level::BASE); // No member.
+        assert_eq!(holds_back(), [None, Some(3)]);
+        levels.set(3, Level::BASE);
+        assert_eq!(holds_back(), [Some(3), Some(3)]);
+        levels.set(3, later);
+        assert_eq!(holds_back(), [None, None]);
     }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::event::members_of;
 use crate::flow::shared::Shared;
+use crate::flow::shared::peer_levels::HeldBack;
 use crate::status::{ChangeStatus, RingStatus, Role, SnapshotStatus, Status};
 use crate::wire::level::Level;
 
@@ -12,6 +13,13 @@ impl Shared {
     pub(crate) fn common_level(&self) -> Level {
         let members = self.report.members.get();
         self.levels.common(&members, self.id.0.into())
+    }
+
+    /// Whether the members in force let this node write an entry or a snapshot of `level`. Takes locks.
+    pub(crate) fn check_level(&self, level: Level) -> Result<(), HeldBack> {
+        let members = self.report.members.get();
+        let behind = self.levels.holds_back(level, &members, self.id.0.into());
+        behind.map_or(Ok(()), |member| Err(HeldBack { member }))
     }
 
     /// The parts are copied one after the other, each under its lock if it has one.
