@@ -42,6 +42,10 @@ fn usage() -> [usize; 3] {
 }
 
 #[test]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "counts descriptors and maps in /proc"
+)]
 fn an_idle_log_costs_little() {
     let count = std::env::var("LOGS").map_or(100, |n| n.parse().expect("LOGS is a number"));
     let dir = tempfile::tempdir().expect("a temporary directory");

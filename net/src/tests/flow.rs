@@ -130,6 +130,7 @@ fn a_full_lane_refuses_frames_until_it_drains() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn the_kernel_holds_little_unsent_data() {
     if cfg!(target_os = "linux") {
         let world = World::connected(2, |config| config.unsent_bytes = 54_321);
