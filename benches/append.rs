@@ -165,7 +165,8 @@ fn read(c: &mut Criterion) {
     group.bench_function("slice_64KiB", |b| {
         b.iter(|| {
             first = first % (last - 1000) + 37;
-            black_box(reader.slice(first, last, 64 << 10)).expect("written")
+            // SAFETY: nothing writes the log any more, and it stays open.
+            black_box(unsafe { reader.slice_in_place(first, last, 64 << 10) }).expect("written")
         });
     });
     group.bench_function("fit_64KiB", |b| {

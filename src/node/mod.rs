@@ -244,7 +244,7 @@ impl Node {
 
     /// Reads a committed entry from this node's log and verifies its checksum. Blocks while the disk reads it. Entries stay in the log
     /// until a snapshot covers them; about [`GroupConfig::trailing_entries`](crate::GroupConfig::trailing_entries) covered
-    /// entries stay longer.
+    /// entries stay longer. On a node that has stopped, an entry that is damaged, or that a later start has overwritten, counts as compacted.
     ///
     /// # Errors
     /// [`ReadCommittedError`]: the entry is compacted, damaged, or not committed as far as this node knows.

@@ -1,4 +1,4 @@
-//! Subscriptions: the applied commands, read from the mapped log by the subscriber's own thread.
+//! Subscriptions: the applied commands, copied from the mapped log by the subscriber's own thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -129,6 +129,9 @@ impl Node {
 }
 
 /// A reader of the applied commands, from [`Node::subscribe`]. It does not keep the node running, and a slow one delays no commit.
+///
+/// After the node has stopped, it delivers the commands that were applied before, as far as no later start has overwritten them, and
+/// then [`Stopped`](SubscribeError::Stopped).
 ///
 /// Reading may block while the disk fetches entries that have left the page cache.
 pub struct Subscription {
@@ -273,7 +276,7 @@ impl Subscription {
     }
 }
 
-/// Applied commands in the order of the log; at least one. It points into a mapped segment, which stays on the disk until it is dropped.
+/// Applied commands in the order of the log; at least one. It is a copy, and may be kept for any time.
 pub struct AppliedBatch {
     slice: Slice,
     /// The entries that the state machine did not get, in order.

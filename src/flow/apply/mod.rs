@@ -61,6 +61,7 @@ const READS_A_TURN: usize = 2048;
 pub(crate) struct Apply {
     /// `None` while the background worker restores a snapshot into it.
     machine: Option<Box<dyn StateMachine>>,
+    /// Keeps the directory locked: the state machine may still read entries when the append stage has closed the log.
     reader: Reader,
     events: Receiver<ApplyEvent>,
     waiting: WaitingReads,
@@ -258,7 +259,10 @@ impl Apply {
             let first = self.applied + 1;
             let checkpoint = self.digests.next_checkpoint(self.applied);
             let last = self.digest_between_seconds(target)?.min(checkpoint);
-            let Some(slice) = self.reader.slice(first, last, self.budget.bytes()) else {
+            // SAFETY: committed entries are never truncated, and a snapshot replaces the log by other files. Only entries up to the
+            // watermark `applied` are repaired, which rises after the last look at these. The reader keeps the directory locked.
+            let slice = unsafe { self.reader.slice_in_place(first, last, self.budget.bytes()) };
+            let Some(slice) = slice else {
                 assert!(
                     self.next_restore().is_some(),
                     "entry {first} is committed (to {target}) and written, but not in the log"
@@ -266,7 +270,8 @@ impl Apply {
                 break; // A snapshot replaces the log, and will replace the state.
             };
             let had_commands = self.apply_records(slice.as_ref(), now_us)?;
-            self.trigger.applied(slice.len() as u64);
+            let bytes = slice.len() as u64;
+            self.trigger.applied(bytes);
             assert_eq!(self.applied, slice.last(), "the whole slice is applied");
             self.watermarks.set_applied(self.applied);
             self.shared.hops.pass(Stamp::Applied, self.applied);
@@ -281,7 +286,7 @@ impl Apply {
             let times = (now_us - took_us, now_us);
             let slow_calls = &self.shared.report.slow_calls;
             slow_calls.took(MachineCall::Apply, self.applied, times, self.shared.ids());
-            let goes_on = self.budget.took(slice.len() as u64, now_us);
+            let goes_on = self.budget.took(bytes, now_us);
             if !goes_on || self.applied - before > 16 << 10 {
                 break; // Reads and the other stages of this thread are next.
             }

@@ -237,7 +237,7 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
     let propose = &ends.ingress.propose;
     let settings = OwnSettings::open(&shared, log.settings(), propose, config);
     let apply = builder.apply(
-        log.reader(),
+        log.locking_reader(),
         (machine, state, settings),
         (propose.clone(), ends.apply),
         writers.apply,

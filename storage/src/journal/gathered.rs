@@ -59,7 +59,9 @@ impl<F: File> Written<'_, F> {
     fn append_to(&self, out: &mut Vec<u8>) -> io::Result<()> {
         let range = self.range.start as usize..self.range.end as usize;
         if let Some(map) = self.map.filter(|map| range.end <= map.len()) {
-            out.extend_from_slice(map.slice(range));
+            // SAFETY: the owner of the log has written the range, and is here to flush it, with the directory locked. So it neither
+            // appends nor truncates meanwhile.
+            out.extend_from_slice(unsafe { map.in_place(range) });
             return Ok(());
         }
         let at = out.len();

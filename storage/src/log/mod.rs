@@ -93,7 +93,7 @@ pub struct Log<D: Dir> {
     pub(crate) flush_time: Option<Duration>,
     pub(crate) poison: Option<Box<StorageError>>,
     /// The last field, so that the directory stays locked until everything else is dropped.
-    _lock: Arc<D::Lock>,
+    lock: Arc<D::Lock>,
 }
 
 /// The result of [`Log::poll_flush`].
@@ -160,7 +160,7 @@ impl<D: Dir> Log<D> {
             flushes_before_segment: 0,
             flush_time: None,
             poison: None,
-            _lock: lock,
+            lock,
         };
         // Recovery has read all segments into memory.
         for at in 0..log.segments.len().saturating_sub(WARM_SEGMENTS) {
@@ -455,6 +455,14 @@ impl<D: Dir> Log<D> {
         Reader::new(self.published.clone())
     }
 
+    /// A reader that keeps the directory locked while it lives, also after the log is closed.
+    #[doc(hidden)]
+    pub fn locking_reader(&self) -> Reader {
+        let mut reader = self.reader();
+        reader.lock = Some(self.lock.clone());
+        reader
+    }
+
     /// A handle that measures the log from any thread.
     pub fn extent(&self) -> Extent {
         Extent::new(self.published.clone())
@@ -584,6 +592,12 @@ fn assert_follows(records: &[u8], index: u64, term: u64) {
         "record {index} of term {} after {term}",
         header.term
     );
+}
+
+impl<D: Dir> Drop for Log<D> {
+    fn drop(&mut self) {
+        self.published.close(self.last_term);
+    }
 }
 
 impl<D: Dir> std::fmt::Debug for Log<D> {

@@ -4,13 +4,18 @@
 //! segments and raise its generation (only when a segment begins), store `written` with Release. A reader loads
 //! `written` with Acquire first, so it finds everything up to there. The list is guarded by a mutex that readers take
 //! only if the generation has changed: at most once per segment.
+//!
+//! The bytes of a segment change when it is truncated, repaired or reused, also by a later opening of the directory that knows nothing of
+//! this one. So [`Reader::slice`] copies them. Only the `unsafe` [`Reader::slice_in_place`] does not.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::log::segment::View;
+use crate::record::Records;
 
 type List = Arc<[Arc<View>]>;
 
@@ -22,7 +27,11 @@ pub(crate) struct Published {
     truncations: AtomicU64,
     generation: AtomicU64,
     list: Mutex<List>,
+    /// The last term of the log when it was closed; [`OPEN`] until then.
+    closed_in_term: AtomicU64,
 }
+
+const OPEN: u64 = u64::MAX;
 
 impl Published {
     pub(crate) fn new(written: u64, list: List) -> Published {
@@ -32,7 +41,26 @@ impl Published {
             truncations: AtomicU64::new(0),
             generation,
             list: Mutex::new(list),
+            closed_in_term: AtomicU64::new(OPEN),
         }
+    }
+
+    /// Called before the directory is unlocked.
+    pub(crate) fn close(&self, last_term: u64) {
+        self.closed_in_term.store(last_term, Ordering::SeqCst);
+    }
+
+    /// Whether a copy that has just been made is of this log. A later opening writes higher indexes into a file that it reuses, and
+    /// a leader after the closing writes higher terms.
+    fn has_written(&self, copy: &Slice) -> bool {
+        fence(Ordering::Acquire);
+        let last_term = self.closed_in_term.load(Ordering::SeqCst);
+        let mut records = Records::new(copy.as_ref());
+        last_term == OPEN
+            || (copy.first..=copy.last).all(|index| {
+                let header = records.next().and_then(Result::ok).map(|it| it.header);
+                header.is_some_and(|header| header.index == index && header.term <= last_term)
+            })
     }
 
     /// Publishes the records up to `index`. After a truncation, the records after `index` are no longer readable.
@@ -56,13 +84,16 @@ impl Published {
     }
 }
 
-/// Reads the log. Use one per thread; clones read the same log.
+/// Reads the log. Use one per thread; clones read the same log. It may outlive the log, and then finds the records that no later opening
+/// of the directory has overwritten.
 ///
-/// Neither allocates nor locks, except when a new segment begins.
+/// Takes no lock, except when a new segment begins.
 #[derive(Clone, Debug)]
 pub struct Reader {
     published: Arc<Published>,
     cached: RefCell<CachedList>,
+    /// The lock of the directory, for a reader from [`Log::locking_reader`](crate::Log::locking_reader).
+    pub(crate) lock: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 /// The list of segments that a reader has used last. It keeps none of them: the space of purged segments has to be free although a
@@ -73,13 +104,19 @@ struct CachedList {
     list: Weak<[Arc<View>]>,
 }
 
-/// A run of records in one segment, not copied. Drop it soon: it keeps the segment's file from being reused.
+/// A run of records of one segment. Its bytes never change, whatever becomes of the log.
 #[derive(Clone, Debug)]
 pub struct Slice {
-    view: Arc<View>,
-    range: Range<usize>,
+    bytes: Bytes,
     first: u64,
     last: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Bytes {
+    Copied(Box<[u8]>),
+    /// The view keeps the open log from reusing the file.
+    InPlace(Arc<View>, Range<usize>),
 }
 
 impl Slice {
@@ -95,24 +132,29 @@ impl Slice {
 
     /// Length of the encoded records, in bytes.
     pub fn len(&self) -> usize {
-        self.range.len()
+        self.as_ref().len()
     }
 
     /// Always `false`: a slice holds at least one record.
     pub fn is_empty(&self) -> bool {
-        self.range.is_empty()
+        self.as_ref().is_empty()
     }
 
-    /// The records. They were verified when they were written here. If they are truncated meanwhile, the iterator may
-    /// end early, or return records that fail their checksums.
+    /// The records. They were verified when they were written here. If they were truncated while they were read, the
+    /// iterator may end early, or return records that fail their checksums.
     pub fn records(&self) -> crate::record::Walk<'_> {
         crate::record::walk(self.as_ref())
     }
 }
 
 impl AsRef<[u8]> for Slice {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
-        self.view.map.slice(self.range.clone())
+        match &self.bytes {
+            Bytes::Copied(bytes) => bytes,
+            // SAFETY: the promise of the caller of `Reader::slice_in_place`.
+            Bytes::InPlace(view, range) => unsafe { view.map.in_place(range.clone()) },
+        }
     }
 }
 
@@ -132,7 +174,11 @@ impl Reader {
             list: Arc::downgrade(&list),
         });
         drop(list);
-        Reader { published, cached }
+        Reader {
+            published,
+            cached,
+            lock: None,
+        }
     }
 
     /// The last readable index. It is not necessarily durable.
@@ -165,14 +211,33 @@ impl Reader {
         self.list().first().map(|view| view.base)
     }
 
-    /// The records from `first` to at most `last`: as many as fit into `max_bytes` and are in one segment, but at least
-    /// one. `None` if `first` is not written yet, was purged, or is after `last`.
+    /// A copy of the records from `first` to at most `last`: as many as fit into `max_bytes` and are in one segment, but at least
+    /// one. `None` if `first` is not written yet, was purged, or is after `last`; after the log was closed, also if they are damaged or
+    /// overwritten.
     pub fn slice(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
+        let copy = self.find_run(first, last, max_bytes, |run| {
+            let mut bytes = vec![0; (run.range.end - run.range.start) as usize];
+            run.view.map.copy(run.range.start as usize, &mut bytes);
+            Slice {
+                bytes: Bytes::Copied(bytes.into()),
+                first,
+                last: run.last,
+            }
+        });
+        copy.filter(|copy| self.published.has_written(copy))
+    }
+
+    /// Like [`Reader::slice`], without a copy or an allocation. Drop the result soon: it keeps the segment's file from being reused.
+    ///
+    /// # Safety
+    /// While a reference to the bytes of the result lives, the records are neither truncated nor repaired, and the directory is not
+    /// opened again.
+    #[doc(hidden)]
+    pub unsafe fn slice_in_place(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
         self.find_run(first, last, max_bytes, |run| {
             let range = run.range.start as usize..run.range.end as usize;
             Slice {
-                view: run.view.clone(),
-                range,
+                bytes: Bytes::InPlace(run.view.clone(), range),
                 first,
                 last: run.last,
             }

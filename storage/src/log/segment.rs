@@ -277,7 +277,7 @@ impl View {
         }
     }
 
-    /// Whether a reader or a slice holds this view, or an earlier view of the same segment.
+    /// Whether a reader or a slice in place holds this view, or an earlier view of the same segment.
     pub(crate) fn is_read(self: &Arc<View>) -> bool {
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.lease) > 1
     }
@@ -333,9 +333,10 @@ impl View {
         if at + HEADER_LEN > len {
             return None;
         }
-        let head = self.map.slice(at..at + 16);
-        let next = at + record::encoded_len(u32_at(head, 4) as usize);
-        (u64_at(head, 8) == index && next <= len).then_some(next as u64)
+        let mut head = [0; 16];
+        self.map.copy(at, &mut head);
+        let next = at + record::encoded_len(u32_at(&head, 4) as usize);
+        (u64_at(&head, 8) == index && next <= len).then_some(next as u64)
     }
 }
 

@@ -22,15 +22,13 @@ use crate::log::Log;
 use crate::log::segment::segment_name;
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
 use crate::medium::{Dir, File};
-use crate::record::{HEADER_LEN, u64_at};
 
 /// Source of the zeros, written in pieces of this size.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 impl<D: Dir> Log<D> {
     /// Removes all records after `last_kept`, durably. Waits for the disk several times. The remaining records are
-    /// durable afterwards. Readers see the new end at once. A slice of truncated records may show other bytes from then
-    /// on.
+    /// durable afterwards. Readers see the new end at once.
     ///
     /// Only for records that were never committed.
     ///
@@ -92,10 +90,7 @@ impl<D: Dir> Log<D> {
         let view = &self.segments.back().expect("a log has a segment").view;
         self.last_term = match last_kept.checked_sub(view.base) {
             None => view.prev_term,
-            Some(_) => {
-                let at = self.offset_of(last_kept) as usize;
-                u64_at(view.map.slice(at..at + HEADER_LEN), 16)
-            }
+            Some(_) => view.map.u64_at(self.offset_of(last_kept) as usize + 16),
         };
         view.index.cut(self.tail);
         self.write_tail(false, &[], last_kept, MarkerKind::Tail)?;

@@ -281,11 +281,7 @@ impl File for DiskFile {
     }
 
     fn map(&self) -> io::Result<Map> {
-        // SAFETY: the map is read-only, and the file is never shortened while it is mapped. Only this process writes
-        // it, because the directory is locked; it writes in place, and segments keep their length. The contract of
-        // `Map` says which bytes may be read while others are written. An operator who shortens the file by hand breaks
-        // the lock.
-        let map = unsafe { memmap2::Mmap::map(&**self.file) }?;
+        let map = memmap2::MmapOptions::new().map_raw_read_only(&**self.file)?;
         Ok(Map::file(map))
     }
 }

@@ -34,8 +34,8 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::shared_bytes::SharedBytes;
@@ -345,34 +345,51 @@ impl std::fmt::Debug for FlushOptions {
 
 /// A read-only memory map of a file. Clones share the mapping.
 ///
-/// The file may be written while it is mapped. The log reads only ranges that it has published as written. It
-/// overwrites a published range only if its records were truncated, or are damaged and being repaired
-/// (`crate::scrub::record_repair`). A reader that still holds such records may see other bytes; their checksums tell.
+/// Any process may write the file while it is mapped, so the safe ways to read it are copies. A copy of bytes that are being written
+/// may be torn; the checksums of records tell.
 ///
 /// Reading a page that the disk cannot read raises a signal, which ends the process. Code that looks for damage
 /// therefore reads the file.
-#[derive(Clone, Debug)]
-pub struct Map(MapKind);
+#[derive(Debug)]
+pub struct Map {
+    kind: MapKind,
+    /// What [`Map::slice`] has lent through this handle. Only ever added to.
+    copies: OnceLock<Box<Copies>>,
+}
+
+type Copies = Mutex<Vec<Vec<u8>>>;
 
 #[derive(Clone, Debug)]
 enum MapKind {
-    File(Arc<memmap2::Mmap>),
+    /// Raw, because a reference to the whole file would cover bytes that are being written.
+    File(Arc<memmap2::MmapRaw>),
     Memory(Arc<SharedBytes>),
 }
 
+impl Clone for Map {
+    fn clone(&self) -> Map {
+        Map::of(self.kind.clone())
+    }
+}
+
 impl Map {
-    pub(crate) fn file(map: memmap2::Mmap) -> Map {
-        Map(MapKind::File(Arc::new(map)))
+    fn of(kind: MapKind) -> Map {
+        let copies = OnceLock::new();
+        Map { kind, copies }
+    }
+
+    pub(crate) fn file(map: memmap2::MmapRaw) -> Map {
+        Map::of(MapKind::File(Arc::new(map)))
     }
 
     pub(crate) fn memory(bytes: Arc<SharedBytes>) -> Map {
-        Map(MapKind::Memory(bytes))
+        Map::of(MapKind::Memory(bytes))
     }
 
     /// Unmaps the pages that were read. They stay in the page cache until the kernel needs the memory.
     pub(crate) fn unload(&self) {
         #[cfg(target_os = "linux")]
-        if let MapKind::File(map) = &self.0 {
+        if let MapKind::File(map) = &self.kind {
             // SAFETY: `DontNeed` discards the content of private pages. This is a shared map of a file
             // (`DiskFile::map`), so the kernel reads the same bytes again on the next access, also for concurrent
             // readers. If the call fails, the pages stay mapped until the kernel needs the memory.
@@ -382,7 +399,7 @@ impl Map {
 
     /// Length of the map, in bytes.
     pub fn len(&self) -> usize {
-        match &self.0 {
+        match &self.kind {
             MapKind::File(map) => map.len(),
             MapKind::Memory(bytes) => bytes.len(),
         }
@@ -393,14 +410,79 @@ impl Map {
         self.len() == 0
     }
 
-    /// The bytes in `range`.
+    /// A copy of the bytes in `range`, whose memory is freed with this handle. A clone begins without copies.
     ///
     /// # Panics
     /// If the range ends after the map.
     pub fn slice(&self, range: Range<usize>) -> &[u8] {
-        match &self.0 {
-            MapKind::File(map) => &map[range],
+        let mut copy = vec![0; range.len()];
+        self.copy(range.start, &mut copy);
+        let (bytes, len) = (copy.as_ptr(), copy.len());
+        let copies = self.copies.get_or_init(Box::default).lock();
+        copies.unwrap_or_else(PoisonError::into_inner).push(copy);
+        // SAFETY: `self` owns the copy, and neither changes nor frees it before it is dropped itself. Moving a `Vec` does not move
+        // its bytes.
+        unsafe { std::slice::from_raw_parts(bytes, len) }
+    }
+
+    /// Fills `out` from `at` on. Panics if the map ends before.
+    #[inline]
+    pub(crate) fn copy(&self, at: usize, out: &mut [u8]) {
+        let map = match &self.kind {
+            MapKind::File(map) => map,
+            MapKind::Memory(bytes) => return bytes.copy(at, out),
+        };
+        let from = address_of(map, at, out.len());
+        let aligned_len = if at.is_multiple_of(8) {
+            out.len() / 8 * 8
+        } else {
+            0
+        };
+        let (words, bytes) = out.split_at_mut(aligned_len);
+        for (number, word) in words.chunks_exact_mut(8).enumerate() {
+            // SAFETY: the word is inside the mapping, which `self` keeps, and aligned, since a mapping begins with a page. The
+            // kernel may change it at any time, which a volatile read of memory that no Rust code writes allows.
+            let value = unsafe { from.cast::<u64>().add(number).read_volatile() };
+            word.copy_from_slice(&value.to_ne_bytes());
+        }
+        for (number, byte) in bytes.iter_mut().enumerate() {
+            // SAFETY: as for a word.
+            *byte = unsafe { from.add(aligned_len + number).read_volatile() };
+        }
+    }
+
+    /// The little-endian integer at `at`. Panics if the map ends before its end.
+    #[inline]
+    pub(crate) fn u64_at(&self, at: usize) -> u64 {
+        let mut bytes = [0; 8];
+        self.copy(at, &mut bytes);
+        u64::from_le_bytes(bytes)
+    }
+
+    /// The bytes in `range`, not copied. Panics if the range ends after the map.
+    ///
+    /// # Safety
+    /// No process writes this range of the file while the result lives.
+    #[inline]
+    pub(crate) unsafe fn in_place(&self, range: Range<usize>) -> &[u8] {
+        match &self.kind {
+            MapKind::File(map) => {
+                let from = address_of(map, range.start, range.len());
+                // SAFETY: the range is inside the mapping, which `self` keeps. The caller promises that it does not change.
+                unsafe { std::slice::from_raw_parts(from, range.len()) }
+            }
             MapKind::Memory(bytes) => bytes.slice(range),
         }
     }
+}
+
+/// The address of `len` bytes from `at` on. Panics unless all of them are mapped.
+#[inline]
+fn address_of(map: &memmap2::MmapRaw, at: usize, len: usize) -> *const u8 {
+    assert!(
+        at <= map.len() && len <= map.len() - at,
+        "{len} bytes from {at} on are not in a map of {}",
+        map.len()
+    );
+    map.as_ptr().wrapping_add(at)
 }

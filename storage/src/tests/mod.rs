@@ -8,6 +8,7 @@ mod env;
 mod faults;
 mod founding;
 mod golden;
+mod held_bytes;
 mod inspect;
 mod migration;
 mod model;

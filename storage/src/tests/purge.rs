@@ -212,7 +212,8 @@ fn a_segment_held_by_a_slice_is_not_reused() {
     let mut log = open(&memory);
     log.append_some(30, 1, 1000);
     log.flush();
-    let slice = log.reader().slice(2, 3, 4096).expect("written");
+    // SAFETY: the log stays open, and is neither truncated nor repaired.
+    let slice = unsafe { log.reader().slice_in_place(2, 3, 4096) }.expect("written");
     log.purge_before(25).expect("purged");
     for _ in 0..10 {
         log.append_some(10, 2, 1000);
@@ -227,7 +228,8 @@ fn a_segment_held_since_before_it_became_cold_is_not_reused() {
     let memory = Memory::new(1);
     let mut log = open(&memory);
     log.append_some(3, 1, 1000);
-    let slice = log.reader().slice(2, 3, 4096).expect("written");
+    // SAFETY: the log stays open, and is neither truncated nor repaired.
+    let slice = unsafe { log.reader().slice_in_place(2, 3, 4096) }.expect("written");
     for _ in 0..10 {
         log.append_some(10, 2, 1000);
         log.flush();

@@ -10,7 +10,8 @@ use crate::medium::memory::{Fault, Loss};
 fn the_log_continues_after_the_snapshot() {
     let (memory, mut log) = three_segments();
     let reader = log.reader();
-    let slice = reader.slice(5, 6, 4096).expect("written");
+    // SAFETY: the log stays open, and is neither truncated nor repaired.
+    let slice = unsafe { reader.slice_in_place(5, 6, 4096) }.expect("written");
     let id = take(&log.snapshots(), 100, 3, 1000).expect("taken");
     log.reset_to(100, 3).expect("replaced");
     assert_eq!((log.first(), log.last(), log.durable()), (101, 100, 100));

@@ -1,9 +1,12 @@
 //! Subscriptions to the log.
 
+use std::io;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use ringraft::session::{Request, SessionLimits};
-use ringraft::{Node, Session, Sessions, SubscribeError, Subscription};
+use ringraft::{Batch, Node, Session, Sessions, StateMachine, SubscribeError, Subscription};
+use storage::medium::disk::DiskLock;
 
 use super::on_disk::{Tally, fill_and_snapshot, start_single};
 use super::{DEADLINE, PLANS, Places, Three, answer, block_on, commit, until};
@@ -129,4 +132,74 @@ fn a_subscriber_holds_the_log_up_to_its_limit_and_is_told_beyond() {
             Err(SubscribeError::Future { last })
         );
     }
+}
+
+#[test]
+fn a_batch_and_a_subscription_outlive_their_node() {
+    let places = Places::new();
+    let start = || start_single(&places, Tally::default()).expect("it starts");
+    let old = start();
+    let first = commit(&old, &[b'a'; 8000]).index;
+    (0..3).for_each(|_| _ = commit(&old, &[b'a'; 8000]));
+    until("all is applied", || old.status().applied == first + 3);
+    let [mut feed, mut prompt, mut late] = [(); 3].map(|()| old.subscribe(first).expect("it runs"));
+    let batch = feed.try_next().expect("it runs").expect("a batch");
+    let held: Vec<&[u8]> = batch.entries().map(|entry| entry.command).collect();
+    let own = [[b'a'; 8000]; 4];
+    old.shutdown().expect("it stops");
+
+    let mut delivered = Vec::new();
+    while let Ok(Some(batch)) = prompt.try_next() {
+        delivered.extend(batch.entries().map(|entry| entry.command.to_vec()));
+    }
+    assert!(delivered == own, "what was applied before the stop");
+
+    let new = start();
+    (0..4).for_each(|_| fill_and_snapshot(&new));
+    assert!(new.status().first > first + 3);
+    assert!(held == own, "the bytes of the batch have changed");
+    match late.try_next() {
+        Ok(batch) => assert!(
+            batch
+                .expect("a batch")
+                .entries()
+                .map(|it| it.command)
+                .eq(held)
+        ),
+        Err(error) => assert_eq!(error, SubscribeError::Stopped),
+    }
+    if let Ok(entry) = old.read_committed(first) {
+        assert!(entry.index == first && entry.command == Some(own[0].to_vec()));
+    }
+}
+
+#[test]
+fn the_directory_stays_locked_while_the_state_machine_holds_an_entry() {
+    struct Holder(mpsc::Sender<()>, mpsc::Receiver<()>);
+    impl StateMachine for Holder {
+        fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+            while batch.next().is_some() {
+                let _ = (self.0.send(()), self.1.recv());
+            }
+            Ok(())
+        }
+
+        fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+    }
+
+    let places = Places::new();
+    let ((holds, is_holding), (release, is_released)) = (mpsc::channel(), mpsc::channel());
+    let mut config = places.config(0);
+    config.group.members.truncate(1);
+    config.host.threads = ringraft::Threads::SeparateApply;
+    let lock = config.host.data_dir.join("group-0/LOCK");
+    let node = Node::start(config, Holder(holds, is_released)).expect("it starts");
+    node.wait_for_leader(DEADLINE).expect("it leads");
+    let _pending = node.propose(b"held").expect("proposed");
+    is_holding.recv_timeout(DEADLINE).expect("it is applied");
+    // Gives the other threads a second to end.
+    drop(node);
+    DiskLock::shared(&lock).expect_err("another process could reuse the segment");
+    drop(release);
+    until("the lock is free", || DiskLock::shared(&lock).is_ok());
 }
