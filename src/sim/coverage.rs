@@ -20,6 +20,8 @@ pub(crate) const EXPECTED: &[&str] = &[
     "path: subscriber fell behind",
     "path: subscriber read a batch",
     "timers fired",
+    "sessions: expired in time",
+    "fault: clock of a leader wrong for a moment",
     "path: connection closed after a stall",
     "path: connection up on one side only",
     "path: retry answered from a snapshot's session table",

@@ -10,6 +10,8 @@ pub(super) enum Undo {
     /// Reopens these directions, `(to, from)`.
     Cuts(Vec<(usize, usize)>),
     Network,
+    /// The wall clock of a host is right again.
+    Clock(usize),
     /// The disk of a host has room again.
     Room(usize),
     /// Reads from the disk of a host work again.

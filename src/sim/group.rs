@@ -5,6 +5,7 @@ use crate::sim::invariants::leadership::Leadership;
 use crate::sim::invariants::logs::EntryRegistry;
 use crate::sim::invariants::members::KnownMembers;
 use crate::sim::machine::reference::SharedReference;
+use crate::sim::machine::true_time::Service;
 use crate::sim::operator::Operator;
 use crate::sim::plan::{RunPlan, Workload};
 use crate::sim::rng::Rng;
@@ -18,6 +19,7 @@ pub(crate) struct SimGroup {
     pub(crate) leadership: Leadership,
     pub(crate) registry: EntryRegistry,
     pub(crate) members: KnownMembers,
+    pub(crate) service: Service,
 }
 
 impl SimGroup {
@@ -33,6 +35,7 @@ impl SimGroup {
             leadership: Leadership::default(),
             registry: EntryRegistry::default(),
             members: KnownMembers::new(plan.founders),
+            service: Service::default(),
         }
     }
 

@@ -19,6 +19,8 @@ pub(crate) struct SimHost {
     pub(crate) process: Option<HostProcess>,
     pub(crate) rate_ppm: u64,
     pub(crate) wall_offset_us: i64,
+    /// The largest error that its wall clock has had for more than a moment.
+    pub(crate) worst_wall_us: u64,
     /// When its nodes start for the first time.
     pub(crate) first_start_us: u64,
     /// While paused: the end of the pause.
@@ -35,10 +37,14 @@ pub(crate) struct SimHost {
 
 impl SimHost {
     pub(crate) fn new(plan: &RunPlan, rng: &mut Rng) -> Self {
+        let rate_ppm = TRUE_RATE - plan.skew_ppm + rng.below(2 * plan.skew_ppm + 1);
+        let drawn_us = rng.below(2_000_000) as i64 - 1_000_000;
+        let wall_offset_us = if plan.has_right_clocks { 0 } else { drawn_us };
         Self {
             process: None,
-            rate_ppm: TRUE_RATE - plan.skew_ppm + rng.below(2 * plan.skew_ppm + 1),
-            wall_offset_us: rng.below(2_000_000) as i64 - 1_000_000,
+            rate_ppm,
+            wall_offset_us,
+            worst_wall_us: wall_offset_us.unsigned_abs(),
             first_start_us: rng.below(100_000),
             paused_until_us: None,
             slow_until_us: 0,
@@ -64,6 +70,13 @@ impl SimHost {
                 threads: Threads::new(groups),
             }
         })
+    }
+
+    /// Ends a moment in which the wall clock is wrong.
+    pub(crate) fn set_clock_back(&self) {
+        if let Some(process) = &self.process {
+            process.clock.jump(self.wall_offset_us);
+        }
     }
 
     pub(crate) fn runs(&self) -> bool {

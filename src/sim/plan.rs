@@ -107,6 +107,8 @@ pub(crate) struct Workload {
     pub(crate) has_checkpoints: bool,
     /// Commands set and cancel timers.
     pub(crate) has_timers: bool,
+    /// Some timers are up to so long, or else two seconds.
+    pub(crate) long_timer_us: u64,
     /// Each process has a subscription to its log.
     pub(crate) has_subscribers: bool,
     /// State machine and clients are an embedder's, and the other fields have their defaults.
@@ -224,6 +226,8 @@ pub(crate) struct RunPlan {
     pub(crate) command_bytes: u64,
     /// Largest rate error of the nodes' clocks.
     pub(crate) skew_ppm: u64,
+    /// No clock drifts, and wall clocks are wrong only for moments.
+    pub(crate) has_right_clocks: bool,
     /// Mean duration of a flush.
     pub(crate) flush_us: u64,
     /// Probability that a stage's thread is descheduled for a while.
@@ -274,6 +278,7 @@ impl RunPlan {
             reads_ppm: rng.pick(&[0, 200_000, 700_000]),
             command_bytes: rng.pick(&[8, 100, 1000, 9 << 10]),
             skew_ppm: rng.pick(&[0, 1_000, 200_000]),
+            has_right_clocks: false,
             flush_us: rng.pick(&[1, 100, 2_000, 20_000]),
             stall_ppm: rng.pick(&[0, 0, 300, 5_000]),
             cost_ppm: rng.pick(&[0, 10_000, 100_000]),
@@ -360,6 +365,7 @@ impl RunPlan {
             reads_ppm: 0,
             command_bytes: 0,
             skew_ppm: 0,
+            has_right_clocks: false,
             flush_us: 200,
             stall_ppm: 0,
             cost_ppm: 0,
@@ -382,6 +388,27 @@ impl RunPlan {
             workload.has_subscribers = rng.chance(500_000);
         }
         self.deletes_group = self.operator.is_none() && self.founders >= 3 && rng.chance(400_000);
+    }
+
+    /// Gives some plans right clocks, so that the checks of time are exact, and half of those long outages and long timers.
+    pub(crate) fn draw_right_clocks(&mut self, rng: &mut Rng) {
+        if rng.chance(750_000) {
+            return;
+        }
+        (self.has_right_clocks, self.skew_ppm) = (true, 0);
+        if rng.chance(500_000) {
+            return;
+        }
+        let election_us = self.config.group.election_timeout.as_micros() as u64;
+        self.fault_duration_us = election_us * rng.pick(&[20, 80]);
+        self.fault_interval_us = self.fault_duration_us / 2;
+        self.duration_us = 6 * self.fault_duration_us;
+        self.ops = self.ops.min(rng.pick(&[40, 400]));
+        self.op_interval_us = self.duration_us / self.ops;
+        for workload in &mut self.workloads {
+            workload.has_timers = !workload.own_disk;
+            workload.long_timer_us = 2 * self.fault_duration_us;
+        }
     }
 
     /// Replaces state machines and clients by an embedder's.

@@ -518,6 +518,30 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_starts_with_a_wrong_clock_continues_log_time_when_it_leads() {
+        const YEAR_US: i64 = 365 * 86_400_000_000;
+        for error_us in [YEAR_US, -YEAR_US] {
+            let mut cluster = TestCluster::new(1, 3, Sum::default);
+            let first = cluster.leader();
+            let wrong = NodeId(first.0 % 3 + 1);
+            cluster.kill(wrong);
+            let host = &mut cluster.world.hosts[wrong.0 as usize - 1];
+            host.wall_offset_us = error_us;
+            cluster.run_for(Duration::from_secs(30));
+            cluster.restart(wrong);
+            cluster.run_for(Duration::from_secs(5));
+            let moved = cluster.node(first).transfer_leadership(Some(wrong));
+            cluster.block_on(moved.expect("it runs")).expect("moved");
+            add(&mut cluster, wrong, 1);
+            let node = cluster.node(wrong);
+            let entry = node.read_committed(node.status().last).expect("committed");
+            let right_us = crate::sim::node::clock::true_unix_us(cluster.world.now_us);
+            // The first leader's clock is off by up to a second.
+            assert!(entry.time_us.abs_diff(right_us) < 1_100_000, "{entry:?}");
+        }
+    }
+
+    #[test]
     fn acknowledged_commands_survive_each_node() {
         let snapshots = |group: &mut GroupConfig| group.snapshot_every_entries = Some(10);
         let mut cluster = TestCluster::configured(1, 3, Sum::default, snapshots);

@@ -17,8 +17,9 @@ pub struct Entry<'a> {
     /// The term in which a leader appended it.
     pub term: Term,
     /// Log time: when the leader appended it, in microseconds since the Unix epoch. The same on every node, and never less than
-    /// that of an earlier entry. Follows the leader's wall clock, but advances by at least half and at most one and a half times
-    /// the elapsed time while a cluster is running: it approaches a clock that was set, or that of a new leader, slowly.
+    /// that of an earlier entry. It is the time of the wall clocks while those are right. A leader's wall clock that is off by more
+    /// than a second counts only after a minute; log time then approaches it at half or one and a half times its normal speed.
+    /// After all nodes were down, log time begins with the first leader's wall clock.
     pub time_us: u64,
     /// The node on which it was proposed.
     pub origin: NodeId,

@@ -5,6 +5,9 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+/// Clocks that differ by at most this agree.
+pub(crate) const TOLERANCE_US: u64 = 1_000_000;
+
 /// A duration in microseconds, the unit of all times in this crate; saturates.
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)

@@ -10,6 +10,7 @@ use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
 use crate::wire::presence::{self, Announcement, GroupRefusal, Opening};
 use crate::wire::tests::every_message;
+use crate::wire::time::{self, TIME, TimeMessage};
 use crate::wire::transfer::{self, TransferMessage};
 use crate::wire::{FORWARD, Head, encode, forward};
 
@@ -102,6 +103,13 @@ fn lines() -> String {
     };
     let message = MarkMessage { mark, asks: true };
     add(ENTRY_MARK, entry_mark::encode(message).as_ref(), &message);
+    let (token, log_us) = (7, 1_000);
+    for message in [
+        TimeMessage::Question { token },
+        TimeMessage::Answer { token, log_us },
+    ] {
+        add(TIME, time::encode(message).as_ref(), &message);
+    }
     lines
 }
 

@@ -20,8 +20,10 @@ impl Level {
     /// What a member is taken to read until it has connected. The release f7023cfe writes the kinds of this level while a member is away,
     /// and programs rely on that. Every later level waits until all members have announced it.
     pub(crate) const ASSUMED: Self = Self(2);
+    /// The question for a peer's log time, and its answer.
+    pub(crate) const LOG_TIME: Self = Self(3);
     /// What this build reads.
-    pub(crate) const OWN: Self = Self::REQUESTED_LEADERS;
+    pub(crate) const OWN: Self = Self::LOG_TIME;
 
     /// An announcement has room for this many bits.
     const BITS: u32 = 6;

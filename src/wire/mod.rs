@@ -7,6 +7,7 @@ pub(crate) mod host_heartbeat;
 pub(crate) mod level;
 pub(crate) mod presence;
 pub(crate) mod standing;
+pub(crate) mod time;
 pub(crate) mod transfer;
 
 use std::fmt;
@@ -14,6 +15,7 @@ use std::fmt;
 use crate::raft::{Append, Message, Outcome};
 use crate::wire::digest::{DIGEST, DigestMessage};
 use crate::wire::entry_mark::{ENTRY_MARK, MarkMessage};
+use crate::wire::time::{TIME, TimeMessage};
 use crate::wire::transfer::TransferMessage;
 
 const VOTE: u8 = 1;
@@ -260,6 +262,7 @@ pub(crate) enum Frame<'a> {
     Transfer(TransferMessage),
     Digest(DigestMessage),
     EntryMark(MarkMessage),
+    Time(TimeMessage),
 }
 
 /// Why a head cannot be decoded.
@@ -318,6 +321,7 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         RECORDS => transfer::decode_records(head).map(Frame::Transfer),
         DIGEST => digest::decode(head).map(Frame::Digest),
         ENTRY_MARK => entry_mark::decode(head).map(Frame::EntryMark),
+        TIME => time::decode(head).map(Frame::Time),
         _ => Err(HeadError::Kind(kind)),
     }
 }

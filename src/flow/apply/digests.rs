@@ -68,7 +68,12 @@ impl Apply {
         if trigger.idle_us == NEVER || target - self.applied > MAX_SEARCHED {
             return Ok(target);
         }
-        let Some(slice) = self.reader.slice(self.applied + 1, target, u64::MAX) else {
+        // SAFETY: as in `apply_committed`; these entries are committed, and not applied yet.
+        let slice = unsafe {
+            self.reader
+                .slice_in_place(self.applied + 1, target, u64::MAX)
+        };
+        let Some(slice) = slice else {
             return Ok(target);
         };
         let mut records = slice.records().map(|record| record.header);

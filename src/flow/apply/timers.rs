@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ringbuf::ManySender;
 
@@ -12,6 +13,7 @@ use crate::error::{Fault, StateMachineFailure};
 use crate::flow::apply::{Apply, machine_fault};
 use crate::flow::rings::{Proposal, ProposalKind};
 use crate::flow::shared::Shared;
+use crate::util::clock::TOLERANCE_US;
 use crate::wire::level::Level;
 
 /// The most entries in a round. They take at most a quarter of the propose ring.
@@ -20,7 +22,7 @@ const ROUND: usize = 1024;
 const RETRY_US: u64 = 1_000;
 /// The pause while a member does not read the entries of timers.
 const HELD_BACK_US: u64 = 1_000_000;
-/// The longest sleep while a timer is pending: the wall clock may be set meanwhile.
+/// The longest sleep while a timer is pending: log time may be steered meanwhile.
 const LONGEST_SLEEP_US: u64 = 60_000_000;
 
 /// Why a state machine with files of its own cannot have timers.
@@ -38,8 +40,6 @@ pub(crate) struct TimerProposer {
 struct Round {
     /// Entries that were proposed and are not applied yet.
     in_flight: u32,
-    /// The log time of the last applied entry, and when it was applied.
-    reference: (u64, u64),
     due_us: u64,
     /// A member holds the entries back, and the log has said so.
     is_held_back: bool,
@@ -76,13 +76,13 @@ impl TimerProposer {
     }
 }
 
-/// How long it takes until the leader's log time reaches `due_us`. That time follows the wall clock, but advances by 0.5 to 1.5 times
-/// the time that has elapsed since `log_us` (`consensus/log_clock.rs`).
-fn delay_us(due_us: u64, (log_us, elapsed_us): (u64, u64), wall_us: u64) -> u64 {
-    let ahead = due_us.saturating_sub(log_us);
-    let soonest = (ahead - ahead / 3).saturating_sub(elapsed_us);
-    let latest = ahead.saturating_mul(2).saturating_sub(elapsed_us);
-    due_us.saturating_sub(wall_us).clamp(soonest, latest)
+/// A log time that the leader's next entry reaches. `steady_us`: log time if nothing steers it. The entry may get the time of a wall
+/// clock that is a little behind (`consensus/log_clock.rs`).
+fn reached_us(steady_us: u64, wall_us: u64) -> u64 {
+    match steady_us.checked_sub(wall_us) {
+        Some(..=TOLERANCE_US) => wall_us,
+        _ => steady_us,
+    }
 }
 
 impl Apply {
@@ -109,20 +109,17 @@ impl Apply {
         let round = round.get_or_insert_with(|| {
             Box::new(Round {
                 in_flight: 0,
-                reference: (self.time_us, now_us),
                 due_us: u64::MAX,
                 is_held_back: false,
             })
         });
-        if round.reference.0 != self.time_us {
-            round.reference = (self.time_us, now_us);
-        }
         round.in_flight = round.in_flight.saturating_sub(applied_entries);
         round.due_us = u64::MAX;
         if round.in_flight > 0 {
             return 0;
         }
-        let reference = (self.time_us, now_us - round.reference.1);
+        let offset_us = self.shared.log_offset_us.load(Ordering::Relaxed);
+        let log_us = reached_us(now_us.wrapping_add(offset_us), wall_us).max(self.time_us);
         let mut pause_us = u64::MAX;
         let most = ROUND.min(propose.gauge().capacity() / 4);
         for (due_us, key) in self.effects.timers.by_time().take(most) {
@@ -130,7 +127,7 @@ impl Apply {
                 (slot.kind, slot.token, slot.is_large) = (ProposalKind::Timer, key, false);
                 slot.inline.clear();
             };
-            pause_us = match delay_us(due_us, reference, wall_us) {
+            pause_us = match due_us.saturating_sub(log_us) {
                 0 if round.in_flight == 0 && !round.may_begin(&self.shared) => HELD_BACK_US,
                 0 if propose.try_send(fill).is_ok() => 0,
                 0 => RETRY_US,
@@ -153,13 +150,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_delay_follows_the_wall_clock_within_the_bounds_of_log_time() {
-        let delay = |elapsed_us, wall_us| delay_us(1900, (1000, elapsed_us), wall_us);
+    fn only_a_wall_clock_that_is_a_little_behind_delays_a_timer() {
+        let reached = [0, 8_500_000, 9_000_000, 9_500_000, u64::MAX]
+            .map(|wall_us| reached_us(9_000_000, wall_us));
         assert_eq!(
-            [delay(0, 1000), delay(400, 1400), delay(900, 1900)],
-            [900, 500, 0]
+            reached,
+            [9_000_000, 8_500_000, 9_000_000, 9_000_000, 9_000_000]
         );
-        assert_eq!([delay(100, 9000), delay(100, 0)], [500, 1700]);
-        assert_eq!(delay_us(900, (1000, 0), 0), 0);
     }
 }

@@ -1,26 +1,32 @@
-//! Log time: the timestamp that a leader gives to each entry.
+//! Log time: the timestamp that a leader gives to each entry. Timers and sessions are measured by it.
 //!
-//! State machines measure time by it; sessions expire by it. So a wall clock that is wrong for a moment may neither stop log time nor
-//! make it jump. Invariants:
+//! Each node keeps log time running on its monotonic clock, from a *reference*: a log time, and when it was the present one.
 //!
-//! - timestamps never decrease, in the whole log;
-//! - between two timestamps of one process, log time advances by 0.5 to 1.5 times what the monotonic clock advances.
+//! - A node that does not lead gets its reference by asking a peer (`wire/time.rs`). An entry or a snapshot gives none: its timestamp
+//!   may have any age, and nothing in it tells an old one from a wall clock that is ahead.
+//! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its monotonic clock. It ignores a difference
+//!   of more than [`TOLERANCE_US`] until that has lasted for [`PATIENCE_US`].
+//! - A leader without a reference begins with its wall clock. That is the case after all nodes were down.
 //!
-//! Within these bounds log time follows the leader's wall clock. If the two differ, log time approaches the wall clock at 0.5 or 1.5
-//! times normal speed, and the node logs a warning.
-//!
-//! The bounds are counted from a reference: the newest timestamp, and the monotonic time at which this process learned it. A process
-//! that has seen no timestamp since its start has no reference: it begins with its wall clock, unless that is behind the log. So
-//! after the whole cluster was down, the wall clock of the first leader counts.
+//! So log time is the wall clock's while all clocks are right. Timestamps never decrease, in the whole log.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::flow::consensus::Engine;
+use crate::flow::rings::BulkMessage;
 use crate::types::NodeId;
+use crate::util::clock::TOLERANCE_US;
+use crate::wire::time::TimeMessage;
 
+/// How long a leader's wall clock has to disagree with log time before it counts.
+const PATIENCE_US: u64 = 60_000_000;
 /// A larger difference between log time and the wall clock is logged.
 const WARN_ABOVE: Duration = Duration::from_secs(60);
-/// How long a reference is used. Short steps from ever new references would lose time to rounding.
+/// How long a leader uses a reference.
 const REFERENCE_US: u64 = 1_000_000;
+/// The pause before a question for the time is repeated.
+const ASK_AGAIN_US: u64 = 100_000;
 
 #[derive(Debug)]
 pub(crate) struct LogClock {
@@ -29,15 +35,126 @@ pub(crate) struct LogClock {
     /// The newest timestamp.
     last_us: u64,
     reference: Option<Reference>,
+    /// Set while this leader's wall clock disagrees with log time.
+    doubt: Option<Doubt>,
+    /// No question is repeated before this time on the monotonic clock.
+    next_question_us: u64,
     /// A difference was logged, and not yet its end.
     warned: bool,
 }
 
-/// A timestamp, and the monotonic time at which it was the newest.
+/// A log time, and the monotonic time at which it was the present one.
 #[derive(Clone, Copy, Debug)]
 struct Reference {
-    stamp_us: u64,
+    log_us: u64,
     at_us: u64,
+}
+
+impl Reference {
+    fn elapsed_us(self, now_us: u64) -> u64 {
+        now_us.saturating_sub(self.at_us)
+    }
+
+    /// Log time, if nothing steers it.
+    fn at(self, now_us: u64) -> u64 {
+        self.log_us.saturating_add(self.elapsed_us(now_us))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Doubt {
+    /// When the disagreement was first seen, on the monotonic clock.
+    since_us: u64,
+    /// The wall clock at the time of the reference.
+    wall_us: u64,
+}
+
+impl Engine {
+    /// The log time of entries that this leader appends now.
+    pub(super) fn stamp(&mut self, turn_us: u64) -> u64 {
+        let wall_us = self.shared.clock.unix_us();
+        let followed = self.log_clock.follow(turn_us, wall_us);
+        followed.unwrap_or_else(|| self.steer(wall_us))
+    }
+
+    /// The same for the first entry of a term.
+    pub(super) fn first_stamp(&mut self) -> u64 {
+        self.log_clock.doubt = None;
+        self.steer(self.shared.clock.unix_us())
+    }
+
+    #[cold]
+    fn steer(&mut self, wall_us: u64) -> u64 {
+        // The turn's time may be too old: the thread can be suspended at any point.
+        let now_us = self.shared.clock.now_us();
+        let log_us = self.log_clock.steer(now_us, wall_us);
+        let offset_us = log_us.wrapping_sub(now_us);
+        self.shared
+            .log_offset_us
+            .store(offset_us, Ordering::Relaxed);
+        log_us
+    }
+
+    /// Entries or a snapshot of another leader have arrived, up to this timestamp.
+    pub(super) fn observe_stamp(&mut self, now_us: u64, stamp_us: u64) {
+        if !self.log_clock.observe(now_us, stamp_us)
+            && let Some(leader) = self.core.leader()
+        {
+            self.ask_for_time_again(now_us, leader);
+        }
+    }
+
+    /// A peer has connected, or sent a message.
+    pub(super) fn ask_for_unknown_time(&mut self, now_us: u64, peer: u64, is_new: bool) {
+        match self.log_clock.reference {
+            Some(_) => {}
+            None if is_new => self.ask_for_time(now_us, peer),
+            None => self.ask_for_time_again(now_us, peer),
+        }
+    }
+
+    #[cold]
+    fn ask_for_time_again(&mut self, now_us: u64, peer: u64) {
+        if self.log_clock.next_question_us <= now_us {
+            self.log_clock.next_question_us = now_us + ASK_AGAIN_US;
+            self.ask_for_time(now_us, peer);
+        }
+    }
+
+    fn ask_for_time(&mut self, now_us: u64, peer: u64) {
+        let token = self.time_token(now_us);
+        let question = BulkMessage::Time(TimeMessage::Question { token });
+        self.try_send_bulk(peer, question, |_| {});
+    }
+
+    /// A monotonic time, shifted by a random number of this process, so that an answer to an earlier one does not fit.
+    fn time_token(&self, now_us: u64) -> u64 {
+        now_us.wrapping_add(self.shared.origin << 32)
+    }
+
+    /// Answers a question for the time, or takes an answer.
+    #[cold]
+    pub(super) fn exchange_time(&mut self, peer: u64, message: TimeMessage) {
+        let (wall_us, now_us) = (self.shared.clock.unix_us(), self.shared.clock.now_us());
+        match (message, self.log_clock.reference) {
+            (TimeMessage::Question { .. }, None) => {}
+            (TimeMessage::Question { token }, Some(reference)) => {
+                let log_us = match self.core.is_leader() {
+                    true => self.steer(wall_us),
+                    false => reference.at(now_us),
+                };
+                let answer = BulkMessage::Time(TimeMessage::Answer { token, log_us });
+                self.try_send_bulk(peer, answer, |_| {});
+            }
+            (TimeMessage::Answer { token, log_us }, reference) => {
+                let round_trip_us = self.time_token(now_us).wrapping_sub(token);
+                let counts = reference.is_none() || self.core.leader() == Some(peer);
+                if counts && round_trip_us <= now_us {
+                    self.log_clock.set(now_us, wall_us, log_us, round_trip_us);
+                }
+            }
+        }
+    }
 }
 
 impl LogClock {
@@ -48,47 +165,77 @@ impl LogClock {
             group,
             last_us,
             reference: None,
+            doubt: None,
+            next_question_us: 0,
             warned: false,
         }
     }
 
-    /// An entry or a snapshot of another leader arrived at `now_us`.
-    pub(crate) fn observe(&mut self, now_us: u64, stamp_us: u64) {
-        if stamp_us >= self.last_us {
-            self.last_us = stamp_us;
-            self.refer(now_us);
-        }
+    /// A timestamp of another leader arrived at `now_us`. Returns whether it agrees with this node's log time. If not, one of the two
+    /// is wrong, or the timestamp is old.
+    fn observe(&mut self, now_us: u64, stamp_us: u64) -> bool {
+        self.last_us = self.last_us.max(stamp_us);
+        let agrees = |own: Reference| own.at(now_us).abs_diff(stamp_us) <= TOLERANCE_US;
+        self.reference.is_some_and(agrees)
     }
 
-    /// The timestamp of an entry that is appended now: `now_us` on the monotonic clock, `wall_us` on the wall clock.
-    pub(crate) fn stamp(&mut self, now_us: u64, wall_us: u64) -> u64 {
-        match self.reference {
-            None => {
-                self.last_us = self.last_us.max(wall_us);
-                self.refer(now_us);
+    /// A peer's log time was `log_us`, at most `age_us` ago. This node's own time stays as far as that allows.
+    fn set(&mut self, now_us: u64, wall_us: u64, log_us: u64, age_us: u64) {
+        let own_us = self.reference.map_or(wall_us, |own| own.at(now_us));
+        self.reference = Some(Reference {
+            log_us: own_us.clamp(log_us, log_us.saturating_add(age_us)),
+            at_us: now_us,
+        });
+    }
+
+    /// The wall clock as the next timestamp, if nothing needs [steering](Self::steer). `now_us` may be a little old.
+    fn follow(&mut self, now_us: u64, wall_us: u64) -> Option<u64> {
+        let reference = self.reference.filter(|_| self.doubt.is_none())?;
+        let elapsed_us = reference.elapsed_us(now_us);
+        let is_near = reference.at(now_us).abs_diff(wall_us) <= elapsed_us / 2;
+        (is_near && elapsed_us < REFERENCE_US && self.last_us <= wall_us).then(|| {
+            self.last_us = wall_us;
+            wall_us
+        })
+    }
+
+    /// The next timestamp, which becomes the reference: `now_us` on the monotonic clock, `wall_us` on the wall clock.
+    fn steer(&mut self, now_us: u64, wall_us: u64) -> u64 {
+        let log_us = match self.reference {
+            None => wall_us,
+            Some(reference) => {
+                let most_us = self.trusted_us(reference, now_us, wall_us) / 2;
+                let own_us = reference.at(now_us);
+                wall_us.clamp(
+                    own_us.saturating_sub(most_us),
+                    own_us.saturating_add(most_us),
+                )
             }
-            Some(Reference { stamp_us, at_us }) => {
-                let elapsed = now_us.saturating_sub(at_us);
-                let (least, most) = (elapsed / 2, elapsed.saturating_add(elapsed / 2));
-                let (least, most) = (
-                    stamp_us.saturating_add(least),
-                    stamp_us.saturating_add(most),
-                );
-                self.last_us = self.last_us.max(wall_us.clamp(least, most));
-                if elapsed >= REFERENCE_US {
-                    self.refer(now_us);
-                }
-            }
-        }
+        };
+        self.last_us = self.last_us.max(log_us);
+        self.reference = Some(Reference {
+            log_us: self.last_us,
+            at_us: now_us,
+        });
         self.compare(wall_us);
         self.last_us
     }
 
-    fn refer(&mut self, now_us: u64) {
-        self.reference = Some(Reference {
-            stamp_us: self.last_us,
-            at_us: now_us,
-        });
+    /// For how much of the time since the reference the wall clock counts.
+    fn trusted_us(&mut self, reference: Reference, now_us: u64, wall_us: u64) -> u64 {
+        let elapsed_us = reference.elapsed_us(now_us);
+        let earlier = self.doubt.take();
+        if reference.at(now_us).abs_diff(wall_us) <= TOLERANCE_US {
+            return elapsed_us;
+        }
+        // A clock that was set again has to wait again.
+        let has_run_on = |doubt: &Doubt| {
+            let expected_us = doubt.wall_us.saturating_add(elapsed_us);
+            expected_us.abs_diff(wall_us) <= TOLERANCE_US + elapsed_us / 2
+        };
+        let since_us = earlier.filter(has_run_on).map_or(now_us, |it| it.since_us);
+        self.doubt = Some(Doubt { since_us, wall_us });
+        elapsed_us.min(now_us.saturating_sub(since_us.saturating_add(PATIENCE_US)))
     }
 
     /// Logs once that log time and the wall clock differ, and once that they agree again.
@@ -137,91 +284,107 @@ mod tests {
         LogClock::new(NodeId(1), 0, last_us)
     }
 
+    impl LogClock {
+        fn stamp(&mut self, now_us: u64, wall_us: u64) -> u64 {
+            let followed = self.follow(now_us, wall_us);
+            followed.unwrap_or_else(|| self.steer(now_us, wall_us))
+        }
+    }
+
     #[test]
     fn a_correct_clock_is_followed_to_the_microsecond() {
         let mut log = clock(EPOCH - 3_600 * SECOND);
-        let mut now = 0;
-        while now < 10 * SECOND {
+        for now in (0..10 * SECOND).step_by(37).chain([86_400 * SECOND]) {
             assert_eq!(log.stamp(now, EPOCH + now), EPOCH + now);
-            now += 37;
         }
         assert!(!log.warned);
     }
 
     #[test]
-    fn log_time_advances_after_a_clock_was_ahead() {
-        // The log was stamped by a clock ten years ahead; this leader's clock is right.
-        let mut log = clock(EPOCH + TEN_YEARS);
-        let first = log.stamp(0, EPOCH);
-        assert_eq!(first, EPOCH + TEN_YEARS, "timestamps never decrease");
-        assert!(log.warned);
-        // However often entries are appended, no time is lost to rounding.
-        for step in [1, 3, 1_000, 700_001] {
-            let began = log.stamp(0, EPOCH);
-            let (mut log, mut now) = (clock(began), 0);
-            log.stamp(0, EPOCH);
-            while now < 4 * SECOND {
-                now += step;
-                log.stamp(now, EPOCH + now);
+    fn neither_an_old_timestamp_nor_a_late_answer_sets_log_time_back() {
+        let now = 600 * SECOND;
+        for is_answered in [false, true] {
+            let mut log = clock(0);
+            assert!(!log.observe(now, EPOCH));
+            if is_answered {
+                log.set(now, EPOCH + now, EPOCH + SECOND, now);
+                assert!(!log.observe(now, EPOCH + SECOND));
+                assert!(log.observe(now, EPOCH + now));
             }
-            let advanced = log.last_us - began;
-            assert!(
-                (now / 2 - 10..=now / 2 + 10).contains(&advanced),
-                "in {now} it advanced by {advanced}, with a step of {step}"
-            );
+            assert_eq!(log.stamp(now + 5, EPOCH + now + 5), EPOCH + now + 5);
         }
     }
 
     #[test]
-    fn log_time_does_not_follow_a_jump_of_the_clock() {
-        for leap in [90 * SECOND, TEN_YEARS] {
+    fn a_clock_that_is_wrong_for_less_than_a_minute_changes_nothing() {
+        let wrong: [fn(u64) -> u64; 3] = [
+            |right| right + 2 * SECOND,
+            |right| right + TEN_YEARS,
+            |right| right - TEN_YEARS,
+        ];
+        for (wrong, quiet) in wrong.into_iter().zip([0, 3_600 * SECOND, 600 * SECOND]) {
             let mut log = clock(0);
             log.stamp(0, EPOCH);
-            log.stamp(SECOND, EPOCH + SECOND + leap);
-            let now = 5 * SECOND;
-            let stamp = log.stamp(now, EPOCH + now + leap);
-            assert!(stamp <= EPOCH + now + now / 2, "{}", stamp - EPOCH);
-            assert!(log.warned);
-            // The clock jumps back: log time is a little ahead, and waits for it.
-            let later = 12 * SECOND;
+            for now in (1..60).map(|second| quiet + second * SECOND) {
+                assert_eq!(log.stamp(now, wrong(EPOCH + now)), EPOCH + now);
+            }
+            let later = quiet + 61 * SECOND;
             assert_eq!(log.stamp(later, EPOCH + later), EPOCH + later);
             assert!(!log.warned);
         }
     }
 
     #[test]
-    fn a_new_leader_with_a_wrong_clock_continues_from_the_last_timestamp() {
+    fn two_wrong_moments_in_a_quiet_group_are_no_lasting_difference() {
         let mut log = clock(0);
-        log.observe(SECOND, EPOCH + SECOND);
-        let stamp = log.stamp(3 * SECOND, EPOCH + 3 * SECOND + TEN_YEARS);
-        assert_eq!(stamp, EPOCH + 4 * SECOND);
-        // An older timestamp changes nothing.
-        log.observe(3 * SECOND, EPOCH);
-        assert_eq!(log.stamp(3 * SECOND, EPOCH), stamp);
+        for (now, error) in [(0, 0), (SECOND, TEN_YEARS), (600 * SECOND, 3_600 * SECOND)] {
+            assert_eq!(log.stamp(now, EPOCH + now + error), EPOCH + now);
+        }
     }
 
     #[test]
-    fn log_time_meets_a_clock_that_is_a_minute_off_within_two_minutes() {
-        for ahead in [true, false] {
+    fn a_new_leader_with_a_wrong_clock_continues_the_time_of_its_peer() {
+        for (wall, age) in [(EPOCH + TEN_YEARS, 200), (EPOCH - TEN_YEARS, 0)] {
             let mut log = clock(0);
-            let wall = |now: u64| {
-                if now == 0 {
-                    EPOCH
-                } else if ahead {
-                    EPOCH + now + 60 * SECOND
-                } else {
-                    EPOCH + now - 60 * SECOND.min(now)
-                }
-            };
-            let mut last = log.stamp(0, wall(0));
-            let mut now = 0;
-            while now < 125 * SECOND {
-                now += SECOND / 10;
-                let stamp = log.stamp(now, wall(now));
-                assert!(stamp >= last, "from {last} back to {stamp}");
+            log.set(SECOND, wall + SECOND, EPOCH + SECOND, 200);
+            let now = 3_600 * SECOND;
+            assert_eq!(log.stamp(now, wall + now), EPOCH + now + age);
+            assert!(log.warned);
+        }
+    }
+
+    #[test]
+    fn log_time_advances_after_a_clock_was_ahead() {
+        // The log was stamped by a clock ten years ahead; this leader's clock is right.
+        for step in [3_001, 700_001, 100 * SECOND] {
+            let mut log = clock(EPOCH + TEN_YEARS);
+            let first = log.stamp(0, EPOCH);
+            assert_eq!(first, EPOCH + TEN_YEARS, "timestamps never decrease");
+            assert!(log.warned);
+            let (mut now, mut last) = (0, first);
+            while now < 200 * SECOND {
+                now += step;
+                let stamp = log.stamp(now, EPOCH + now);
+                assert!((step / 2..=step).contains(&(stamp - last)), "at {now}");
                 last = stamp;
             }
-            assert_eq!(last, wall(now), "ahead: {ahead}");
+            assert!(last - first < now, "it waits for the wall clock");
+        }
+    }
+
+    #[test]
+    fn log_time_meets_a_clock_that_is_a_minute_off_within_three_minutes() {
+        for wall in [EPOCH + 60 * SECOND, EPOCH - 60 * SECOND] {
+            let mut log = clock(0);
+            let (mut now, mut last) = (0, log.stamp(0, EPOCH));
+            let step = SECOND / 10;
+            while now < 181 * SECOND {
+                now += step;
+                let stamp = log.stamp(now, wall + now);
+                assert!((step / 2..=step * 3 / 2).contains(&(stamp - last)));
+                last = stamp;
+            }
+            assert_eq!(last, wall + now);
         }
     }
 
@@ -229,6 +392,8 @@ mod tests {
     fn the_largest_times_do_not_overflow() {
         let mut log = clock(u64::MAX - 1);
         assert_eq!(log.stamp(0, u64::MAX), u64::MAX);
+        assert_eq!(log.stamp(u64::MAX, 0), u64::MAX);
+        log.set(u64::MAX, 0, u64::MAX, u64::MAX);
         assert_eq!(log.stamp(u64::MAX, 0), u64::MAX);
     }
 }

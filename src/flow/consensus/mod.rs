@@ -10,7 +10,7 @@
 //!
 //! This file has the inputs and [`act`](Engine::act); `proposals.rs` makes batches, `reads.rs` finds the index of each read,
 //! `members.rs` changes the members, `member_list.rs` does so by itself, `reset_members.rs` makes this node leave its group,
-//! `leadership.rs` lets another node lead, `retention.rs` compacts the log, `publish.rs` shows the
+//! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened.
 
 mod events;
@@ -468,7 +468,7 @@ impl Engine {
         if !self.has_room() {
             return Take::Stop;
         }
-        self.list.is_due |= !matches!(slot.event, PeerEvent::Message(_));
+        self.list.is_due |= !matches!(slot.event, PeerEvent::Message(_) | PeerEvent::Time(_));
         if let Some(reset) = &mut self.reset
             && !matches!(
                 slot.event,
@@ -488,6 +488,7 @@ impl Engine {
         }
         match slot.event {
             PeerEvent::Message(message) => {
+                self.ask_for_unknown_time(now_us, slot.from, false);
                 if let Message::LeaseRequest { .. } = message {
                     self.core.observe_clock(self.shared.clock.now_us());
                 }
@@ -511,6 +512,7 @@ impl Engine {
             }
             PeerEvent::Up { incarnation } => {
                 self.events.peer_up(slot.from);
+                self.ask_for_unknown_time(now_us, slot.from, true);
                 let before = self.met.insert(slot.from, incarnation);
                 if before.is_some_and(|before| before != incarnation) {
                     self.core.peer_replaced(slot.from);
@@ -525,6 +527,7 @@ impl Engine {
             PeerEvent::Silent { silent_us } => {
                 self.core.peer_silent(now_us, slot.from, silent_us);
             }
+            PeerEvent::Time(message) => self.exchange_time(slot.from, message),
             PeerEvent::Excluded => self.core.exclude(now_us),
             PeerEvent::Outranked => self.yield_to_history(now_us),
             PeerEvent::Undecided(is_undecided) => self.core.set_undecided(is_undecided),
@@ -634,7 +637,7 @@ impl Engine {
                 time_us,
                 ref membership,
             } => {
-                self.log_clock.observe(now_us, time_us);
+                self.observe_stamp(now_us, time_us);
                 self.received_snapshot = Some(index);
                 let ids = (membership.index, self.own.ids_of(membership));
                 self.members.learn(membership.clone());
@@ -780,7 +783,7 @@ impl Engine {
                     self.append_received(now_us, write, (first, last), received);
                 }
                 Output::AppendTermStart { write, index, term } => {
-                    self.append_term_start(now_us, write, index, term);
+                    self.append_term_start(write, index, term);
                 }
                 Output::Send { to, message } => self.send(to, message),
                 Output::Commit { index } => {
@@ -819,7 +822,7 @@ impl Engine {
         for membership in changes.filter(|one| one.index >= first) {
             self.members.learn(membership.clone());
         }
-        self.log_clock.observe(now_us, records.time_us);
+        self.observe_stamp(now_us, records.time_us);
         let known_bytes: usize = known.iter().map(|size| *size as usize).sum();
         self.send_write(seq, LogOperation::Append { first, last }, |bytes| {
             bytes.extend_from_slice(&body[known_bytes..]);
@@ -827,11 +830,11 @@ impl Engine {
     }
 
     /// Appends the entry with which a term begins.
-    fn append_term_start(&mut self, now_us: u64, seq: u64, index: u64, term: u64) {
+    fn append_term_start(&mut self, seq: u64, index: u64, term: u64) {
         let header = Header {
             index,
             term,
-            time_us: self.stamp(now_us),
+            time_us: self.first_stamp(),
             origin: self.shared.origin,
             token: 0,
             kind: KIND_TERM_START,

@@ -56,7 +56,7 @@ impl Engine {
         let leads = self.core.is_leader();
         let mut batch = Batch {
             term: self.core.term(),
-            time_us: self.stamp(now_us),
+            time_us: if leads { self.stamp(now_us) } else { 0 },
             first: self.core.last_index() + 1,
             count: 0,
             leads,
@@ -290,12 +290,6 @@ impl Engine {
             false => Failure::NotLeader { leader },
         };
         self.shared.table.complete(token, Err(failure), &[]);
-    }
-
-    /// The log time of entries that this leader appends now.
-    pub(super) fn stamp(&mut self, now_us: u64) -> u64 {
-        let wall_us = self.shared.clock.unix_us();
-        self.log_clock.stamp(now_us, wall_us)
     }
 }
 

@@ -68,7 +68,10 @@ impl Backlog {
         }
         if self.waiting_small.len() >= MAX_SMALL {
             let is_message = |slot: &InSmall| {
-                matches!(slot.event, PeerEvent::Message(_) | PeerEvent::Silent { .. })
+                matches!(
+                    slot.event,
+                    PeerEvent::Message(_) | PeerEvent::Time(_) | PeerEvent::Silent { .. }
+                )
             };
             let oldest = self.waiting_small.iter().position(is_message);
             oldest.and_then(|at| self.waiting_small.remove(at));

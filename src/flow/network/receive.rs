@@ -237,6 +237,9 @@ impl Inbound {
                 });
             }
             Ok(wire::Frame::Digest(message)) => self.digests.receive(&self.shared, peer, message),
+            Ok(wire::Frame::Time(message)) => {
+                self.backlog.small(peer, PeerEvent::Time(message), &[])
+            }
             Ok(wire::Frame::EntryMark(message)) => {
                 let term = self.shared.term();
                 if let Some(index) = self.term_check.receive(peer, message, term, log) {

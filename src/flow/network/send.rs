@@ -102,7 +102,20 @@ impl Outbound {
                     AppendState::Unwritten => return Take::Stop,
                     AppendState::Outdated => {}
                 },
-                BulkMessage::Nothing => {}
+                BulkMessage::Time(message)
+                    if shared.levels.of(slot.to) >= wire::level::Level::LOG_TIME =>
+                {
+                    // When it is lost, the question is repeated.
+                    let _ = link.send(Outgoing {
+                        to: slot.to,
+                        group,
+                        lane: Lane::Small,
+                        kind: wire::time::TIME,
+                        head: wire::time::encode(message).as_ref(),
+                        body: None,
+                    });
+                }
+                BulkMessage::Time(_) | BulkMessage::Nothing => {}
                 BulkMessage::Order(order) => orders.push(order),
                 BulkMessage::Forward { term } => {
                     let head = wire::forward(term, shared.origin);

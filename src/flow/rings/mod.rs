@@ -29,6 +29,7 @@ use ringbuf::ManySender;
 use storage::{Membership, SnapshotId, record};
 
 use crate::raft::Message;
+use crate::wire::time::TimeMessage;
 use crate::wire::transfer::TransferMessage;
 
 /// The number of each ring in the `RingSet` of its reader. Consensus and network have one set if they share a thread. The other
@@ -214,6 +215,8 @@ pub(crate) enum BulkMessage {
     Paused(Message),
     /// Tokens of forwarded proposals that were not appended, in `SendBulk::bytes`.
     Refused { term: u64 },
+    /// A question for the log time, or its answer. It leaves on the small lane.
+    Time(TimeMessage),
     /// For the network stage itself.
     Order(Order),
     /// Nothing: the slot is sent to shrink its buffer.
@@ -253,6 +256,8 @@ impl SendBulk {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PeerEvent {
     Message(Message),
+    /// A question for the log time, or its answer.
+    Time(TimeMessage),
     /// `incarnation`: of its directory.
     Up {
         incarnation: u64,

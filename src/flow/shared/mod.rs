@@ -86,6 +86,8 @@ pub(crate) struct Shared {
     pub(crate) ack_metadata: AckMetadata,
     pub(crate) digests: Digests,
     pub(crate) levels: PeerLevels,
+    /// On a leader: log time less the monotonic clock, wrapping. The consensus stage writes it, about once a second under load.
+    pub(crate) log_offset_us: AtomicU64,
     pub(crate) life_cycle: LifeCycle,
     /// From the members to this node while it leads.
     pub(crate) messages: Messages,
@@ -187,6 +189,7 @@ impl Shared {
             ack_metadata: AckMetadata::default(),
             digests: Digests::default(),
             levels: PeerLevels::default(),
+            log_offset_us: AtomicU64::new(0),
             life_cycle: LifeCycle::default(),
             messages: Messages::default(),
             rings: rings.into(),

@@ -5,3 +5,4 @@ pub(crate) mod model;
 pub(crate) mod recorder;
 pub(crate) mod reference;
 pub(crate) mod timers;
+pub(crate) mod true_time;

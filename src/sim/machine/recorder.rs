@@ -16,6 +16,7 @@ use crate::sim::machine::reference::{
     Applied, NO_REQUEST, SESSION_REQUEST, SharedReference, TIMER, UNREADABLE,
 };
 use crate::sim::machine::timers::change_at;
+use crate::sim::machine::true_time::{Pending, SessionUse};
 use crate::sim::plan::{SessionWorkload, Workload};
 use crate::sim::rng::{digest, mix};
 use crate::state_machine::Lend;
@@ -25,6 +26,7 @@ use crate::state_machine::{
     StateMachine,
 };
 use crate::types::{Index, StateDigest, Term};
+use crate::util::clock::micros;
 
 /// One node's state machine, for one process.
 pub(crate) struct RecordingMachine {
@@ -70,6 +72,9 @@ struct Recorder {
     has_sessions: bool,
     /// It sets timers, of which the wrapped machine learns nothing.
     has_timers: bool,
+    long_timer_us: u64,
+    /// Sessions expire when they are idle for so long.
+    expire_after_us: Option<u64>,
     value: u64,
     applied: Index,
     /// The last entry of the snapshot that was restored.
@@ -108,6 +113,10 @@ impl RecordingMachine {
                 reference,
                 has_sessions,
                 has_timers: workload.has_timers,
+                long_timer_us: workload.long_timer_us,
+                expire_after_us: (workload.sessions.as_ref())
+                    .and_then(|it| it.limits.expire_after)
+                    .map(micros),
                 value: 0,
                 applied: 0,
                 restored: 0,
@@ -186,7 +195,26 @@ impl Recorder {
         reference.apply(self.node, index, entry);
     }
 
+    /// Checks which sessions have expired with an entry.
+    fn check_expiry(&self, current: &CurrentEntry, reply: &[u8]) {
+        let Some((request, after_us)) = current.request.zip(self.expire_after_us) else {
+            return;
+        };
+        let request = match (request, Answer::decode(reply)) {
+            (Request::Open, Answer::Opened { session, .. }) => SessionUse::MakeRoom(Some(session)),
+            (Request::SetLimits(_), _) => SessionUse::MakeRoom(None),
+            (Request::Close { session }, _) => SessionUse::Close(session),
+            (Request::Numbered { session, .. } | Request::Keep { session, .. }, _) => {
+                SessionUse::Use(session)
+            }
+            _ => SessionUse::Nothing,
+        };
+        let mut reference = self.reference.lock();
+        reference.check_expiry((current.term, current.index), (request, after_us));
+    }
+
     fn finish_current(&mut self, current: CurrentEntry, reply: &[u8]) {
+        self.check_expiry(&current, reply);
         let effect = self.reference.lock().effect.take();
         if let Some(effect) = &effect {
             self.value = effect.value;
@@ -238,6 +266,8 @@ struct CurrentEntry {
     /// The operation whose stored answer is repeated if nothing is applied.
     repeats: Option<u64>,
     digest: u64,
+    /// Its header, if the workload has sessions.
+    request: Option<Request>,
 }
 
 /// The batch that the wrapped machine sees.
@@ -255,18 +285,26 @@ impl RecordingBatch<'_, '_> {
         }
     }
 
-    fn change_timer(&mut self, index: Index, time_us: u64) {
-        let Some((key, delay_us)) = change_at(index) else {
+    fn change_timer(&mut self, (term, index): (Term, Index), time_us: u64) {
+        let Some((key, delay_us)) = change_at(index, self.recorder.long_timer_us) else {
             return;
         };
-        let due_us = delay_us.map(|delay_us| time_us + delay_us);
-        match due_us {
-            Some(due_us) => self.batch.set_timer(key, due_us).expect("it is due soon"),
+        let timer = delay_us.map(|delay_us| Pending {
+            index,
+            term,
+            delay_us,
+            due_us: time_us + delay_us,
+        });
+        match timer {
+            Some(timer) => self
+                .batch
+                .set_timer(key, timer.due_us)
+                .expect("it is due soon"),
             None => _ = self.batch.cancel_timer(key),
         }
         let mut reference = self.recorder.reference.lock();
         reference.has_timers = true;
-        reference.timers.record(index, key, due_us);
+        reference.timers.record(index, key, timer);
     }
 
     /// Takes the next entry, also one of the recorder's own timers.
@@ -287,6 +325,9 @@ impl RecordingBatch<'_, '_> {
             time_us: entry.time_us,
             op: entry.timer.map(|_| TIMER).or(op).unwrap_or(UNREADABLE),
             repeats,
+            request: Request::decode(entry.command)
+                .filter(|_| self.recorder.has_sessions)
+                .map(|it| it.0),
             digest: entry.timer.unwrap_or_else(|| digest(entry.command)),
         });
         // Drops the effect of a command that panicked.
@@ -300,6 +341,7 @@ impl Lend for RecordingBatch<'_, '_> {
         while self.advance_to_any() {
             let Some(CurrentEntry {
                 index,
+                term,
                 time_us,
                 op,
                 digest,
@@ -309,13 +351,13 @@ impl Lend for RecordingBatch<'_, '_> {
                 return true;
             };
             if op != TIMER {
-                self.change_timer(index, time_us);
+                self.change_timer((term, index), time_us);
                 return true;
             }
             self.recorder
                 .reference
                 .lock()
-                .check_timer(index, digest, time_us);
+                .check_timer((term, index), digest, time_us);
         }
         false
     }

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::sim::invariants::Violation;
+use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::machine::timers::TimerHistory;
+use crate::sim::machine::true_time::{SessionUse, TrueTimes};
 use crate::sim::rng::mix;
 use crate::state_machine::Entry;
 use crate::types::{Index, NodeId, Term};
@@ -82,6 +83,7 @@ pub(crate) struct ReferenceHistory {
     pub(crate) has_timers: bool,
     pub(crate) timers: TimerHistory,
     pub(crate) timers_fired: u64,
+    pub(crate) true_times: TrueTimes,
     /// Entries that were committed by a reset of the members. Clients may have been told that they never would be.
     rescued: Range<Index>,
     /// The commands of an embedder's clients, as the first node has applied them.
@@ -119,6 +121,7 @@ impl ReferenceHistory {
         self.check_snapshot.split_off(&(kept + 1));
         self.session_ends.retain(|_, at| *at <= kept);
         self.timers.truncate(kept);
+        self.true_times.truncate(kept);
         self.rescued = kept + 1..last;
     }
 
@@ -145,8 +148,12 @@ impl ReferenceHistory {
     }
 
     /// A timer of the simulator's own state machine fires.
-    pub(crate) fn check_timer(&mut self, index: Index, key: u64, time_us: u64) {
-        let due_us = self.timers.due_before(index, key);
+    pub(crate) fn check_timer(&mut self, (term, index): (Term, Index), key: u64, time_us: u64) {
+        let timer = self.timers.before(index, key);
+        if let Some(timer) = timer.filter(|_| index > self.last()) {
+            self.note(self.true_times.check_timer((term, index), timer));
+        }
+        let due_us = timer.map(|timer| timer.due_us);
         if due_us.is_none_or(|due_us| due_us > time_us) {
             let facts = format!(
                 "timer {key} fires in entry {index} at {time_us}, and is due at {due_us:?}"
@@ -154,6 +161,20 @@ impl ReferenceHistory {
             self.report_as("timers fire once, and not early", facts);
         }
         self.timers.record(index, key, None);
+    }
+
+    /// The table of sessions has got an entry, and lets them expire after this time.
+    pub(crate) fn check_expiry(&mut self, entry: (Term, Index), request: (SessionUse, u64)) {
+        if entry.1 > self.last() {
+            let checked = self
+                .true_times
+                .check_sessions(entry, request, &self.session_ends);
+            self.note(checked);
+        }
+    }
+
+    fn note(&mut self, checked: CheckResult) {
+        self.violation = self.violation.take().or(checked.err());
     }
 
     /// The value of a register after `index`.
@@ -329,6 +350,10 @@ impl ReferenceHistory {
                 "term or time goes back at index {index}: {entry:?} after {before:?}"
             ));
         }
+        self.note(
+            self.true_times
+                .check_stamp((entry.term, index), entry.time_us),
+        );
         self.entries.push(entry);
         if let Some(op) = entry.applied_op {
             self.record_effect(op, index);

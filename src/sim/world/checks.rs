@@ -43,6 +43,7 @@ impl World<'_> {
             Task::Send if work > 0 => self.check_promises(at)?,
             Task::Apply if work > 0 => {
                 self.check_reference(at.group)?;
+                self.check_timers_of_leader(at)?;
                 self.follow_subscription(at)?;
             }
             Task::Reply if work > 0 => self.check_reference(at.group)?,
@@ -50,6 +51,7 @@ impl World<'_> {
         }
         if task == Task::Consensus {
             self.check_rest(at)?;
+            self.note_true_time(at);
         }
         let node = &mut self.nodes[at];
         let process = node.process.as_mut().expect("it runs");

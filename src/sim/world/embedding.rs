@@ -1,4 +1,4 @@
-//! What embedders do beside commands and reads: they subscribe to the log, wait for timers, and use a deleted group's number again.
+//! What embedders do beside commands and reads: they subscribe to the log, and use a deleted group's number again.
 
 use crate::node::subscription::{AppliedBatch, SubscribeError};
 use crate::sim::group::SimGroup;
@@ -9,9 +9,6 @@ use crate::sim::node::SimNode;
 use crate::sim::nodes::Place;
 use crate::sim::world::{World, trace};
 use crate::types::Index;
-
-/// Without faults, every pending timer fires within this time. Clocks that were set back delay it.
-const TIMERS_FIRE_US: u64 = 120_000_000;
 
 impl World<'_> {
     /// The subscriber of a node reads on, or falls further behind.
@@ -52,27 +49,6 @@ impl World<'_> {
                 format!("node {}: {error}", at.id()),
             ),
         }
-    }
-
-    /// Runs until all timers have fired.
-    pub(crate) fn check_timers_fire(&mut self) -> CheckResult {
-        let last_us = self.now_us + TIMERS_FIRE_US;
-        for group in 0..self.groups.len() {
-            let reference = self.groups[group].reference.clone();
-            let pending = || reference.lock().timers.pending();
-            while let Some(key) = pending() {
-                if self.now_us > last_us {
-                    return violation(
-                        "timers fire",
-                        format!("timer {key} of group {} is still pending", group + 1),
-                    );
-                }
-                self.run(self.now_us + 100_000, u64::MAX)?;
-            }
-            let fired = reference.lock().timers_fired;
-            self.counts.add_many("timers fired", fired);
-        }
-        Ok(())
     }
 
     /// Deletes the first group and founds it again with the same members, as the next generation. One host misses that at first, and

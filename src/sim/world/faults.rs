@@ -130,6 +130,9 @@ impl World<'_> {
                 self.hosts[host].paused_until_us = Some(until);
                 self.network.state().set_paused(host, true);
             }
+            FaultKind::ClockJump if self.plan.has_right_clocks => {
+                return Ok(self.set_clock_wrong(host));
+            }
             FaultKind::ClockJump => {
                 // Mostly by up to an hour, sometimes by up to ten years.
                 let most = match self.faults.rng.below(4) {
@@ -139,6 +142,7 @@ impl World<'_> {
                 let offset = self.faults.rng.below(2 * most) as i64 - most as i64;
                 let host = &mut self.hosts[host];
                 host.wall_offset_us = offset;
+                host.worst_wall_us = host.worst_wall_us.max(offset.unsigned_abs());
                 if let Some(process) = &host.process {
                     process.clock.jump(offset);
                 }
@@ -351,6 +355,7 @@ impl World<'_> {
                     state.cut(direction.0, direction.1, false);
                 }
             }
+            Undo::Clock(host) => self.hosts[*host].set_clock_back(),
             Undo::Network => {
                 self.network.state().conditions.delay_us = self.plan.conditions.delay_us;
             }

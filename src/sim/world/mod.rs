@@ -17,6 +17,7 @@ mod requests;
 mod reset;
 mod rest;
 pub(crate) mod restart;
+mod time;
 
 use crate::flow::shared::Stop;
 use crate::request::own_thread::HostNumber;
@@ -81,7 +82,10 @@ impl<'a> World<'a> {
         let mut plan = RunPlan::draw(&mut rng.fork(), groups, options.operator);
         match &options.hosted {
             Some(service) => plan.host(service),
-            None => plan.draw_embedding(&mut Rng::new(!options.seed)),
+            None => {
+                plan.draw_embedding(&mut Rng::new(!options.seed));
+                plan.draw_right_clocks(&mut Rng::new(options.seed.rotate_left(32) ^ 0xC10C));
+            }
         }
         Self::of(plan, &mut rng, listener)
     }

@@ -128,6 +128,7 @@ impl World<'_> {
 
     fn open_process(&mut self, at: Place) -> Result<Started, StartFailure> {
         let now = (self.now_us, self.groups.len());
+        self.hosts[at.host].set_clock_back(); // See `set_clock_wrong`.
         let host = self.hosts[at.host].running(at.host, now, &self.network);
         let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
         node.disk.hold_flushes(true);

@@ -92,3 +92,41 @@ fn a_timer_in_the_past_or_ten_years_ahead_is_refused_and_the_pending_one_stays()
     cluster.run_for(Duration::from_secs(2));
     assert_eq!(fired(&mut feed), [(5, 1)]);
 }
+
+#[test]
+fn timers_are_on_time_under_a_leader_that_has_caught_up_with_old_entries() {
+    for by_snapshot in [false, true] {
+        let mut cluster = TestCluster::configured(1, 3, Tally::default, |group| {
+            short_log(group);
+            group.rest_after = Some(Duration::from_secs(2));
+        });
+        let first = cluster.leader();
+        let away = NodeId(first.0 % 3 + 1);
+        cluster.kill(away);
+        let long_due = cluster.elapsed() + Duration::from_secs(200);
+        commit(&mut cluster, "timer 1 200000");
+        for commands in [24, 1].into_iter().filter(|_| by_snapshot) {
+            (0..commands).for_each(|_| _ = commit(&mut cluster, [0; 8000]));
+            let taken = cluster.node(first).snapshot().expect("it runs");
+            cluster.block_on(taken).expect("taken");
+        }
+        cluster.run_for(Duration::from_secs(100));
+        cluster.restart(away);
+        cluster.run_for(Duration::from_secs(5));
+        let node = cluster.node(away);
+        assert_eq!(node.status().snapshot.restored, u64::from(by_snapshot));
+        let moved = cluster.node(first).transfer_leadership(Some(away));
+        cluster.block_on(moved.expect("it runs")).expect("moved");
+        let short_due = cluster.elapsed() + Duration::from_secs(60);
+        let from = commit(&mut cluster, "timer 2 60000").index;
+        let mut feed = node.subscribe(from).expect("it is in the log");
+        // The wall clocks of two nodes differ by up to two seconds.
+        let margin = Duration::from_millis(2_100);
+        for (due, key) in [(short_due, 2), (long_due, 1)] {
+            cluster.run_for(due - margin - cluster.elapsed());
+            assert_eq!(fired(&mut feed), []);
+            cluster.run_for(2 * margin);
+            assert!(matches!(fired(&mut feed)[..], [(_, found)] if found == key));
+        }
+    }
+}
