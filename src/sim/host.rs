@@ -1,8 +1,12 @@
 //! A simulated host: a process that runs the nodes of all groups, and what they share.
 
+use storage::Memory;
+
 use crate::sim::connections::SimConnections;
 use crate::sim::invariants::wakes::Threads;
+use crate::sim::journal::SimJournal;
 use crate::sim::network::SimNetwork;
+use crate::sim::node::ArmedFaults;
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
@@ -12,11 +16,31 @@ pub(crate) struct HostProcess {
     pub(crate) clock: NodeClock,
     pub(crate) connections: SimConnections,
     pub(crate) threads: Threads,
+    /// `None` until a replay has succeeded.
+    pub(crate) journal: Option<SimJournal>,
+}
+
+/// The disk of a journal that several groups share.
+pub(crate) struct HostDisk {
+    pub(crate) memory: Memory,
+    pub(crate) armed: ArmedFaults,
+    pub(crate) is_full: bool,
+    pub(crate) reads_fail: bool,
+    /// Bits of the groups that have ended with a failing disk while this process runs. The journal may still hold their files.
+    pub(crate) failed_groups: u32,
+}
+
+impl HostDisk {
+    pub(crate) fn fail_reads(&mut self, fail: bool) {
+        self.memory.fail_reads(fail);
+        self.reads_fail = fail;
+    }
 }
 
 /// A host across all its restarts.
 pub(crate) struct SimHost {
     pub(crate) process: Option<HostProcess>,
+    pub(crate) disk: HostDisk,
     pub(crate) rate_ppm: u64,
     pub(crate) wall_offset_us: i64,
     /// The largest error that its wall clock has had for more than a moment.
@@ -42,6 +66,13 @@ impl SimHost {
         let wall_offset_us = if plan.has_right_clocks { 0 } else { drawn_us };
         Self {
             process: None,
+            disk: HostDisk {
+                memory: Memory::new(!rng.clone().next()),
+                armed: ArmedFaults::default(),
+                is_full: false,
+                reads_fail: false,
+                failed_groups: 0,
+            },
             rate_ppm,
             wall_offset_us,
             worst_wall_us: wall_offset_us.unsigned_abs(),
@@ -68,6 +99,7 @@ impl SimHost {
                 clock: NodeClock::new(now_us, rate_ppm, offset_us),
                 connections: SimConnections::new(at, network.clone()),
                 threads: Threads::new(groups),
+                journal: None,
             }
         })
     }
@@ -77,6 +109,10 @@ impl SimHost {
         if let Some(process) = &self.process {
             process.clock.jump(self.wall_offset_us);
         }
+    }
+
+    pub(crate) fn journal(&mut self) -> Option<&mut SimJournal> {
+        self.process.as_mut()?.journal.as_mut()
     }
 
     pub(crate) fn runs(&self) -> bool {

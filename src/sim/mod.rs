@@ -27,6 +27,7 @@ mod file;
 mod group;
 mod host;
 mod invariants;
+mod journal;
 #[cfg(test)]
 mod level_tests;
 pub mod linear;

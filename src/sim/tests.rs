@@ -62,6 +62,8 @@ fn a_fixed_set_of_seeds_passes() {
         "sessions: retry got the first answer",
         "sessions: attempt answered Expired",
         "path: retry answered from a snapshot's session table",
+        "journal: round of several groups",
+        "many: accepted",
     ];
     // One where a node sends something and fails in the same step, one where a node without a log meets a peer that has replaced its
     // directory, and one where only a node that was removed and added again can lead.
@@ -453,6 +455,7 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
         head: head.as_ref(),
         body: &[],
     });
+    let journal = world.hosts[alone].journal().expect("it runs").stepped();
     for _ in 0..100 {
         let (stages, background) = (&mut process.stages, &mut process.background);
         stages.network.send(&mut Nowhere);
@@ -461,6 +464,9 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
         stages.consensus.poll(now_us);
         stages.append.write(now_us).expect("the disk is sound");
         stages.append.flush(now_us).expect("the disk is sound");
+        journal.submit();
+        journal.end_direct_write();
+        journal.step_thread();
         stages.append.finish(now_us).expect("the disk is sound");
         stages.apply.poll(now_us).expect("the machine is sound");
     }

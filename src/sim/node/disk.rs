@@ -4,10 +4,11 @@ use std::io;
 
 use storage::journal::{Journal, JournalOptions, Journaled, replay};
 use storage::medium::File;
-use storage::{Dir, Log, Memory, Recovered, StorageError};
+use storage::{Dir, Memory, StorageError};
 
 use crate::config::Config;
 use crate::runtime::group::origin::HostCluster;
+use crate::sim::rng::Rng;
 
 /// The directory of a node.
 pub(crate) type SimDisk = Journaled<Memory>;
@@ -31,31 +32,41 @@ const JOURNAL_OF_ONE: JournalOptions = JournalOptions {
     ..JOURNAL
 };
 
-/// Half of the nodes flush through a journal, as those do that have many groups. Half of the others use one for short flushes.
-pub(crate) fn open(
-    disk: &Memory,
-    config: &Config,
-    (cluster, created_us): (u64, u64),
-) -> Result<(Log<SimDisk>, Recovered), StorageError> {
-    replay(disk)?;
-    let journal = match u64::from(config.host.id.0) {
-        id if id.is_multiple_of(2) => Some(JOURNAL),
-        id => is_journal_of_one(id).then_some(JOURNAL_OF_ONE),
-    };
-    let journal =
-        journal.map(|limits| Journal::start(disk.clone(), limits).expect("it needs no thread"));
-    Log::open(
-        Journaled::new(disk.clone(), journal),
-        options(config, created_us),
-        cluster,
-        config.group.id,
-        u64::from(config.host.id.0),
-    )
+pub(crate) const JOURNAL_FILES: [&str; 2] = ["journal-0", "journal-1"];
+
+/// How long flushes take.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskSpeed {
+    pub(crate) mean_us: u64,
+    pub(crate) election_us: u64,
+    /// They take about two election timeouts longer.
+    pub(crate) is_slow: bool,
+    /// Without faults, they take a small part of an election timeout at most.
+    pub(crate) has_faults: bool,
 }
 
-/// Whether the node with this id uses a journal only for short flushes.
-pub(crate) fn is_journal_of_one(id: u64) -> bool {
-    id % 4 == 1
+impl DiskSpeed {
+    pub(crate) fn draw(self, rng: &mut Rng) -> u64 {
+        let takes_us = rng.around(self.mean_us);
+        match (self.has_faults, self.is_slow) {
+            (false, _) => takes_us.min(self.election_us / 50).max(1),
+            (true, false) => takes_us,
+            (true, true) => takes_us + rng.around(2 * self.election_us),
+        }
+    }
+}
+
+/// The directory of a server of a site, after a replay. Its log takes the steps of the journal itself. Half of the servers flush through
+/// a journal, as those do that have many groups. Half of the others use one for short flushes.
+pub(crate) fn with_own_journal(disk: &Memory, id: u32) -> Result<SimDisk, StorageError> {
+    replay(disk)?;
+    let limits = match id % 4 {
+        0 | 2 => Some(JOURNAL),
+        1 => Some(JOURNAL_OF_ONE),
+        _ => None,
+    };
+    let start = |limits| Journal::start(disk.clone(), limits).expect("it needs no thread");
+    Ok(Journaled::new(disk.clone(), limits.map(start)))
 }
 
 pub(crate) fn options(config: &Config, created_us: u64) -> storage::Options {
@@ -72,9 +83,8 @@ pub(crate) fn options(config: &Config, created_us: u64) -> storage::Options {
 /// A careless copy: keeps the journal that the disk has now, in a folder that nothing else reads. With `returns`, the journal is
 /// written back as at a clean end, and the one that was kept before takes its place. Returns whether that has happened.
 pub(crate) fn copy_journal(disk: &Memory, returns: bool) -> io::Result<bool> {
-    const NAMES: [&str; 2] = ["journal-0", "journal-1"];
     let read = |dir: &Memory| {
-        let bytes = NAMES.iter().map(|name| {
+        let bytes = JOURNAL_FILES.iter().map(|name| {
             let file = dir.open(name)?;
             let mut bytes = vec![0; file.length()? as usize];
             file.read_at(0, &mut bytes).map(|()| bytes)
@@ -82,7 +92,7 @@ pub(crate) fn copy_journal(disk: &Memory, returns: bool) -> io::Result<bool> {
         bytes.collect::<io::Result<Vec<_>>>().ok()
     };
     let write = |dir: &Memory, files: Vec<Vec<u8>>| {
-        for (name, bytes) in NAMES.iter().zip(files) {
+        for (name, bytes) in JOURNAL_FILES.iter().zip(files) {
             let file = dir.create(name, bytes.len() as u64)?;
             file.write_at(0, &bytes)?;
             file.sync()?;

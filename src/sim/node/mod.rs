@@ -8,7 +8,8 @@ use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use storage::{Memory, Reader, Recovered, StorageError};
+use storage::medium::OnComplete;
+use storage::{Log, Memory, Reader, Recovered, StorageError};
 
 use crate::config::Config;
 use crate::config::start::StartOptions;
@@ -34,7 +35,7 @@ use crate::sim::invariants::rest::SeenRest;
 use crate::sim::invariants::wakes::Chosen;
 use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::clock::NodeClock;
-use crate::sim::node::disk::{SimDisk, open};
+use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
 use crate::state_machine::StateMachine;
 use crate::status::Role;
@@ -71,7 +72,7 @@ pub(crate) struct Process {
     pub(crate) reader: Reader,
     pub(crate) clock: NodeClock,
     pub(crate) answers: Answers,
-    /// When the current flush completes; `None` if there is none.
+    /// When the current flush completes; `None` if there is none, or if it is a round of a host's journal.
     pub(crate) flush_done_us: Option<u64>,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
@@ -123,7 +124,9 @@ pub(crate) struct ProcessConfig<'a> {
     /// The time that a new directory records.
     pub(crate) created_us: u64,
     pub(crate) rings: RingSizes,
-    pub(crate) disk: &'a Memory,
+    pub(crate) dir: SimDisk,
+    /// Called when a flush has ended in the journal.
+    pub(crate) on_complete: Option<OnComplete>,
     pub(crate) machine: Box<dyn StateMachine>,
     pub(crate) clock: NodeClock,
     pub(crate) nonce: u64,
@@ -142,14 +145,18 @@ impl Process {
             cluster,
             created_us,
             rings,
-            disk,
+            dir,
+            on_complete,
             mut machine,
             clock,
             nonce,
             host,
             wakers,
         } = start;
-        let open = |cluster| open(disk, config, (cluster, created_us));
+        let mut of_log = disk::options(config, created_us);
+        of_log.on_complete = on_complete;
+        let (group, node) = (config.group.id, config.host.id.0.into());
+        let open = |cluster| Log::open(dir.clone(), of_log.clone(), cluster, group, node);
         let (log, recovered) = origin::open_log(config, &options, cluster, open)?;
         let beginning = Beginning::read((config, &options), cluster, &log, &recovered)?;
         let state = restore_state(machine.as_mut(), &log, &recovered, config)?;
@@ -319,6 +326,18 @@ pub(crate) struct ArmedFaults {
     pub(crate) full: bool,
     /// The state machine will panic.
     pub(crate) panic: bool,
+}
+
+impl ArmedFaults {
+    /// Those that are left after the end of a process. `is_full`: the disk is full now.
+    pub(crate) fn after_end(self, has_lost_power: bool, is_full: bool) -> Self {
+        Self {
+            full: is_full,
+            error: self.error && !has_lost_power,
+            power: self.power && !has_lost_power,
+            panic: false,
+        }
+    }
 }
 
 /// A node across all its restarts: the member of a group on a host.

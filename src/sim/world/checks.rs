@@ -8,7 +8,7 @@ use storage::Dir;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::{CheckResult, bounds, promises, violation};
 use crate::sim::node::task::Task;
-use crate::sim::node::{Damage, SimNode, disk};
+use crate::sim::node::{Damage, SimNode};
 use crate::sim::nodes::Place;
 use crate::sim::world::{World, trace};
 use crate::status::Role;
@@ -73,6 +73,7 @@ impl World<'_> {
 
     /// Updates the model of the node's log and checks what changed.
     pub(crate) fn follow_log(&mut self, at: Place) -> CheckResult {
+        let is_alone = !self.shares_journal();
         let (node, group) = (&mut self.nodes[at], &mut self.groups[at.group]);
         if node.is_left_behind {
             return Ok(());
@@ -88,7 +89,7 @@ impl World<'_> {
         if process.stages.append.flushing() {
             self.counts.add("path: log written during a flush");
         }
-        if disk::is_journal_of_one(at.id()) && process.stages.append.log().direct_flushes() > 0 {
+        if is_alone && process.stages.append.log().direct_flushes() > 0 {
             self.counts
                 .add("path: log of a single group in its journal");
         }

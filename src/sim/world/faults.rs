@@ -108,6 +108,11 @@ impl World<'_> {
             }
             FaultKind::Leave if runs => {
                 self.hosts[host].leaves = true;
+                if self.shares_journal()
+                    && let Some(journal) = self.hosts[host].journal()
+                {
+                    journal.stepped().begin_close();
+                }
                 let places = self.nodes.places(host);
                 places.for_each(|at| self.begin_shutdown(at));
             }
@@ -115,6 +120,7 @@ impl World<'_> {
                 let loss = self.draw_loss();
                 self.end_host(host, ProcessEnd::PowerCut(loss))?;
             }
+            FaultKind::PowerCutInside if self.arm_journal_fault(host, Fault::PowerOff) => {}
             FaultKind::PowerCutInside if runs => {
                 self.arm_disk_fault(at, Fault::PowerOff, 12);
                 self.nodes[at].armed.power = true;
@@ -202,11 +208,15 @@ impl World<'_> {
         let runs = self.nodes[at].process.is_some();
         match fault {
             FaultKind::SlowDisk => self.hosts[at.host].slow_until_us = self.draw_fault_end(),
+            FaultKind::DiskError if self.arm_journal_fault(at.host, Fault::Io) => {}
             FaultKind::DiskError if runs => {
                 self.arm_disk_fault(at, Fault::Io, 6);
                 self.nodes[at].armed.error = true;
             }
             FaultKind::DiskFull => {
+                let own = &mut self.hosts[at.host].disk;
+                own.memory.set_capacity(Some(0));
+                (own.is_full, own.armed.full) = (true, true);
                 for at in self.nodes.places(at.host) {
                     let node = &mut self.nodes[at];
                     node.disk.set_capacity(Some(0));
@@ -217,6 +227,7 @@ impl World<'_> {
             }
             FaultKind::ReadError if self.hosts[at.host].process.is_some() => {
                 self.end_host(at.host, ProcessEnd::Killed)?;
+                self.hosts[at.host].disk.fail_reads(true);
                 for at in self.nodes.places(at.host) {
                     self.nodes[at].disk.fail_reads(true);
                     self.nodes[at].reads_fail = true;
@@ -242,6 +253,12 @@ impl World<'_> {
             // A single node cannot recover: it must refuse to start, and its operator restores a backup.
             FaultKind::BitRot | FaultKind::Misdirected if self.may_damage_single(at) => {
                 self.end_host(at.host, ProcessEnd::Killed)?;
+                // The backup of one group has no shared journal, so it has to be complete without.
+                if self.shares_journal()
+                    && !(self.has_sound_disks(at.host) && self.replay_journal(at.host).is_ok())
+                {
+                    return Ok(false);
+                }
                 let copy = self.nodes[at].disk.power_cut(Loss::Nothing);
                 let is_damaged = self.damage(at, fault)?;
                 if is_damaged {
@@ -360,6 +377,7 @@ impl World<'_> {
                 self.network.state().conditions.delay_us = self.plan.conditions.delay_us;
             }
             Undo::Reads(host) => {
+                self.hosts[*host].disk.fail_reads(false);
                 for at in self.nodes.places(*host) {
                     self.nodes[at].disk.fail_reads(false);
                     self.nodes[at].reads_fail = false;
@@ -367,6 +385,9 @@ impl World<'_> {
             }
             Undo::Room(host) => {
                 // `armed.full` stays: this process may still report an earlier failure.
+                let own = &mut self.hosts[*host].disk;
+                own.memory.set_capacity(None);
+                own.is_full = false;
                 for at in self.nodes.places(*host) {
                     self.nodes[at].disk.set_capacity(None);
                     self.nodes[at].disk_full = false;
@@ -583,10 +604,11 @@ impl World<'_> {
                 node.start_us = node.start_us.min(soon);
             }
         }
-        let armed = |node: &SimNode| node.armed.error || node.armed.power || node.armed.full;
-        if self.nodes.on_host(at).iter().any(armed) {
+        if !self.has_sound_disks(at) || self.hosts[at].disk.failed_groups != 0 {
             // An armed fault would still fire: restart the process on a copy of its disk without the fault.
             self.end_host(at, ProcessEnd::Killed)?;
+            let own = &mut self.hosts[at].disk;
+            (own.memory, own.armed) = (own.memory.power_cut(Loss::Nothing), Default::default());
             for at in self.nodes.places(at) {
                 let node = &mut self.nodes[at];
                 node.disk = node.disk.power_cut(Loss::Nothing);

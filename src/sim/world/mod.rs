@@ -1,6 +1,6 @@
 //! The scheduler: polls one task of one node after another, and skips the time in which nothing can happen.
 //!
-//! A host runs a node of each group. Its nodes share a clock, the threads and the connections, so a crash, a pause or a
+//! A host runs a node of each group. Its nodes share a clock, the threads, the journal and the connections, so a crash, a pause or a
 //! descheduled thread affects all of them.
 //!
 //! It knows nothing about what a stage does. The seed determines the order of polls. A node sleeps when all of its tasks
@@ -10,6 +10,7 @@
 mod checks;
 mod embedding;
 mod faults;
+mod journal;
 mod liveness;
 mod members;
 mod operations;
@@ -27,6 +28,7 @@ use crate::sim::group::SimGroup;
 use crate::sim::host::SimHost;
 use crate::sim::invariants::wakes::Threads;
 use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::sim::journal::SimJournal;
 use crate::sim::network::SimNetwork;
 use crate::sim::node::SimNode;
 use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task};
@@ -288,6 +290,11 @@ impl<'a> World<'a> {
             && Threads::is_idle(task, process.clock.now_us(), stages);
         let host = self.hosts[at.host].process.as_mut().expect("it runs");
         let polled = process.poll(task, &mut host.connections);
+        let has_started_flush =
+            task == Task::Flush && !before.0 && process.stages.append.flushing();
+        if let Some(journal) = host.journal.as_mut().filter(|_| has_started_flush) {
+            journal.submit_soon(self.now_us);
+        }
         if steps.is_some_and(|before| node.disk.steps() != before) {
             let what = format!("node {}: {task:?} waits for the disk", at.id());
             violation("no disk delays the connections", what)?;
@@ -306,6 +313,9 @@ impl<'a> World<'a> {
                     self.report_transitions(at);
                 }
                 self.check_after_poll(at, task, work, before)?;
+                if has_started_flush || work > 0 && !task.waits_for_no_disk() {
+                    self.advance_journal(at.host)?;
+                }
                 Ok(Some(work))
             }
             Err(fault) => {
@@ -370,24 +380,14 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    /// Decides when a flush that has started will complete.
+    /// Decides when a flush of the node's own files will complete.
     pub(crate) fn schedule_flush(&mut self, at: Place) {
-        let now_us = self.now_us;
+        let speed = self.disk_speed(at.host);
         let node = &mut self.nodes[at];
         let process = node.process.as_mut().expect("it runs");
-        match (process.stages.append.flushing(), process.flush_done_us) {
-            (true, None) => {
-                let mut takes = self.rng.around(self.plan.flush_us);
-                if now_us < self.hosts[at.host].slow_until_us {
-                    let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
-                    takes += self.rng.around(2 * election_us);
-                }
-                if self.fault_free {
-                    takes =
-                        takes.min(self.plan.config.group.election_timeout.as_micros() as u64 / 50);
-                }
-                process.flush_done_us = Some(now_us + takes);
-            }
+        let is_flushing = process.stages.append.flushing() && node.disk.is_flushing();
+        match (is_flushing, process.flush_done_us) {
+            (true, None) => process.flush_done_us = Some(self.now_us + speed.draw(&mut self.rng)),
             (false, Some(_)) => {
                 process.flush_done_us = None;
                 node.disk.hold_flushes(true);
@@ -457,6 +457,8 @@ impl<'a> World<'a> {
                 continue;
             }
             next = next.min(host.stalled.map_or(u64::MAX, |(_, until)| until));
+            let journal = host.process.as_ref().and_then(|it| it.journal.as_ref());
+            next = next.min(journal.map_or(u64::MAX, SimJournal::next_us));
             if let Some(process) = &host.process
                 && host.schedulable() & RECEIVE != 0
             {
@@ -524,6 +526,12 @@ impl<'a> World<'a> {
         {
             self.hosts[at].stalled = None;
             self.schedule_all(at);
+        }
+        if self.hosts[at]
+            .journal()
+            .is_some_and(|journal| journal.next_us() <= now_us)
+        {
+            self.advance_journal(at)?;
         }
         for at in self.nodes.places(at) {
             self.wake_node(at)?;

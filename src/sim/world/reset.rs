@@ -6,17 +6,20 @@
 //!
 //! Groups with sessions, or whose state machines have disks of their own, are not reset.
 
+use storage::Log;
+
 use crate::error::ResetError;
 use crate::raft::ResetRefused;
 use crate::request::token::Reply;
 use crate::sim::invariants::logs::{DurableState, term_in};
 use crate::sim::invariants::members::EntryId;
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::node::disk::{CLUSTER, open};
+use crate::sim::node::disk::{self, CLUSTER};
 use crate::sim::node::task::Task;
 use crate::sim::node::{ArmedFaults, SimNode};
 use crate::sim::nodes::Place;
 use crate::sim::operator::{Asked, Mailbox, Survivor};
+use crate::sim::world::restart::ProcessEnd;
 use crate::sim::world::{World, trace};
 use crate::types::Index;
 
@@ -127,9 +130,7 @@ impl World<'_> {
         if entry.is_some() && Some(in_force) == entry && members.voters == [at.id()] {
             return Ok(()); // It has to be elected.
         }
-        let node = &self.nodes[at];
-        let has_sound_disk = node.armed == ArmedFaults::default() && !node.reads_fail;
-        if has_sound_disk && self.operator(group).rng.chance(300_000) {
+        if self.has_sound_disks(at.host) && self.operator(group).rng.chance(300_000) {
             return self.reset_while_stopped(at);
         }
         let process = self.nodes[at].process.as_ref().expect("it runs");
@@ -143,11 +144,13 @@ impl World<'_> {
 
     /// What `ringraft repair --unsafe-reset-members` does.
     fn reset_while_stopped(&mut self, at: Place) -> CheckResult {
-        self.end_node(at)?;
+        self.end_host(at.host, ProcessEnd::Killed)?;
         let node = &self.nodes[at];
         node.disk.hold_flushes(false);
         let fail = |what: String| violation("a stopped node can be reset", what);
-        let (mut log, recovered) = match open(&node.disk, &node.config, (CLUSTER.id, 0)) {
+        let (options, group) = (disk::options(&node.config, 0), node.config.group.id);
+        let open = |()| Log::open(node.disk.clone(), options, CLUSTER.id, group, at.id());
+        let (mut log, recovered) = match self.replay_journal(at.host).and_then(open) {
             Ok(opened) => opened,
             Err(error) => return fail(error.to_string()),
         };

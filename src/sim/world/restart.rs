@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use storage::decision::{Found, SnapshotFound};
-use storage::medium::memory::{self, Loss};
+use storage::medium::memory::Loss;
 use storage::{Memory, Recovered};
 
 use crate::config::Config;
@@ -12,8 +12,10 @@ use crate::error::Fault;
 use crate::flow::shared::Stop;
 use crate::flow::shared::members::ids_of;
 use crate::sim::coverage;
+use crate::sim::host::SimHost;
 use crate::sim::invariants::logs::{DurableState, LogModel};
 use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::sim::journal::SimJournal;
 use crate::sim::machine::recorder::{MachineDisk, RecordingMachine};
 use crate::sim::machine::reference::SharedReference;
 use crate::sim::node::task::ALL_TASKS;
@@ -21,7 +23,7 @@ use crate::sim::node::{
     ArmedFaults, Damage, Process, ProcessConfig, SimNode, StartFailure, Started, disk,
 };
 use crate::sim::nodes::Place;
-use crate::sim::plan::{FaultKind, RunPlan, lower_limits};
+use crate::sim::plan::{RunPlan, lower_limits};
 use crate::sim::rng::Rng;
 use crate::sim::world::{World, trace};
 use crate::state_machine::StateMachine;
@@ -33,6 +35,8 @@ use crate::types::NodeId;
 pub(crate) enum ProcessEnd {
     /// The process dies. What it wrote stays in the page cache.
     Killed,
+    /// The same after the journal was closed, if no node runs any more.
+    Closed,
     /// The machine loses power.
     PowerCut(Loss),
 }
@@ -45,7 +49,7 @@ impl World<'_> {
         if is_over && self.hosts[at.host].process.take().is_some() {
             self.network.state().host_ended(at.host, false);
         }
-        Ok(())
+        self.advance_journal(at.host)
     }
 
     /// Whether a host ends with its node, as after [`Node::start`](crate::Node::start). With several groups it continues.
@@ -61,7 +65,7 @@ impl World<'_> {
             }
             return Ok(());
         }
-        self.return_old_journal(at);
+        self.return_old_journal(at.host);
         self.arm_power_cut_during_recovery(at);
         let machine_applied = self.nodes[at].machine_disk.applied();
         let (process, recovered) = match self.open_process(at) {
@@ -101,35 +105,12 @@ impl World<'_> {
         Ok(())
     }
 
-    /// An operator's copy leaves the journal of an earlier run beside newer files. The start has to lose nothing by it.
-    fn return_old_journal(&mut self, at: Place) {
-        let node = &self.nodes[at];
-        let may_fail = node.armed.error || node.armed.power || node.disk_full || node.reads_fail;
-        if self.fault_free || may_fail {
-            return;
-        }
-        let copied = disk::copy_journal(&node.disk, self.rng.chance(250_000));
-        if copied.expect("no fault is armed") {
-            self.counts.add("path: old journal returned");
-        }
-    }
-
-    fn arm_power_cut_during_recovery(&mut self, at: Place) {
-        let node = &mut self.nodes[at];
-        if !self.fault_free
-            && self.plan.faults.contains(&FaultKind::PowerCutInside)
-            && self.rng.chance(200_000)
-        {
-            let step = node.disk.steps() + self.rng.below(24);
-            node.disk.fail_at(step, memory::Fault::PowerOff);
-            node.armed.power = true;
-        }
-    }
-
     fn open_process(&mut self, at: Place) -> Result<Started, StartFailure> {
         let now = (self.now_us, self.groups.len());
         self.hosts[at.host].set_clock_back(); // See `set_clock_wrong`.
         let host = self.hosts[at.host].running(at.host, now, &self.network);
+        let (wakers, clock) = (host.threads.wakers(at.number()), host.clock.clone());
+        let (dir, on_complete) = self.open_directory(at, wakers.append.clone())?;
         let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
         node.disk.hold_flushes(true);
         node.panics = Arc::default();
@@ -153,12 +134,13 @@ impl World<'_> {
             cluster: disk::CLUSTER,
             created_us: 0,
             rings: self.plan.rings,
-            disk: &node.disk,
+            dir,
+            on_complete: Some(on_complete),
             machine,
-            clock: host.clock.clone(),
+            clock,
             nonce: self.rng.next(),
             host: self.number,
-            wakers: host.threads.wakers(at.number()),
+            wakers,
         })
     }
 
@@ -315,15 +297,25 @@ impl World<'_> {
         let now_us = self.now_us;
         let node = &mut self.nodes[at];
         node.start_us = now_us + self.rng.around(self.plan.fault_duration_us);
-        if node.armed.power {
+        let of_host = &self.hosts[at.host].disk;
+        if node.armed.power || of_host.armed.power {
             let seed = self.rng.next();
             self.counts.add("path: power cut during recovery");
             return self.end_host(at.host, ProcessEnd::PowerCut(Loss::Random(seed)));
         }
+        // After a disk error, a group with entries in the journal opens only when its host has started again.
+        let needs_restart = of_host.armed.error || of_host.failed_groups >> at.group & 1 == 1;
+        let is_unusable =
+            node.armed.full || node.reads_fail || of_host.armed.full || of_host.reads_fail;
         // A temporary fault can hide permanent damage; the next start will show it.
-        if node.armed.full || node.armed.error || node.reads_fail {
+        if needs_restart || is_unusable || node.armed.error {
             self.counts
                 .add("path: node could not start because of a disk fault");
+            if needs_restart && self.rng.chance(500_000) {
+                self.counts
+                    .add("journal: host restarted after a disk error");
+                return self.end_host(at.host, ProcessEnd::Closed);
+            }
             return Ok(());
         }
         if node.damaged.is_some_and(|how| how != Damage::Rejoining) {
@@ -369,7 +361,13 @@ impl World<'_> {
         // The stage may have sent something before it failed.
         self.check_promises(at)?;
         let node = &mut self.nodes[at];
-        let armed = node.armed;
+        // Only the disk of the journal may end other groups than its own.
+        let (mut armed, of_host) = (node.armed, self.hosts[at.host].disk.armed);
+        if of_host.error && !armed.error && matches!(fault, Fault::Storage(_)) {
+            self.counts.add("journal: its disk error ended a group");
+        }
+        armed.error |= of_host.error;
+        armed.power |= of_host.power;
         let expected = match &fault {
             Fault::Storage(_) => armed.error || armed.power || armed.full || node.damaged.is_some(),
             Fault::StateMachine(_) => armed.panic,
@@ -401,7 +399,8 @@ impl World<'_> {
             let seed = self.rng.next();
             return self.end_host(at.host, ProcessEnd::PowerCut(Loss::Random(seed)));
         }
-        self.end_node(at)
+        let how = self.rng.pick(&[ProcessEnd::Killed, ProcessEnd::Closed]);
+        self.end_node_by(at, how)
     }
 
     /// A fault ends its group on all threads of the host, and no other.
@@ -457,16 +456,24 @@ impl World<'_> {
         self.follow_log(at)?;
         self.drain_answers(at)?;
         self.counts.add("path: node shut down cleanly");
-        self.end_node(at)
+        self.end_node_by(at, ProcessEnd::Closed)
     }
 
     /// Removes the process of a node, and schedules its restart. The host and its other nodes continue, if there are any.
     pub(crate) fn end_node(&mut self, at: Place) -> CheckResult {
+        self.end_node_by(at, ProcessEnd::Killed)
+    }
+
+    /// `how`: the end of its host, if that ends with it.
+    fn end_node_by(&mut self, at: Place, how: ProcessEnd) -> CheckResult {
         if self.ends_with_its_node() {
-            return self.end_host(at.host, ProcessEnd::Killed);
+            return self.end_host(at.host, how);
         }
         let restart_us = self.now_us + self.rng.around(self.plan.fault_duration_us);
-        if let Some(host) = &mut self.hosts[at.host].process {
+        let SimHost { process, disk, .. } = &mut self.hosts[at.host];
+        if let Some(host) = process {
+            let armed = self.nodes[at].armed;
+            disk.failed_groups |= u32::from(armed.error || armed.power) << at.group;
             host.connections.close(self.nodes[at].config.group.id);
             host.threads.remove(at.number());
         }
@@ -475,28 +482,59 @@ impl World<'_> {
         self.check_reference(at.group)?;
         let is_over = |node: &SimNode| node.process.is_none();
         if self.hosts[at.host].leaves && self.nodes.on_host(at.host).iter().all(is_over) {
-            return self.end_host(at.host, ProcessEnd::Killed);
+            return self.end_host(at.host, how);
         }
-        Ok(())
+        self.advance_journal(at.host)
     }
 
     /// Ends the process of a host with all of its nodes, and schedules its restart.
     pub(crate) fn end_host(&mut self, at: usize, how: ProcessEnd) -> CheckResult {
         let restart_us = self.now_us + self.rng.around(self.plan.fault_duration_us);
         let host = &mut self.hosts[at];
-        if host.process.take().is_none() {
+        let Some(journal) = host.process.take().map(|process| process.journal) else {
             return Ok(());
-        }
+        };
         (host.paused_until_us, host.stalled) = (None, None);
         (host.leaves, host.receives) = (false, false);
+        let has_nodes = self.nodes.on_host(at).iter().any(|it| it.process.is_some());
+        let closes = how == ProcessEnd::Closed && (self.ends_with_its_node() || !has_nodes);
         for at in self.nodes.places(at) {
             self.remove_process(at, how, restart_us);
         }
+        if let Some(journal) = journal {
+            self.end_journal(at, &journal, closes, how)?;
+        }
+        let own = &mut self.hosts[at].disk;
+        if let ProcessEnd::PowerCut(loss) = how {
+            own.memory = own.memory.power_cut(loss);
+            own.memory.fail_reads(own.reads_fail);
+        }
+        let has_lost_power = matches!(how, ProcessEnd::PowerCut(_));
+        (own.armed, own.failed_groups) = (own.armed.after_end(has_lost_power, own.is_full), 0);
         self.network.state().link_events.clear();
         let silently = matches!(how, ProcessEnd::PowerCut(_)) && self.rng.chance(500_000);
         self.network.state().host_ended(at, silently);
         trace!(self, "n{} ends: {how:?}", at + 1);
         (0..self.groups.len()).try_for_each(|group| self.check_reference(group))
+    }
+
+    fn end_journal(
+        &mut self,
+        host: usize,
+        journal: &SimJournal,
+        closes: bool,
+        how: ProcessEnd,
+    ) -> CheckResult {
+        if matches!(how, ProcessEnd::PowerCut(_)) && journal.stepped().is_writing_directly() {
+            self.counts.add("journal: power cut during a direct write");
+        }
+        if matches!(how, ProcessEnd::PowerCut(_)) && journal.stepped().is_writing_back() {
+            self.counts.add("journal: power cut during a write-back");
+        }
+        match closes {
+            true => self.close_journal(host, journal),
+            false => Ok(()),
+        }
     }
 
     /// What the end of a process leaves of a node.
@@ -516,12 +554,7 @@ impl World<'_> {
         if let ProcessEnd::PowerCut(loss) = how {
             node.disk = node.disk.power_cut(loss);
         }
-        node.armed = ArmedFaults {
-            full: node.disk_full,
-            error: node.armed.error && how == ProcessEnd::Killed,
-            power: node.armed.power && how == ProcessEnd::Killed,
-            panic: false,
-        };
+        node.armed = node.armed.after_end(power_cut.is_some(), node.disk_full);
         if node.start_us != u64::MAX {
             node.start_us = restart_us;
         }
@@ -533,7 +566,7 @@ impl World<'_> {
 
     fn count_paths_of(&mut self, process: &Process) {
         let shared = &process.shared;
-        if process.flush_done_us.is_some() {
+        if process.stages.append.flushing() {
             self.counts.add("path: process ended during a flush");
         }
         let snapshots = shared.report.snapshots();

@@ -389,7 +389,7 @@ impl<D: Dir> JournaledFlusher<D> {
         if !journal.gather((self.incarnation, &mut self.pace), files, ticket) {
             return Way::Files;
         }
-        if !D::BACKGROUND {
+        if journal.is_run_by_logs() {
             journal.turn(false);
         }
         Way::Journal
@@ -450,7 +450,7 @@ impl<D: Dir> Flusher for JournaledFlusher<D> {
                 let (journal, ticket) = (&self.journal.as_ref()?.0, self.ticket.as_ref()?);
                 if wait {
                     journal.wait(ticket, true);
-                } else if !D::BACKGROUND {
+                } else if journal.is_run_by_logs() {
                     journal.turn(false);
                 }
                 if !ticket.is_complete() {

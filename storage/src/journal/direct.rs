@@ -72,9 +72,9 @@ impl<D: Dir> Core<D> {
         drop((round, held));
         direct.start(file, offset, pages);
         if wakes {
-            self.changed.notify_all();
+            self.wake_all();
         }
-        if turns_over && D::BACKGROUND {
+        if turns_over && !self.is_run_by_logs() {
             self.write_back_soon(in_other);
         }
         None
@@ -100,7 +100,7 @@ impl<D: Dir> Core<D> {
                 gathered.takes_direct &= matches!(outcome, WriteOutcome::Incomplete);
                 gathered.writing = Writing::ToRepeat;
                 drop(gathered);
-                self.changed.notify_all();
+                self.wake_all();
             }
         }
     }
@@ -128,18 +128,14 @@ impl<D: Dir> Core<D> {
         let mut gathered = self.gathered();
         gathered.writing = Writing::Nothing;
         let wakes = gathered.waiting > 0 || !gathered.to_close.is_empty();
-        if D::BACKGROUND {
-            self.begin_due(gathered, wakes);
-        } else {
-            gathered.to_close.clear();
-        }
+        self.begin_due(gathered, wakes);
     }
 
     /// Reports the end of the running direct write if it is over. With `wait`, waits for that.
     pub(super) fn poll_direct(&self, wait: bool) {
         let direct = self.direct.as_ref().expect("a direct write runs");
         direct.poll(wait);
-        if wait && self.gathered().writing == Writing::Direct {
+        if D::BACKGROUND && wait && self.gathered().writing == Writing::Direct {
             std::thread::yield_now(); // Another thread may be about to start the write, or to finish the round.
         }
     }
@@ -148,6 +144,9 @@ impl<D: Dir> Core<D> {
     /// the file.
     pub(super) fn write_back_soon(&self, below: u64) {
         self.write_back_due.fetch_max(below, Ordering::Relaxed);
-        self.root.in_background(&self.write_back_work);
+        match self.stand_in.has_owner {
+            true => self.stand_in.writes_back.store(true, Ordering::Relaxed),
+            false => self.root.in_background(&self.write_back_work),
+        }
     }
 }

@@ -39,18 +39,20 @@ mod overlay;
 mod pace;
 mod replay;
 mod run;
+mod stepped;
 #[cfg(test)]
 pub(crate) mod tests;
+mod thread;
 mod writer;
 
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::thread::JoinHandle;
+use std::time::Instant;
 use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
@@ -62,15 +64,15 @@ pub use overlay::{NoFlusher, Overlay, OverlayFile};
 use pace::Pace;
 pub(crate) use replay::Pending;
 pub use replay::{replay, replay_set_aside};
+use stepped::StandIn;
+#[doc(hidden)]
+pub use stepped::{SteppedJournal, ThreadWaits};
 use writer::Writer;
 
 use crate::medium::direct::{DirectWriter, OnWritten};
 use crate::medium::ticket::Ticket;
 use crate::medium::worker::Work;
-use crate::medium::{Dir, File, FlushError, FlushOptions, Flusher};
-
-/// A journal that is not used for so long writes everything back.
-const IDLE: Duration = Duration::from_secs(1);
+use crate::medium::{Dir, File, FlushError};
 
 /// The most zeros that are written ahead of a log's records, in bytes: see [`Core::zeros_end`].
 const LONGEST_PIECE: usize = 64 << 10;
@@ -123,18 +125,20 @@ struct Core<D: Dir> {
     gathered: Mutex<Gathered<D::File>>,
     /// The thread waits for a round, others for the end of one.
     changed: Condvar,
-    /// Held while a round is written and flushed. `None` while there are no files.
+    /// Held while a round is written. `None` while there are no files.
     writer: Mutex<Option<Writer<D>>>,
     /// `None` if the medium has no direct writes. It holds no state that a panic could leave half changed, nor does the work below.
     direct: AssertUnwindSafe<Option<Box<dyn DirectWriter<D::File>>>>,
     /// The round of the running direct write, or the memory for the next one. Locked after `gathered`, for moments.
     direct_round: Mutex<Round<D::File>>,
-    /// Held by whoever writes files back. Empty, and keeps the memory for their list.
-    writing_back: Mutex<Vec<Live<D::File>>>,
+    /// The running write-back: the number below which it covers the entries, and the files that are left. Held while one is flushed.
+    writing_back: Mutex<(u64, Vec<Live<D::File>>)>,
     /// The background thread writes back the entries below this number.
     write_back_due: AtomicU64,
     write_back_work: AssertUnwindSafe<Work>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// Unused if the medium has threads.
+    stand_in: StandIn<D::File>,
     /// Empty, and keeps its memory: the files of a flush without the journal, on their way to it.
     files: Mutex<Vec<D::File>>,
     flags: Flags,
@@ -156,6 +160,11 @@ impl<D: Dir> Journal<D> {
     /// # Errors
     /// Its thread cannot be started.
     pub fn start(root: D, options: JournalOptions) -> io::Result<Arc<Self>> {
+        Self::start_with(root, options, false)
+    }
+
+    /// `has_owner`: it is a [`SteppedJournal`].
+    fn start_with(root: D, options: JournalOptions, has_owner: bool) -> io::Result<Arc<Self>> {
         let prefix = root.path("f").as_os_str().len() - 1;
         let core = Arc::new_cyclic(|core| Core {
             direct: AssertUnwindSafe(root.direct_writer(Core::on_written_of(core.clone()))),
@@ -172,13 +181,14 @@ impl<D: Dir> Journal<D> {
             writer: Mutex::new(None),
             writing_back: Mutex::default(),
             thread: Mutex::default(),
+            stand_in: StandIn::new(has_owner),
             files: Mutex::default(),
             flags: Flags::default(),
         });
         core.gathered().takes_direct = core.direct.is_some();
         if D::BACKGROUND {
             // Here, because a thread inherits the priority of the one that starts it.
-            let thread = thread::Builder::new().name("ringraft-journal".into());
+            let thread = std::thread::Builder::new().name("ringraft-journal".into());
             let own = core.clone();
             *locked(&core.thread) = Some(thread.spawn(move || own.run())?);
         }
@@ -237,6 +247,19 @@ impl<D: Dir> Core<D> {
         locked(&self.gathered)
     }
 
+    /// Whether the logs take the steps of the thread: see `stepped.rs`.
+    fn is_run_by_logs(&self) -> bool {
+        !D::BACKGROUND && !self.stand_in.has_owner
+    }
+
+    /// Wakes the thread, and those that wait for the end of a round.
+    fn wake_all(&self) {
+        match D::BACKGROUND {
+            true => self.changed.notify_all(),
+            false => _ = self.stand_in.wakes.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
     /// The path relative to the journal's directory.
     fn name_of<'a>(&self, path: &'a Path) -> &'a [u8] {
         &path.as_os_str().as_bytes()[self.prefix..]
@@ -244,7 +267,7 @@ impl<D: Dir> Core<D> {
 
     /// Takes the flush of a log, which ends with its ticket. `false`: it is better made without the journal.
     fn gather(
-        &self,
+        self: &Arc<Self>,
         (incarnation, pace): (u64, &mut Pace),
         files: &[JournaledFile<D>],
         ticket: &Arc<Ticket>,
@@ -256,7 +279,7 @@ impl<D: Dir> Core<D> {
         let mut gathered = self.gathered();
         gathered.count_flush(is_many);
         let is_shared = gathered.is_shared();
-        let is_submitted = gathered.has_submitter || !D::BACKGROUND;
+        let is_submitted = gathered.has_submitter || self.is_run_by_logs();
         let is_short = pace.count(bytes, &self.options) && gathered.takes_direct && is_submitted;
         // Few logs have few descriptors: the journal keeps at most one full segment of each open.
         let is_behind = seals && !is_shared && gathered.void_below < pace.sealed_below;
@@ -273,9 +296,9 @@ impl<D: Dir> Core<D> {
             let is_demanded = is_short && is_missing && gathered.demand.count(&self.options, now());
             if (is_many || is_demanded) && gathered.should_create() {
                 drop(gathered);
-                match D::BACKGROUND {
-                    true => self.changed.notify_all(),
-                    false => self.create(),
+                self.wake_all();
+                if self.is_run_by_logs() {
+                    self.run_until_asleep();
                 }
             }
             return false;
@@ -352,14 +375,14 @@ impl<D: Dir> Core<D> {
             false => drop(gathered),
         }
         if wakes {
-            self.changed.notify_all();
+            self.wake_all();
         }
     }
 
     /// Waits until the ticket is complete. Only a caller that `reaps` waits for a direct write itself: other flushes end through it
     /// meanwhile, which a thread of low priority would delay.
     fn wait(self: &Arc<Self>, ticket: &Ticket, reaps: bool) {
-        if !D::BACKGROUND {
+        if self.is_run_by_logs() {
             while !ticket.is_complete() {
                 self.turn(true);
             }
@@ -374,8 +397,10 @@ impl<D: Dir> Core<D> {
                 gathered = self.gathered();
             } else {
                 gathered.waiting += 1;
-                let waited = self.changed.wait(gathered);
-                gathered = waited.unwrap_or_else(PoisonError::into_inner);
+                gathered = match D::BACKGROUND {
+                    true => (self.changed.wait(gathered)).unwrap_or_else(PoisonError::into_inner),
+                    false => self.run_until_woken(gathered),
+                };
                 gathered.waiting -= 1;
             }
         }
@@ -435,126 +460,6 @@ impl<D: Dir> Core<D> {
         self.gathered().created(writer.is_some());
     }
 
-    /// What the thread does: one round after the other.
-    fn run(self: &Arc<Self>) {
-        let mut round = Round::default();
-        while self.next_round(&mut round) {
-            let write = || match self.write(&mut locked(&self.writer), &mut round)? {
-                Some(file) => file.sync(),
-                None => Ok(()),
-            };
-            // If the thread ended, the logs would wait forever.
-            let done = catch_unwind(AssertUnwindSafe(write));
-            let panicked = |_| Err(io::Error::other("writing the journal panicked"));
-            self.finish(&mut round, done.unwrap_or_else(panicked));
-        }
-    }
-
-    /// Waits for a round that is no direct write, and takes it. Meanwhile it creates the files, looks after direct writes, or settles an
-    /// idle journal. `false`: the thread is to end.
-    fn next_round(self: &Arc<Self>, round: &mut Round<D::File>) -> bool {
-        loop {
-            let mut gathered = self.gathered();
-            if gathered.writing == Writing::Thread {
-                gathered.writing = Writing::Nothing;
-            }
-            if gathered.writing == Writing::ToRepeat {
-                drop(gathered);
-                self.repeat_direct();
-            } else if gathered.is_due && gathered.writing == Writing::Nothing {
-                if let Some(mut gathered) = self.start_direct(gathered) {
-                    gathered.writing = Writing::Thread;
-                    gathered.take(round);
-                    return true;
-                }
-            } else if gathered.is_due && !gathered.round.has_only_writes() {
-                drop(gathered);
-                self.poll_direct(true);
-            } else if let Some(file) = gathered.to_close.pop() {
-                drop(gathered);
-                drop(file);
-            } else if gathered.stop {
-                return false;
-            } else if matches!(gathered.phase, Phase::Creating) {
-                drop(gathered);
-                self.create();
-            } else if gathered.is_settled() && gathered.writing == Writing::Nothing {
-                // Frees their memory.
-                *round = Round::placeholder();
-                *locked(&self.direct_round) = Round::placeholder();
-                gathered.is_asleep = true;
-                let waited = self.changed.wait(gathered);
-                waited.unwrap_or_else(PoisonError::into_inner).is_asleep = false;
-            } else {
-                self.wait_for_idle(gathered);
-            }
-        }
-    }
-
-    /// Sleeps until the thread is woken, or for [`IDLE`]. Direct writes do not wake it.
-    fn wait_for_idle(self: &Arc<Self>, gathered: Guard<'_, D>) {
-        let next = gathered.next;
-        let waited = self.changed.wait_timeout(gathered, IDLE);
-        let (gathered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        let (is_idle, writing) = (
-            timeout.timed_out() && gathered.next == next,
-            gathered.writing,
-        );
-        let is_due = gathered.is_due;
-        drop(gathered);
-        if is_idle && writing == Writing::Direct {
-            self.poll_direct(true); // Its logs are gone, or no longer polled.
-        } else if is_idle && !is_due {
-            self.settle();
-        }
-    }
-
-    /// Takes the place of the thread where there is none: finishes the running round if its flush is over, and begins the next one.
-    fn turn(self: &Arc<Self>, wait: bool) {
-        if self.gathered().writing == Writing::Direct {
-            self.poll_direct(wait);
-        }
-        let writing = self.gathered().writing;
-        match writing {
-            Writing::Direct => return,
-            Writing::ToRepeat => self.repeat_direct(),
-            Writing::Nothing | Writing::Thread => {}
-        }
-        let mut held = locked(&self.writer);
-        let Some(writer) = held.as_mut() else { return };
-        if let Some((mut flusher, mut round)) = writer.running.take() {
-            let Some(done) = flusher.poll(wait) else {
-                writer.running = Some((flusher, round));
-                return;
-            };
-            self.finish(&mut round, done.map_err(|failed| failed.source));
-        }
-        drop(held);
-        let gathered = Some(self.gathered()).filter(|gathered| !gathered.round.is_empty());
-        let Some(mut gathered) = gathered.and_then(|gathered| self.start_direct(gathered)) else {
-            return;
-        };
-        let mut round = Round::default();
-        gathered.take(&mut round);
-        drop(gathered);
-        let mut held = locked(&self.writer);
-        let begin = |file: Option<D::File>| {
-            let Some(file) = file else { return Ok(None) };
-            let mut flusher = self.root.flusher(&FlushOptions {
-                sync: true,
-                ..FlushOptions::default()
-            })?;
-            flusher.start(&mut vec![file])?;
-            io::Result::Ok(Some(flusher))
-        };
-        match self.write(&mut held, &mut round).and_then(begin) {
-            Ok(Some(flusher)) => {
-                held.as_mut().expect("it was there").running = Some((flusher, round))
-            }
-            done => self.finish(&mut round, done.map(drop)),
-        }
-    }
-
     /// Writes a round. Returns the file that has to be flushed, if there is anything in it.
     fn write(
         self: &Arc<Self>,
@@ -583,7 +488,7 @@ impl<D: Dir> Core<D> {
             }
             writer.turn_over();
             round.live_from = self.gathered().written_back;
-            if D::BACKGROUND {
+            if !self.is_run_by_logs() {
                 self.write_back_soon(writer.end_of_other());
             }
         }
@@ -612,25 +517,44 @@ impl<D: Dir> Core<D> {
         round.report(&self.root, error.as_ref(), false);
         // A thread that found its flush incomplete is asleep once this gets the lock.
         drop(self.gathered());
-        self.changed.notify_all();
+        self.wake_all();
     }
 
     /// Flushes the files with entries below this number.
     fn write_back(&self, below: u64) -> io::Result<()> {
-        let is_done = || self.gathered().written_back >= below;
-        if is_done() {
-            return Ok(()); // Without waiting for the write-back of later entries.
-        }
-        let mut files = locked(&self.writing_back);
-        if is_done() {
-            return Ok(());
-        }
-        self.gathered().to_write_back(below, &mut files);
-        let flushed = files.drain(..).try_for_each(|live| live.write_back(below));
-        flushed.inspect_err(|_| self.gathered().leave())?;
-        let mut gathered = self.gathered();
-        gathered.written_back = gathered.written_back.max(below);
+        while self.step_write_back(below)? {}
         Ok(())
+    }
+
+    /// Lists the files for that, or flushes one of the list, whichever thread has made it. `false`: nothing was left to do.
+    fn step_write_back(&self, wanted: u64) -> io::Result<bool> {
+        let is_done = || self.gathered().written_back >= wanted;
+        if is_done() {
+            return Ok(false); // Without waiting for the write-back of later entries.
+        }
+        let (listed, files) = &mut *locked(&self.writing_back);
+        if is_done() {
+            return Ok(false);
+        }
+        let below = *listed;
+        match files.pop().map(|live| live.write_back(below)) {
+            Some(Ok(())) => {}
+            Some(Err(error)) => {
+                files.clear();
+                self.gathered().leave();
+                // The caller may not need that file.
+                return if wanted < below { Ok(true) } else { Err(error) };
+            }
+            None => {
+                *listed = wanted;
+                self.gathered().to_write_back(wanted, files);
+                files.reverse();
+            }
+        }
+        if files.is_empty() {
+            self.gathered().written_back = *listed;
+        }
+        Ok(true)
     }
 
     /// For idle moments, called again and again: writes everything back, and then records that. The next start has nothing to do
@@ -658,8 +582,11 @@ impl<D: Dir> Core<D> {
         }
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(self: &Arc<Self>) -> io::Result<()> {
         self.stop();
+        if !D::BACKGROUND {
+            self.run_until_asleep();
+        }
         while self.gathered().writing == Writing::Direct {
             self.poll_direct(true);
         }
@@ -688,10 +615,12 @@ impl<D: Dir> Core<D> {
             gathered.phase = Phase::Leaving;
         }
         drop(gathered);
-        self.changed.notify_all();
+        self.wake_all();
         let thread = locked(&self.thread).take();
         // A callback of a log may drop the last user. Then this is the thread itself, and it ends next.
-        if let Some(thread) = thread.filter(|held| held.thread().id() != thread::current().id()) {
+        if let Some(thread) =
+            thread.filter(|held| held.thread().id() != std::thread::current().id())
+        {
             // It catches all panics.
             let _ = thread.join();
         }

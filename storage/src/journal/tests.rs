@@ -4,9 +4,12 @@ mod copies;
 mod missing;
 mod short;
 
+use std::time::Duration;
+
 use super::format::{NAMES, ROUND_LEN};
 use super::*;
 use crate::medium::memory::{Fault, Loss};
+use crate::medium::{FlushOptions, Flusher};
 use crate::record::encode_into;
 use crate::tests::*;
 use crate::{Log, Memory, Options, StorageError};
@@ -606,7 +609,7 @@ fn rounds_are_written_at_the_priority_of_the_host() {
     let report = move || send.send(nice()).expect("the test waits");
     let ticket = Ticket::new(Some(Arc::new(report)));
     while !journal.0.gather((1, &mut Pace::default()), &[], &ticket) {
-        thread::yield_now();
+        std::thread::yield_now();
     }
     journal.submit();
     assert_eq!(seen.recv().expect("called"), nice());

@@ -38,8 +38,6 @@ pub(super) struct Writer<D: Dir> {
     /// The buffer of all writes, if the files take direct ones. They all bypass the page cache then: the kernel hands a direct write to
     /// a worker thread if it meets a cached page.
     pages: Option<Arc<Pages>>,
-    /// The round that is being flushed, where no thread waits for that.
-    pub(super) running: Option<(D::Flusher, Round<D::File>)>,
 }
 
 impl<D: Dir> Writer<D> {
@@ -79,7 +77,6 @@ impl<D: Dir> Writer<D> {
             next: 0,
             ends: [0; 2],
             pages: None,
-            running: None,
         })
     }
 

@@ -28,6 +28,8 @@ pub struct Memory {
     world: Arc<Mutex<World>>,
     /// The path of the directory on this disk, with a `/` at its end if it has one.
     folder: Arc<str>,
+    /// The path of this disk on the one that has mounted it, in the same form.
+    mount_point: Arc<str>,
 }
 
 /// The way in which an operation fails, see [`Memory::fail_at`].
@@ -70,12 +72,18 @@ struct World {
     /// Name changes that are not durable yet, oldest first.
     unsynced: Vec<NameOp>,
     locks: BTreeSet<String>,
+    /// Other disks, by the folder in which they appear.
+    mounts: BTreeMap<String, Memory>,
     faults: BTreeMap<u64, Fault>,
     power_off: bool,
     /// Number of operations so far.
     step: u64,
     counts: Counts,
     hold_flushes: bool,
+    /// Flushes that were started, and not reported yet.
+    running_flushes: usize,
+    /// Flushes that have failed because of [`Memory::fail_next_flush`].
+    failed_flushes: u64,
     /// Files that a disk would have allocated without writing zeros.
     only_allocated: u64,
     fail_reads: bool,
@@ -148,14 +156,6 @@ impl Inode {
             in_flight_len: 0,
             unreadable: BTreeSet::new(),
             fails_flush: false,
-        }
-    }
-
-    /// Fails once after [`Memory::fail_next_flush`].
-    fn check_flush(&mut self) -> io::Result<()> {
-        match std::mem::take(&mut self.fails_flush) {
-            true => Err(io::Error::from_raw_os_error(5)), // EIO
-            false => Ok(()),
         }
     }
 
@@ -296,6 +296,16 @@ impl World {
         }
     }
 
+    /// The same for the flush of a file, which also fails once after [`Memory::fail_next_flush`].
+    fn step_flush(&mut self, inode: &mut Inode) -> io::Result<()> {
+        self.step()?;
+        if std::mem::take(&mut inode.fails_flush) {
+            self.failed_flushes += 1;
+            return Err(io::Error::from_raw_os_error(5)); // EIO
+        }
+        Ok(())
+    }
+
     fn name_op(&mut self, op: NameOp) {
         op.apply(&mut self.live);
         self.unsynced.push(op);
@@ -344,6 +354,7 @@ impl Memory {
         Memory {
             world: Arc::new(Mutex::new(world)),
             folder: "".into(),
+            mount_point: "".into(),
         }
     }
 
@@ -352,6 +363,38 @@ impl Memory {
         Memory {
             world: self.world.clone(),
             folder: format!("{}{name}/", self.folder).into(),
+            mount_point: self.mount_point.clone(),
+        }
+    }
+
+    /// Lets another disk appear as `name`, a top folder of this one, for the operations of [`Dir`], and returns that folder. The other disk keeps its own
+    /// faults and counts. The result of a power cut has no mounts.
+    #[doc(hidden)]
+    pub fn mount(&self, name: &str, other: &Memory) -> Memory {
+        let point = self.full(name);
+        let mounted = Memory {
+            mount_point: format!("{}{point}/", self.mount_point).into(),
+            ..other.clone()
+        };
+        self.world().mounts.insert(point, mounted.clone());
+        mounted
+    }
+
+    /// The directory whose disk has this name, and the name in it.
+    fn resolve(&self, name: &str) -> (Memory, String) {
+        let full = self.full(name);
+        let (point, rest) = full.split_once('/').unwrap_or((&full, ""));
+        match self.world().mounts.get(point) {
+            Some(mounted) => (mounted.clone(), rest.into()),
+            None => (self.clone(), name.into()),
+        }
+    }
+
+    fn file(&self, name: &str, inode: Arc<Mutex<Inode>>) -> MemoryFile {
+        MemoryFile {
+            world: self.world.clone(),
+            inode,
+            path: self.path(name).into(),
         }
     }
 
@@ -453,14 +496,33 @@ impl Memory {
         self.world().hold_flushes = hold;
     }
 
+    /// Whether a flush was started that its log has not seen end. Direct writes do not count.
+    #[doc(hidden)]
+    pub fn is_flushing(&self) -> bool {
+        self.world().running_flushes > 0
+    }
+
+    /// The number of flushes that [`Memory::fail_next_flush`] has made fail.
+    #[doc(hidden)]
+    pub fn failed_flushes(&self) -> u64 {
+        self.world().failed_flushes
+    }
+
     #[cfg(test)]
     pub(crate) fn files_without_zeros(&self) -> u64 {
         self.world().only_allocated
     }
 
-    /// Makes this a file system without direct writes, also after a power cut.
+    /// Makes this a file system without durable direct writes, also after a power cut. Its files say so. A write that is made anyway
+    /// ends well, and a power cut can still take it, as on btrfs.
     pub fn refuse_direct_writes(&self) {
         self.world().refuses_direct_writes = true;
+    }
+
+    /// Takes back [`Memory::refuse_direct_writes`].
+    #[doc(hidden)]
+    pub fn allow_direct_writes(&self) {
+        self.world().refuses_direct_writes = false;
     }
 
     /// Lets the next direct write end with this outcome after its first sector.
@@ -494,7 +556,8 @@ impl Dir for Memory {
     type Lock = MemoryLock;
 
     fn path(&self, name: &str) -> PathBuf {
-        Path::new("memory:").join(&*self.folder).join(name)
+        let disk = Path::new("memory:").join(&*self.mount_point);
+        disk.join(&*self.folder).join(name)
     }
 
     fn create_folder(&self, _name: &str) -> io::Result<()> {
@@ -502,15 +565,12 @@ impl Dir for Memory {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<MemoryFile> {
-        let mut world = self.world();
+        let (dir, name) = self.resolve(name);
+        let mut world = dir.world();
         world.step()?;
         world.check_space(len)?;
-        let inode = world.set(&self.full(name), false, len as usize);
-        Ok(MemoryFile {
-            world: self.world.clone(),
-            inode,
-            path: self.path(name).into(),
-        })
+        let inode = world.set(&dir.full(&name), false, len as usize);
+        Ok(dir.file(&name, inode))
     }
 
     fn allocate(&self, name: &str, len: u64) -> io::Result<MemoryFile> {
@@ -519,28 +579,26 @@ impl Dir for Memory {
     }
 
     fn create_empty(&self, name: &str) -> io::Result<MemoryFile> {
-        let mut world = self.world();
+        let (dir, name) = self.resolve(name);
+        let mut world = dir.world();
         world.step()?;
-        let inode = world.set(&self.full(name), true, 0);
-        Ok(MemoryFile {
-            world: self.world.clone(),
-            inode,
-            path: self.path(name).into(),
-        })
+        let inode = world.set(&dir.full(&name), true, 0);
+        Ok(dir.file(&name, inode))
     }
 
     fn open(&self, name: &str) -> io::Result<MemoryFile> {
-        let inode = self.world().inode(&self.full(name))?;
-        Ok(MemoryFile {
-            world: self.world.clone(),
-            inode,
-            path: self.path(name).into(),
-        })
+        let (dir, name) = self.resolve(name);
+        let inode = dir.world().inode(&dir.full(&name))?;
+        Ok(dir.file(&name, inode))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut world = self.world();
-        let (from, to) = (self.full(from), self.full(to));
+        let ((dir, from), (other, to)) = (self.resolve(from), self.resolve(to));
+        if !Arc::ptr_eq(&dir.world, &other.world) {
+            return Err(io::ErrorKind::CrossesDevices.into());
+        }
+        let mut world = dir.world();
+        let (from, to) = (dir.full(&from), dir.full(&to));
         world.step()?;
         world.inode(&from)?;
         world.name_op(NameOp::Rename(from, to));
@@ -548,8 +606,8 @@ impl Dir for Memory {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut world = self.world();
-        let name = self.full(name);
+        let (dir, name) = self.resolve(name);
+        let (mut world, name) = (dir.world(), dir.full(&name));
         world.step()?;
         world.inode(&name)?;
         world.name_op(NameOp::Remove(name));
@@ -557,7 +615,8 @@ impl Dir for Memory {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let (world, folder) = (self.world(), self.full(folder));
+        let (dir, folder) = self.resolve(folder);
+        let (world, folder) = (dir.world(), dir.full(&folder));
         let names = world.live.keys().map(|name| split(name));
         Ok(names
             .filter(|(of, _)| *of == folder)
@@ -566,7 +625,8 @@ impl Dir for Memory {
     }
 
     fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
-        let (world, above) = (self.world(), self.full(folder));
+        let (dir, folder) = self.resolve(folder);
+        let (world, above) = (dir.world(), dir.full(&folder));
         let below = |name| {
             Path::new(name)
                 .parent()?
@@ -575,7 +635,9 @@ impl Dir for Memory {
                 .iter()
                 .next()
         };
-        let names: BTreeSet<_> = world.live.keys().filter_map(below).collect();
+        let mounts = world.mounts.keys().filter(|_| above.is_empty());
+        let mounts = mounts.map(AsRef::as_ref);
+        let names: BTreeSet<_> = world.live.keys().filter_map(below).chain(mounts).collect();
         Ok(names
             .iter()
             .map(|name| name.to_string_lossy().into())
@@ -583,7 +645,8 @@ impl Dir for Memory {
     }
 
     fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        let (mut world, folder) = (self.world(), self.full(folder));
+        let (dir, folder) = self.resolve(folder);
+        let (mut world, folder) = (dir.world(), dir.full(&folder));
         world.step()?;
         world.counts.syncs += 1;
         let ops = std::mem::take(&mut world.unsynced);
@@ -598,13 +661,12 @@ impl Dir for Memory {
     }
 
     fn lock(&self, name: &str) -> Result<MemoryLock, LockError> {
-        if !self.world().locks.insert(self.full(name)) {
+        let (dir, name) = self.resolve(name);
+        let name = dir.full(&name);
+        if !dir.world().locks.insert(name.clone()) {
             return Err(LockError::Held(None));
         }
-        Ok(MemoryLock {
-            dir: self.clone(),
-            name: self.full(name),
-        })
+        Ok(MemoryLock { dir, name })
     }
 
     fn flusher(&self, options: &FlushOptions) -> io::Result<MemoryFlusher> {
@@ -725,7 +787,7 @@ impl File for MemoryFile {
         let mut world = locked(&self.world);
         world.counts.syncs += 1;
         let mut inode = locked(&self.inode);
-        let outcome = world.step().and_then(|()| inode.check_flush());
+        let outcome = world.step_flush(&mut inode);
         if outcome.is_ok() {
             inode.begin_flush();
             inode.finish_flush();
@@ -770,15 +832,16 @@ impl Flusher for MemoryFlusher {
         assert!(!self.running, "a flush was started while one runs");
         self.running = true;
         std::mem::swap(&mut self.files, files);
+        let mut world = locked(&self.world);
+        world.running_flushes += 1;
         if !self.sync {
             self.files.clear();
             return Ok(());
         }
-        let mut world = locked(&self.world);
         world.counts.flushes += 1;
         for file in &self.files {
             let mut inode = locked(&file.inode);
-            match world.step().and_then(|()| inode.check_flush()) {
+            match world.step_flush(&mut inode) {
                 Ok(()) => inode.begin_flush(),
                 Err(source) => {
                     if !world.power_off {
@@ -795,10 +858,11 @@ impl Flusher for MemoryFlusher {
     }
 
     fn poll(&mut self, wait: bool) -> Option<Result<(), FlushError>> {
-        let world = locked(&self.world);
+        let mut world = locked(&self.world);
         if !self.running || (world.hold_flushes && !wait) {
             return None;
         }
+        world.running_flushes -= 1;
         self.running = false;
         for file in self.files.drain(..) {
             if !world.power_off {
@@ -820,6 +884,12 @@ impl Flusher for MemoryFlusher {
     }
 }
 
+impl Drop for MemoryFlusher {
+    fn drop(&mut self) {
+        locked(&self.world).running_flushes -= usize::from(self.running);
+    }
+}
+
 /// Direct writes to a [`Memory`]. Each is two operations, a write and the start of a flush, and completes like that flush.
 struct MemoryWriter {
     world: Arc<Mutex<World>>,
@@ -834,12 +904,15 @@ impl MemoryWriter {
         if let Some(outcome) = short {
             return file.write_at(offset, &bytes[..SECTOR]).map(|()| outcome);
         }
+        if locked(&self.world).refuses_direct_writes {
+            return file.write_at(offset, bytes).map(|()| WriteOutcome::Durable);
+        }
         let others = std::mem::take(&mut locked(&file.inode).dirty);
         let begun = file.write_at(offset, bytes).and_then(|()| {
             let mut world = locked(&self.world);
             world.counts.flushes += 1;
             let mut inode = locked(&file.inode);
-            world.step().and_then(|()| inode.check_flush())?;
+            world.step_flush(&mut inode)?;
             inode.begin_flush();
             Ok(WriteOutcome::Durable)
         });
@@ -1020,6 +1093,21 @@ mod tests {
         file.read_at(0, &mut bytes).expect("read");
         assert_eq!((bytes[..600].to_vec(), bytes[600]), (vec![1; 600], 0));
         assert_eq!(bytes[1200..], [3; 300]);
+    }
+
+    #[test]
+    fn a_mounted_disk_is_a_folder_with_faults_of_its_own() {
+        let (root, other) = (Memory::new(1), Memory::new(2));
+        let mounted = root.mount("a", &other);
+        let file = root.create("a/b/f", 1024).expect("created");
+        assert_eq!(file.path(), mounted.path("b/f"));
+        assert_eq!(file.path(), root.path("a/b/f"));
+        assert_eq!(other.list("b").expect("listed"), ["f"]);
+        other.fail_at(other.steps(), Fault::Io);
+        root.create("g", 1).expect("this disk is sound");
+        root.remove("a/b/f").expect_err("the other one is not");
+        let _lock = mounted.lock("l").expect("it is free");
+        root.lock("a/l").expect_err("it is held");
     }
 
     #[test]

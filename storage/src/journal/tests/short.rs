@@ -306,7 +306,7 @@ fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
         let start = Instant::now();
         while !is_over(&core.gathered()) {
             assert!(start.elapsed().as_secs() < 60, "it does not settle");
-            thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(20));
         }
     };
     wait_until(|gathered| gathered.is_asleep);
@@ -353,7 +353,7 @@ fn a_single_log_whose_owner_submits_nothing_flushes_by_itself() {
         while log.poll_flush().expect("flushed") == FlushState::Running {
             assert!(start.elapsed().as_secs() < 60, "a flush does not end");
             env.reap();
-            thread::yield_now();
+            std::thread::yield_now();
         }
     }
     let core = log.dir.journal().0.clone();

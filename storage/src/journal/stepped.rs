@@ -1,0 +1,214 @@
+//! A journal on a medium without threads. Callers take the steps of its thread (`thread.rs`), and of its write-back.
+//!
+//! After [`Journal::start`], the logs do that whenever they flush or poll. A [`SteppedJournal`] leaves it to its owner, such as a
+//! simulator. In both cases the thread takes no step while it would sleep, so a lost wake-up shows.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::journal::direct::Guard;
+use crate::journal::gathered::Writing;
+use crate::journal::thread::{IDLE, Next, Progress};
+use crate::journal::{Core, Journal, JournalOptions, locked};
+use crate::medium::Dir;
+
+/// What the thread of a [`SteppedJournal`] waits for before its next step.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ThreadWaits {
+    /// Only for a processor.
+    Processor,
+    /// For a flush or a direct write.
+    Disk,
+    /// For a wake-up, at most so long.
+    Timeout(Duration),
+    /// For a wake-up. It takes no step until then.
+    WakeUp,
+}
+
+/// Takes the place of the threads.
+pub(super) struct StandIn<F> {
+    /// The owner of the journal takes the steps, and not its logs.
+    pub(super) has_owner: bool,
+    /// Number of wake-ups so far.
+    pub(super) wakes: AtomicU64,
+    /// A write-back was asked for, and has not ended.
+    pub(super) writes_back: AtomicBool,
+    thread: Mutex<(Progress<F>, State)>,
+}
+
+/// Where the thread is. `wakes` is the number of wake-ups before its sleep.
+#[derive(Clone, Copy)]
+enum State {
+    Running,
+    Reaping,
+    Asleep { wakes: u64 },
+    AsleepUntilIdle { wakes: u64, next: u64 },
+}
+
+impl<F> StandIn<F> {
+    pub(super) fn new(has_owner: bool) -> Self {
+        Self {
+            has_owner,
+            wakes: AtomicU64::new(0),
+            writes_back: AtomicBool::new(false),
+            thread: Mutex::new((Progress::new(), State::Running)),
+        }
+    }
+
+    fn wakes(&self) -> u64 {
+        self.wakes.load(Ordering::Relaxed)
+    }
+
+    fn waits(&self) -> ThreadWaits {
+        match &*locked(&self.thread) {
+            (progress, _) if progress.flushes() => ThreadWaits::Disk,
+            (_, State::Reaping) => ThreadWaits::Disk,
+            (_, State::Asleep { wakes }) if *wakes == self.wakes() => ThreadWaits::WakeUp,
+            (_, State::AsleepUntilIdle { wakes, .. }) if *wakes == self.wakes() => {
+                ThreadWaits::Timeout(IDLE)
+            }
+            _ => ThreadWaits::Processor,
+        }
+    }
+
+    fn is_awake(&self) -> bool {
+        matches!(self.waits(), ThreadWaits::Processor | ThreadWaits::Disk)
+    }
+}
+
+/// A journal whose owner decides when its thread, its write-back and its direct writes advance. A log that blocks on the journal takes
+/// the steps that it needs, and panics if it would sleep forever.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct SteppedJournal<D: Dir>(Arc<Journal<D>>);
+
+impl<D: Dir> SteppedJournal<D> {
+    /// As [`Journal::start`].
+    ///
+    /// # Errors
+    /// The medium has threads of its own.
+    pub fn start(root: D, options: JournalOptions) -> io::Result<Self> {
+        match D::BACKGROUND {
+            true => Err(io::Error::other("this medium runs a journal on a thread")),
+            false => Journal::start_with(root, options, true).map(Self),
+        }
+    }
+
+    /// The journal, for the directories of its logs.
+    pub fn journal(&self) -> &Arc<Journal<D>> {
+        &self.0
+    }
+
+    fn core(&self) -> &Arc<Core<D>> {
+        &self.0.0
+    }
+
+    /// As [`Env::submit`](crate::Env::submit).
+    pub fn submit(&self) {
+        self.0.submit();
+    }
+
+    /// As [`Env::begin_close`](crate::Env::begin_close).
+    pub fn begin_close(&self) {
+        self.0.begin_close();
+    }
+
+    /// Whether a direct write is in flight.
+    pub fn is_writing_directly(&self) -> bool {
+        self.core().gathered().writing == Writing::Direct
+    }
+
+    /// Ends the direct write that is in flight, and reports that as [`Env::reap`](crate::Env::reap) does.
+    pub fn end_direct_write(&self) {
+        if self.is_writing_directly() {
+            self.core().poll_direct(true);
+        }
+    }
+
+    /// What the thread waits for.
+    pub fn thread_waits(&self) -> ThreadWaits {
+        self.core().stand_in.waits()
+    }
+
+    /// Ends the wait of the thread, unless that is [`ThreadWaits::WakeUp`], and takes one step.
+    pub fn step_thread(&self) {
+        self.core().step_thread();
+    }
+
+    /// Whether [`SteppedJournal::step_write_back`] has something to do.
+    pub fn is_writing_back(&self) -> bool {
+        self.core().stand_in.writes_back.load(Ordering::Relaxed)
+    }
+
+    /// Takes one step of the write-back that the background thread would make.
+    pub fn step_write_back(&self) {
+        let core = self.core();
+        let due = core.write_back_due.load(Ordering::Relaxed);
+        let goes_on = core.step_write_back(due).unwrap_or(false);
+        core.stand_in.writes_back.store(goes_on, Ordering::Relaxed);
+    }
+
+    /// Whether a replay would find nothing to do.
+    pub fn is_settled(&self) -> bool {
+        self.core().gathered().is_settled()
+    }
+}
+
+impl<D: Dir> Core<D> {
+    fn step_thread(self: &Arc<Self>) {
+        let (progress, state) = &mut *locked(&self.stand_in.thread);
+        let is_woken = |wakes| wakes != self.stand_in.wakes();
+        match *state {
+            State::Reaping => self.poll_direct(true),
+            State::Asleep { wakes } if !is_woken(wakes) => return,
+            State::Asleep { .. } => self.gathered().is_asleep = false,
+            State::AsleepUntilIdle { wakes, next } if !is_woken(wakes) => {
+                self.on_timeout(self.gathered(), next);
+            }
+            State::Running | State::AsleepUntilIdle { .. } => {}
+        }
+        let (next, wakes) = (self.step(progress), self.stand_in.wakes());
+        *state = match next {
+            Next::Step => State::Running,
+            Next::Reap => State::Reaping,
+            Next::Sleep(_) | Next::End => State::Asleep { wakes },
+            Next::SleepUntilIdle(gathered) => State::AsleepUntilIdle {
+                wakes,
+                next: gathered.next,
+            },
+        };
+    }
+
+    /// Takes the steps of the thread until it sleeps or ends.
+    pub(super) fn run_until_asleep(self: &Arc<Self>) {
+        while self.stand_in.is_awake() {
+            self.step_thread();
+        }
+    }
+
+    /// For a log that takes the steps: ends the direct write if it is over, and begins the next round. With `wait`, waits for the former.
+    pub(super) fn turn(self: &Arc<Self>, wait: bool) {
+        if self.gathered().writing == Writing::Direct {
+            self.poll_direct(wait);
+        }
+        self.submit();
+        self.run_until_asleep();
+    }
+
+    /// Takes the steps of the thread until the caller would be woken.
+    pub(super) fn run_until_woken(self: &Arc<Self>, gathered: Guard<'_, D>) -> Guard<'_, D> {
+        let wakes = self.stand_in.wakes();
+        drop(gathered);
+        while self.stand_in.wakes() == wakes {
+            assert!(
+                self.stand_in.is_awake(),
+                "a log sleeps until its round ends, and so does the thread of the journal"
+            );
+            self.step_thread();
+        }
+        self.gathered()
+    }
+}

@@ -1,0 +1,155 @@
+//! The thread of the journal, as a sequence of steps.
+//!
+//! It writes the rounds that are no direct write. Between them it creates the files, looks after direct writes, and settles an idle
+//! journal. A step holds no lock when it ends, so a caller can take the steps in place of the thread (`stepped.rs`).
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use crate::journal::direct::Guard;
+use crate::journal::gathered::{Phase, Round, Writing};
+use crate::journal::{Core, locked};
+use crate::medium::{Dir, File};
+
+/// A journal that is not used for so long writes everything back.
+pub(super) const IDLE: Duration = Duration::from_secs(1);
+
+/// What the thread keeps between two steps.
+pub(super) struct Progress<F> {
+    round: Round<F>,
+    stage: Stage<F>,
+}
+
+/// How far the round of the thread is.
+enum Stage<F> {
+    NoRound,
+    Taken,
+    /// It is in this file, which has to be flushed.
+    Written(F),
+    /// Its logs do not know the outcome yet.
+    Ended(io::Result<()>),
+}
+
+/// What the thread does after a step. A sleep begins with the lock held, so that no wake-up comes in between.
+pub(super) enum Next<'a, D: Dir> {
+    Step,
+    /// Waits for the end of the direct write.
+    Reap,
+    /// Sleeps until it is woken.
+    Sleep(Guard<'a, D>),
+    /// The same, for [`IDLE`] at most. Direct writes do not wake it.
+    SleepUntilIdle(Guard<'a, D>),
+    End,
+}
+
+impl<F> Progress<F> {
+    pub(super) fn new() -> Self {
+        Self {
+            round: Round::placeholder(),
+            stage: Stage::NoRound,
+        }
+    }
+
+    /// Whether the next step flushes a round.
+    pub(super) fn flushes(&self) -> bool {
+        matches!(self.stage, Stage::Written(_))
+    }
+}
+
+impl<D: Dir> Core<D> {
+    pub(super) fn run(self: &Arc<Self>) {
+        let mut progress = Progress::new();
+        loop {
+            match self.step(&mut progress) {
+                Next::Step => {}
+                Next::Reap => self.poll_direct(true),
+                Next::Sleep(gathered) => {
+                    let waited = self.changed.wait(gathered);
+                    waited.unwrap_or_else(PoisonError::into_inner).is_asleep = false;
+                }
+                Next::SleepUntilIdle(gathered) => {
+                    let next = gathered.next;
+                    let waited = self.changed.wait_timeout(gathered, IDLE);
+                    let (gathered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+                    if timeout.timed_out() {
+                        self.on_timeout(gathered, next);
+                    }
+                }
+                Next::End => return,
+            }
+        }
+    }
+
+    pub(super) fn step(self: &Arc<Self>, progress: &mut Progress<D::File>) -> Next<'_, D> {
+        let Progress { round, stage } = progress;
+        *stage = match std::mem::replace(stage, Stage::NoRound) {
+            Stage::NoRound => return self.find_work(progress),
+            Stage::Taken => match caught(|| self.write(&mut locked(&self.writer), round)) {
+                Ok(Some(file)) => Stage::Written(file),
+                done => Stage::Ended(done.map(drop)),
+            },
+            Stage::Written(file) => Stage::Ended(caught(|| file.sync())),
+            Stage::Ended(outcome) => {
+                self.finish(round, outcome);
+                Stage::NoRound
+            }
+        };
+        Next::Step
+    }
+
+    /// Takes a round that is no direct write, or does the most urgent of the other jobs.
+    fn find_work(self: &Arc<Self>, progress: &mut Progress<D::File>) -> Next<'_, D> {
+        let mut gathered = self.gathered();
+        if gathered.writing == Writing::Thread {
+            gathered.writing = Writing::Nothing;
+        }
+        if gathered.writing == Writing::ToRepeat {
+            drop(gathered);
+            self.repeat_direct();
+        } else if gathered.is_due && gathered.writing == Writing::Nothing {
+            if let Some(mut gathered) = self.start_direct(gathered) {
+                gathered.writing = Writing::Thread;
+                gathered.take(&mut progress.round);
+                progress.stage = Stage::Taken;
+            }
+        } else if gathered.is_due && !gathered.round.has_only_writes() {
+            return Next::Reap;
+        } else if let Some(file) = gathered.to_close.pop() {
+            drop(gathered);
+            drop(file);
+        } else if gathered.stop {
+            return Next::End;
+        } else if matches!(gathered.phase, Phase::Creating) {
+            drop(gathered);
+            self.create();
+        } else if gathered.is_settled() && gathered.writing == Writing::Nothing {
+            // Frees their memory.
+            progress.round = Round::placeholder();
+            *locked(&self.direct_round) = Round::placeholder();
+            gathered.is_asleep = true;
+            return Next::Sleep(gathered);
+        } else {
+            return Next::SleepUntilIdle(gathered);
+        }
+        Next::Step
+    }
+
+    /// The thread has slept for [`IDLE`]. `next` was the number of the next entry before that.
+    pub(super) fn on_timeout(self: &Arc<Self>, gathered: Guard<'_, D>, next: u64) {
+        let (is_idle, writing, is_due) = (gathered.next == next, gathered.writing, gathered.is_due);
+        drop(gathered);
+        if is_idle && writing == Writing::Direct {
+            self.poll_direct(true); // Its logs are gone, or no longer polled.
+        } else if is_idle && !is_due {
+            self.settle();
+        }
+    }
+}
+
+/// Turns a panic into an error. If the thread ended, the logs would wait forever.
+fn caught<T>(run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let panicked = |_| Err(io::Error::other("writing the journal panicked"));
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(panicked)
+}
