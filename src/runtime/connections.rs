@@ -76,12 +76,6 @@ impl Connections {
         self
     }
 
-    /// For a thread that sleeps in a poll of its own: how long it may, if `timeout` is its own limit.
-    pub(super) fn longest_wait(&mut self, timeout: Duration) -> Duration {
-        let longest = self.net.longest_wait(Instant::now(), Some(timeout));
-        longest.unwrap_or(timeout)
-    }
-
     /// Dials every node that is a member of an open group, or on its list. Its address is that of the group that was opened last.
     fn dial_members(&mut self) {
         let groups = self.members.values();
@@ -222,6 +216,11 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
     fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
         let waited = self.net.wait(Instant::now(), Some(timeout));
         waited.map_err(|error| Fault::Network(error.into()))
+    }
+
+    fn longest_wait(&mut self, timeout: Duration) -> Duration {
+        let longest = self.net.longest_wait(Instant::now(), Some(timeout));
+        longest.unwrap_or(timeout)
     }
 
     fn receive(&mut self, groups: &mut Groups<A>) -> usize {

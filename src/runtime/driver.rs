@@ -127,8 +127,7 @@ impl Driver {
     fn run<T>(&mut self, run: impl FnOnce(&mut Worker<SharedAgent>) -> T) -> Option<T> {
         let worker = self.worker.as_mut()?;
         self.driving.polls();
-        worker.end_sleep();
-        let done = worker.guarded(run);
+        let done = worker.drive(run);
         if worker.has_ended() {
             self.leave();
         }

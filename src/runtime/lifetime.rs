@@ -32,7 +32,7 @@ impl Lifetime {
     }
 
     /// For a thread of a single group, which keeps the directory of its host locked.
-    pub(super) fn without_directory(host: Option<Arc<Lifetime>>) -> Self {
+    pub(crate) fn without_directory(host: Option<Arc<Lifetime>>) -> Self {
         Self {
             ends_when_empty: AtomicBool::new(false),
             fault: OnceLock::new(),

@@ -92,6 +92,10 @@ pub(crate) trait Common<A>: Send + 'static {
         }
         Ok(false)
     }
+    /// For a thread that sleeps in a poll of its own: how long it may, if `timeout` is its own limit.
+    fn longest_wait(&mut self, timeout: Duration) -> Duration {
+        timeout
+    }
     /// Passes to the groups what the last wait has found. Returns how much that is.
     fn receive(&mut self, _groups: &mut Groups<A>) -> usize {
         0

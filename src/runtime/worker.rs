@@ -12,7 +12,6 @@ use std::time::Duration;
 use ringbuf::{Backoff, IdleAction, ReadySet, Sleeper, Waker};
 
 use crate::error::Fault;
-use crate::runtime::connections::Connections;
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::long_turns::LongTurns;
 use crate::runtime::scheduler::{Agent, Common, Groups, Part};
@@ -36,7 +35,7 @@ pub(crate) struct Inbox<A> {
 
 impl<A: Agent> Inbox<A> {
     /// Hands the thread its part of a group. If the thread has ended, the part ends at once.
-    pub(super) fn add(&self, number: usize, part: Part<A>) {
+    pub(crate) fn add(&self, number: usize, part: Part<A>) {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         match &mut *groups {
             Some(groups) => groups.push((number, part)),
@@ -50,12 +49,12 @@ impl<A: Agent> Inbox<A> {
     }
 
     /// The waker of this thread for a group.
-    pub(super) fn waker(&self, number: usize) -> Waker {
+    pub(crate) fn waker(&self, number: usize) -> Waker {
         self.thread.of_reader(number)
     }
 
     /// The waker of the thread itself.
-    pub(super) fn thread(&self) -> Waker {
+    pub(crate) fn thread(&self) -> Waker {
         self.thread.clone()
     }
 }
@@ -80,7 +79,7 @@ pub(crate) struct Worker<A: Agent> {
 
 impl<A: Agent> Worker<A> {
     /// A thread without groups, and the way to it.
-    pub(super) fn new(
+    pub(crate) fn new(
         common: A::Common,
         sleeper: Sleeper,
         backoff: Backoff,
@@ -154,7 +153,7 @@ impl<A: Agent> Worker<A> {
     }
 
     /// Takes the input that is ready, and gives the groups with work their turn. Returns how much was done.
-    pub(super) fn poll(&mut self) -> usize {
+    pub(crate) fn poll(&mut self) -> usize {
         if !self.has_waited {
             self.wait_for_input(Duration::ZERO);
         }
@@ -289,20 +288,29 @@ impl<A: Agent> Worker<A> {
             .into_iter()
             .for_each(|number| self.groups.end(number));
     }
+
+    /// The same for one group.
+    #[cfg(feature = "sim")]
+    pub(crate) fn end(&mut self, number: usize) {
+        self.take_arriving();
+        self.groups.end(number);
+    }
 }
 
 /// For an embedder that sleeps in a poll of its own, which has the descriptor of the connections.
-impl<A: Agent<Common = Connections>> Worker<A> {
+impl<A: Agent> Worker<A> {
+    /// Runs one of its calls, like [`Worker::guarded`]. Each ends the sleep that was prepared.
+    pub(crate) fn drive<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.sleeper.withdraw();
+        self.guarded(run)
+    }
+
     /// Announces the sleep, and returns how long it may last.
-    pub(super) fn prepare_sleep(&mut self) -> Duration {
+    pub(crate) fn prepare_sleep(&mut self) -> Duration {
         self.has_waited = false;
         self.sleeper.announce();
         let timeout = self.idle_time().min(A::LONGEST_SLEEP);
         self.common.longest_wait(timeout)
-    }
-
-    pub(super) fn end_sleep(&mut self) {
-        self.sleeper.withdraw();
     }
 }
 

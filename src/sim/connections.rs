@@ -101,6 +101,11 @@ impl SimConnections {
         taken + received + self.multiplexer.deliver_events(groups)
     }
 
+    /// Whether [`SimConnections::receive`] has something to do without any input.
+    pub(crate) fn has_events(&self) -> bool {
+        self.multiplexer.has_events()
+    }
+
     /// When [`SimConnections::exchange_heartbeats`] has something to do.
     pub(crate) fn deadline_us(&self) -> u64 {
         self.multiplexer.deadline_us()

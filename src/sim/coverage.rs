@@ -10,6 +10,8 @@ pub(crate) const EXPECTED: &[&str] = &[
     "change: outdated",
     "change: taken back",
     "change: unknown",
+    "driver: direct write reaped",
+    "driver: embedder slept",
     "fault: direct write refused",
     "fault: one group closed",
     "fault: short direct write",

@@ -2,12 +2,15 @@
 
 use storage::Memory;
 
+use crate::runtime::group::wakers::Wakers;
 use crate::sim::connections::SimConnections;
+use crate::sim::driver::SimDriver;
 use crate::sim::invariants::wakes::Threads;
 use crate::sim::journal::SimJournal;
 use crate::sim::network::SimNetwork;
 use crate::sim::node::ArmedFaults;
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
+use crate::sim::nodes::Place;
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
 
@@ -18,6 +21,34 @@ pub(crate) struct HostProcess {
     pub(crate) threads: Threads,
     /// `None` until a replay has succeeded.
     pub(crate) journal: Option<SimJournal>,
+    /// Set if an embedder polls the stages on the path of an entry.
+    pub(crate) driver: Option<SimDriver>,
+}
+
+impl HostProcess {
+    /// When its connections or its driver are polled without any input, on its own clock.
+    pub(crate) fn deadline_us(&self) -> u64 {
+        match &self.driver {
+            Some(driver) => driver.wake_us(),
+            None => self.connections.deadline_us(),
+        }
+    }
+
+    /// The wakers of a group.
+    pub(crate) fn wakers(&self, at: Place) -> Wakers {
+        let of_threads = self.threads.wakers(at.number());
+        let Some(driver) = &self.driver else {
+            return of_threads;
+        };
+        Wakers {
+            consensus: driver.waker(at.group),
+            append: driver.waker(at.group),
+            network: driver.waker(at.group),
+            apply: driver.waker(at.group),
+            reply: driver.waker(at.group),
+            ..of_threads
+        }
+    }
 }
 
 /// The disk of a journal that several groups share.
@@ -41,6 +72,8 @@ impl HostDisk {
 pub(crate) struct SimHost {
     pub(crate) process: Option<HostProcess>,
     pub(crate) disk: HostDisk,
+    /// An embedder drives its processes.
+    pub(crate) is_driven: bool,
     pub(crate) rate_ppm: u64,
     pub(crate) wall_offset_us: i64,
     /// The largest error that its wall clock has had for more than a moment.
@@ -55,12 +88,12 @@ pub(crate) struct SimHost {
     pub(crate) stalled: Option<(u16, u64)>,
     /// It is shutting down: it ends once none of its nodes runs.
     pub(crate) leaves: bool,
-    /// Its connections may have something to receive.
+    /// Its connections may have something to receive, or its embedder is awake.
     pub(crate) receives: bool,
 }
 
 impl SimHost {
-    pub(crate) fn new(plan: &RunPlan, rng: &mut Rng) -> Self {
+    pub(crate) fn new(at: usize, plan: &RunPlan, rng: &mut Rng) -> Self {
         let rate_ppm = TRUE_RATE - plan.skew_ppm + rng.below(2 * plan.skew_ppm + 1);
         let drawn_us = rng.below(2_000_000) as i64 - 1_000_000;
         let wall_offset_us = if plan.has_right_clocks { 0 } else { drawn_us };
@@ -73,6 +106,7 @@ impl SimHost {
                 reads_fail: false,
                 failed_groups: 0,
             },
+            is_driven: plan.driven_hosts >> at & 1 == 1,
             rate_ppm,
             wall_offset_us,
             worst_wall_us: wall_offset_us.unsigned_abs(),
@@ -95,10 +129,12 @@ impl SimHost {
         let (rate_ppm, offset_us) = (self.rate_ppm, self.wall_offset_us);
         self.process.get_or_insert_with(|| {
             network.state().host_started(at);
+            let clock = NodeClock::new(now_us, rate_ppm, offset_us);
             HostProcess {
-                clock: NodeClock::new(now_us, rate_ppm, offset_us),
+                driver: self.is_driven.then(|| SimDriver::new(clock.clone())),
+                clock,
                 connections: SimConnections::new(at, network.clone()),
-                threads: Threads::new(groups),
+                threads: Threads::new(groups, self.is_driven),
                 journal: None,
             }
         })
@@ -113,6 +149,14 @@ impl SimHost {
 
     pub(crate) fn journal(&mut self) -> Option<&mut SimJournal> {
         self.process.as_mut()?.journal.as_mut()
+    }
+
+    pub(crate) fn driver(&self) -> Option<&SimDriver> {
+        self.process.as_ref()?.driver.as_ref()
+    }
+
+    pub(crate) fn driver_mut(&mut self) -> Option<&mut SimDriver> {
+        self.process.as_mut()?.driver.as_mut()
     }
 
     pub(crate) fn runs(&self) -> bool {

@@ -48,6 +48,8 @@ pub(crate) struct SimJournal {
     /// The thread of a driven host reaps. Then a direct write that has ended waits for it.
     is_driven: bool,
     has_unreaped: bool,
+    /// The same for the submission of the flushes that were started.
+    has_unsubmitted: bool,
     /// Bits of the groups whose flush has ended in the journal.
     flushed: Arc<AtomicU32>,
     /// The failed flushes of the disk before this journal.
@@ -78,6 +80,7 @@ impl SimJournal {
             thread_waits: None,
             is_driven,
             has_unreaped: false,
+            has_unsubmitted: false,
             flushed: Arc::default(),
             failed_before: disk.failed_flushes(),
             final_writes: None,
@@ -112,8 +115,17 @@ impl SimJournal {
 
     /// A log has started a flush. Others may join its round before that is submitted.
     pub(crate) fn submit_soon(&mut self, now_us: u64) {
-        let due_us = &mut self.due_us[Actor::Submitter as usize];
-        *due_us = (*due_us).min(now_us + self.rng.below(2));
+        self.has_unsubmitted = true;
+        if !self.is_driven {
+            let due_us = &mut self.due_us[Actor::Submitter as usize];
+            *due_us = (*due_us).min(now_us + self.rng.below(2));
+        }
+    }
+
+    /// Returns whether a flush was started since the last call.
+    pub(crate) fn submit(&mut self) -> bool {
+        self.stepped.submit();
+        std::mem::take(&mut self.has_unsubmitted)
     }
 
     /// Whether a direct write has ended that [`SimJournal::reap`] has to report.
@@ -187,7 +199,7 @@ impl SimJournal {
 
     fn step(&mut self, actor: Actor, speed: DiskSpeed, counts: &mut Counts) {
         match actor {
-            Actor::Submitter => self.stepped.submit(),
+            Actor::Submitter => _ = self.submit(),
             Actor::Thread => {
                 let waits = self.thread_waits.take();
                 let was_settled = self.stepped.is_settled();

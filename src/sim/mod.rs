@@ -22,6 +22,7 @@ mod cluster;
 mod connections;
 mod counts;
 mod coverage;
+mod driver;
 mod fault_schedule;
 mod file;
 mod group;

@@ -236,6 +236,8 @@ pub(crate) struct RunPlan {
     pub(crate) cost_ppm: u64,
     /// Poll every task after any progress, even those that cannot have work.
     pub(crate) polls_all: bool,
+    /// Bits of the hosts that an embedder drives.
+    pub(crate) driven_hosts: u64,
     /// One per group. Every host has a node of each.
     pub(crate) workloads: Vec<Workload>,
 }
@@ -283,6 +285,7 @@ impl RunPlan {
             stall_ppm: rng.pick(&[0, 0, 300, 5_000]),
             cost_ppm: rng.pick(&[0, 10_000, 100_000]),
             polls_all: rng.chance(150_000),
+            driven_hosts: 0,
             workloads: Vec::new(),
             deletes_group: false,
             has_unequal_limits: false,
@@ -370,6 +373,7 @@ impl RunPlan {
             stall_ppm: 0,
             cost_ppm: 0,
             polls_all: false,
+            driven_hosts: 0,
             workloads,
             deletes_group: false,
             has_unequal_limits: false,
@@ -408,6 +412,13 @@ impl RunPlan {
         for workload in &mut self.workloads {
             workload.has_timers = !workload.own_disk;
             workload.long_timer_us = 2 * self.fault_duration_us;
+        }
+    }
+
+    /// Lets embedders drive some or all hosts of some plans.
+    pub(crate) fn draw_drivers(&mut self, rng: &mut Rng) {
+        if rng.chance(200_000) {
+            self.driven_hosts = rng.next() | rng.pick(&[0, u64::MAX]);
         }
     }
 

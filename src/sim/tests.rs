@@ -11,6 +11,7 @@ use crate::flow::network::link::{Link, LinkEvent, Outgoing};
 use crate::flow::network::presence::GroupEvent;
 use crate::flow::shared::Shared;
 use crate::raft::{Membership, Message};
+use crate::sim::driver::Embedder;
 use crate::sim::invariants::bounds;
 use crate::sim::invariants::leadership::{Leadership, LogCopy};
 use crate::sim::invariants::logs::LogModel;
@@ -110,8 +111,13 @@ fn one_group(seed: u64) -> Options {
 
 /// A cluster of three running nodes with a leader and some committed entries.
 fn running_cluster() -> World<'static> {
+    cluster_with(false)
+}
+
+fn cluster_with(is_driven: bool) -> World<'static> {
     for seed in 0.. {
         let mut world = World::new(&one_group(seed), None);
+        (world.hosts.iter_mut()).for_each(|host| host.is_driven = is_driven);
         world.run(2_000_000, u64::MAX).expect("a sound seed");
         if world.hosts.len() == 3 && all_run(&world) && world.groups[0].leadership.committed() > 5 {
             return world;
@@ -246,6 +252,18 @@ fn lost_durable_entries_are_found() {
 }
 
 #[test]
+fn an_embedder_that_sleeps_too_long_is_found() {
+    let mut world = cluster_with(true);
+    let check = |world: &mut World<'_>| check_of(world.check_embedder_may_sleep(on(0)));
+    assert_eq!(check(&mut world), "nothing");
+    let driver = world.hosts[0].driver_mut().expect("it is driven");
+    driver.embedder = Embedder::Sleeps { until_us: u64::MAX };
+    let process = world.nodes[on(0)].process.as_ref().expect("it runs");
+    let _pending = process.node.propose(b"work").expect("there is room");
+    assert_eq!(check(&mut world), "a driven host loses no wake-up");
+}
+
+#[test]
 fn two_wiped_nodes_of_three_elect_no_leader() {
     let mut seeds = 0;
     for seed in 0.. {
@@ -351,10 +369,14 @@ fn resting_cluster() -> (World<'static>, Place, Place) {
         .take(100)
         .find(|world| world.hosts.len() == 3 && world.plan.config.group.rest_after.is_some())
         .expect("many seeds qualify");
+    (world.hosts.iter_mut()).for_each(|host| host.is_driven = false);
     world.groups[0].clients.retire();
     world.end_faults().expect("nothing fails");
     run_for_timeouts(&mut world, 20);
-    assert!((0..3).all(|host| shared(&world, on(host)).is_resting()));
+    while !(0..3).all(|host| shared(&world, on(host)).is_resting()) {
+        assert!(world.now_us < 60_000_000, "the group does not rest");
+        run_for_timeouts(&mut world, 1);
+    }
     let leads = |host: &usize| world.nodes[on(*host)].last_role.0 == Role::Leader;
     let leader = (0..3).find(leads).expect("one of them");
     (world, on(leader), on((leader + 1) % 3))

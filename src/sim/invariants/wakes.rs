@@ -164,7 +164,11 @@ impl StageThread {
 }
 
 /// The threads of a host, by stage. Groups are numbered from 1.
-pub(crate) struct Threads([StageThread; STAGES.len()]);
+pub(crate) struct Threads {
+    threads: [StageThread; STAGES.len()],
+    /// The number of stages, from the first on, that a driver runs instead. `world/driven.rs` checks those.
+    driven: usize,
+}
 
 /// What the threads are about to do with one group.
 #[derive(Debug, Default)]
@@ -177,7 +181,7 @@ pub(crate) struct Chosen {
 impl Drop for Threads {
     /// The last handle of a node waits until no thread runs a part of it.
     fn drop(&mut self) {
-        for thread in &mut self.0 {
+        for thread in &mut self.threads {
             thread.groups.remove_all();
         }
     }
@@ -190,14 +194,18 @@ impl Chosen {
 }
 
 impl Threads {
-    pub(crate) fn new(groups: usize) -> Self {
-        Self(STAGES.map(|_| StageThread::new(groups)))
+    pub(crate) fn new(groups: usize, is_driven: bool) -> Self {
+        let is_on_driver = |(_, is_background): &&(&str, bool)| is_driven && !is_background;
+        Self {
+            threads: STAGES.map(|_| StageThread::new(groups)),
+            driven: STAGES.iter().take_while(is_on_driver).count(),
+        }
     }
 
     /// The wakers of a group.
     pub(crate) fn wakers(&self, number: usize) -> Wakers {
         let of = |stage: usize| -> Waker {
-            let thread = &self.0[stage];
+            let thread = &self.threads[stage];
             thread.ready.waker(number, &thread.sleeper)
         };
         Wakers {
@@ -237,14 +245,14 @@ impl Threads {
                 label,
                 drain_limit_us: u64::MAX,
             };
-            self.0[stage].groups.add(number, part);
+            self.threads[stage].groups.add(number, part);
         }
         chosen
     }
 
     /// A group has ended.
     pub(crate) fn remove(&mut self, number: usize) {
-        for thread in &mut self.0 {
+        for thread in &mut self.threads {
             thread.groups.end(number);
             while thread.groups.take_ended().is_some() {}
         }
@@ -252,12 +260,14 @@ impl Threads {
 
     /// A stage of a group has failed.
     pub(crate) fn fail(&mut self, number: usize, fault: Fault, now_us: u64) {
-        let thread = &mut self.0[stage_of(Task::Write)];
+        let thread = &mut self.threads[stage_of(Task::Write)];
         thread
             .groups
             .with(number, |probe| probe.fault = Some(fault));
         thread.groups.poll_next(number);
-        self.0.iter_mut().for_each(|thread| thread.choose(now_us));
+        self.threads
+            .iter_mut()
+            .for_each(|thread| thread.choose(now_us));
     }
 
     /// Whether the stage of a task says that a poll would do nothing, and its thread relies on that: see `Agent::KNOWS_ITS_WORK`.
@@ -281,16 +291,18 @@ impl Threads {
         mut stages: AllStages<'_>,
     ) -> CheckResult {
         let polled = stage_of(task);
-        let left = state_of(polled, &mut stages);
-        let is_news = left.0 || chosen.left[polled] != Some(left);
-        if is_news || chosen.contains(polled) || !self.0[polled].ready.is_empty() {
-            self.0[polled].was_polled(number, left, now_us);
-            chosen.left[polled] = Some(left);
+        if polled >= self.driven {
+            let left = state_of(polled, &mut stages);
+            let is_news = left.0 || chosen.left[polled] != Some(left);
+            if is_news || chosen.contains(polled) || !self.threads[polled].ready.is_empty() {
+                self.threads[polled].was_polled(number, left, now_us);
+                chosen.left[polled] = Some(left);
+            }
         }
         if work == 0 {
             return Ok(());
         }
-        for (stage, thread) in self.0.iter_mut().enumerate() {
+        for (stage, thread) in self.threads.iter_mut().enumerate().skip(self.driven) {
             if stage == polled || chosen.contains(stage) {
                 continue;
             }
@@ -320,7 +332,7 @@ impl Threads {
         chosen: &Chosen,
         mut stages: AllStages<'_>,
     ) -> CheckResult {
-        for (stage, thread) in self.0.iter_mut().enumerate() {
+        for (stage, thread) in self.threads.iter_mut().enumerate().skip(self.driven) {
             let (_, due_us) = state_of(stage, &mut stages);
             // Its thread knows only what was due after the last poll.
             if due_us > now_us || chosen.left[stage].is_none_or(|left| left.1 != due_us) {

@@ -83,6 +83,8 @@ pub(crate) struct Process {
     pub(crate) events: Subscriber,
     pub(crate) rest: SeenRest,
     pub(crate) subscription: Option<Subscription>,
+    /// A driver runs `stages`, and asks them for their work and their deadline.
+    is_driven: bool,
 }
 
 /// Why a process did not start.
@@ -132,6 +134,7 @@ pub(crate) struct ProcessConfig<'a> {
     pub(crate) nonce: u64,
     pub(crate) host: HostNumber,
     pub(crate) wakers: Wakers,
+    pub(crate) is_driven: bool,
 }
 
 /// A process and the recovery report.
@@ -152,6 +155,7 @@ impl Process {
             nonce,
             host,
             wakers,
+            is_driven,
         } = start;
         let mut of_log = disk::options(config, created_us);
         of_log.on_complete = on_complete;
@@ -192,6 +196,7 @@ impl Process {
             events: Subscriber::new(stages.consensus.core()),
             rest: SeenRest::default(),
             subscription: None,
+            is_driven,
             stages,
             background,
             node,
@@ -237,7 +242,9 @@ impl Process {
             return Err(fault);
         }
         if work == 0 && self.shared.is_resting() && !self.has_work() {
-            self.stages.release_memory();
+            if !self.is_driven {
+                self.stages.release_memory();
+            }
             self.background.transfer.release_memory();
         }
         Ok(work)
@@ -245,7 +252,7 @@ impl Process {
 
     /// Whether any stage reports work. A thread asks the same before it sleeps.
     pub(crate) fn has_work(&mut self) -> bool {
-        self.stages.has_work()
+        !self.is_driven && self.stages.has_work()
             || self.background.worker.has_work()
             || self.background.transfer.has_work()
             || self.background.limits.has_work()
@@ -253,9 +260,11 @@ impl Process {
 
     /// The true time at which a stage wants to be polled even without input.
     pub(crate) fn deadline_us(&self) -> u64 {
-        let own = self
-            .stages
-            .deadline_us()
+        let of_stages = match self.is_driven {
+            true => u64::MAX,
+            false => self.stages.deadline_us(),
+        };
+        let own = of_stages
             .min(self.background.transfer.deadline_us())
             .min(self.background.worker.deadline_us())
             .min(self.background.limits.deadline_us());

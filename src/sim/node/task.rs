@@ -83,4 +83,8 @@ pub(crate) const CLIENT: u16 = 1 << TASKS.len();
 /// The task of a host rather than of a node: its connections serve all of its nodes.
 pub(crate) const RECEIVE: u16 = Task::Receive.bit();
 
+/// The tasks that have threads of their own on a driven host too.
+pub(crate) const UNDRIVEN: u16 =
+    Task::Background.bit() | Task::Transfer.bit() | Task::TimeLimits.bit() | CLIENT;
+
 pub(crate) const ALL_TASKS: u16 = (CLIENT << 1) - 1;

@@ -304,11 +304,12 @@ impl Site<'_> {
             rings: RingSizes::of(&config.group),
             dir: disk::with_own_journal(&dir.disk, config.host.id.0)?,
             on_complete: None,
+            is_driven: false,
             machine,
             clock,
             nonce: self.rng.next(),
             host: self.number,
-            wakers: Threads::new(1).wakers(1),
+            wakers: Threads::new(1, false).wakers(1),
         });
         match started {
             // The file `host` follows the identity of the only group (`storage/src/files/host.rs`).

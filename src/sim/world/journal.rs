@@ -67,7 +67,7 @@ impl World<'_> {
             let root = self.data_directory(at.host);
             replay(&root)?;
             let process = self.hosts[at.host].process.as_mut().expect("it runs");
-            let is_driven = false;
+            let is_driven = process.driver.is_some();
             let journal = SimJournal::start(&root, self.groups.len(), is_driven, self.rng.fork());
             process.journal = Some(journal);
         }
@@ -141,6 +141,7 @@ impl World<'_> {
             return Ok(());
         };
         let flushed = journal.advance(self.now_us, speed, &mut self.counts)?;
+        self.hosts[host].receives |= journal.has_unreaped();
         for at in self.nodes.places(host) {
             if flushed >> at.group & 1 == 1 && self.nodes[at].process.is_some() {
                 trace!(self, at => "has its round of the journal");

@@ -8,6 +8,7 @@
 //! work, time stands still, except for the small cost of some polls.
 
 mod checks;
+mod driven;
 mod embedding;
 mod faults;
 mod journal;
@@ -23,6 +24,7 @@ mod time;
 use crate::flow::shared::Stop;
 use crate::request::own_thread::HostNumber;
 use crate::sim::counts::Counts;
+use crate::sim::driver::SimDriver;
 use crate::sim::fault_schedule::FaultSchedule;
 use crate::sim::group::SimGroup;
 use crate::sim::host::SimHost;
@@ -31,7 +33,7 @@ use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::journal::SimJournal;
 use crate::sim::network::SimNetwork;
 use crate::sim::node::SimNode;
-use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task};
+use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task, UNDRIVEN};
 use crate::sim::nodes::{Nodes, NodesOfHost, Place};
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
@@ -89,6 +91,7 @@ impl<'a> World<'a> {
                 plan.draw_right_clocks(&mut Rng::new(options.seed.rotate_left(32) ^ 0xC10C));
             }
         }
+        plan.draw_drivers(&mut Rng::new(!options.seed).fork());
         Self::of(plan, &mut rng, listener)
     }
 
@@ -146,10 +149,11 @@ impl<'a> World<'a> {
         self.nodes[at].runnable & self.hosts[at.host].schedulable()
     }
 
-    /// Whether the connections of a host may be polled now.
+    /// Whether the connections of a host may be polled now, or its driver.
     fn may_receive(&self, host: usize) -> bool {
         let host = &self.hosts[host];
-        host.receives && host.schedulable() & RECEIVE != 0
+        let is_notified = || host.is_driven && host.driver().is_some_and(SimDriver::is_notified);
+        (host.receives || is_notified()) && host.schedulable() & RECEIVE != 0
     }
 
     /// Picks a host with work, and a task of one of its nodes. `RECEIVE` is a task of the host.
@@ -190,8 +194,11 @@ impl<'a> World<'a> {
         None
     }
 
-    /// Lets these tasks of a node be polled.
-    pub(crate) fn schedule(&mut self, at: Place, tasks: u16) {
+    /// Lets these tasks of a node be polled. Those of a driver need a wake-up of its own, which is checked when the node sleeps again.
+    pub(crate) fn schedule(&mut self, at: Place, mut tasks: u16) {
+        if self.hosts[at.host].is_driven {
+            tasks = tasks & UNDRIVEN | CLIENT;
+        }
         self.nodes[at].runnable |= tasks & !RECEIVE;
         self.hosts[at.host].receives |= tasks & RECEIVE != 0;
     }
@@ -227,6 +234,8 @@ impl<'a> World<'a> {
         }
         let work = if bit == CLIENT {
             self.take_answers(at, 1 + (self.steps % 64) as usize)?
+        } else if bit == RECEIVE && self.hosts[at.host].is_driven {
+            self.drive(at.host)?.into()
         } else if bit == RECEIVE {
             self.receive(at.host)?
         } else {
@@ -334,6 +343,11 @@ impl<'a> World<'a> {
 
     /// Polls the connections of a host once, and checks the nodes that have received something.
     pub(crate) fn receive(&mut self, host: usize) -> Result<usize, Violation> {
+        self.receive_for(host).map(|(work, _)| work)
+    }
+
+    /// Also returns the bits of their groups.
+    fn receive_for(&mut self, host: usize) -> Result<(usize, u64), Violation> {
         let mut nodes = NodesOfHost {
             nodes: &mut self.nodes,
             host,
@@ -359,7 +373,7 @@ impl<'a> World<'a> {
                 self.finish_receiving(at)?;
             }
         }
-        Ok(work)
+        Ok((work, received))
     }
 
     fn finish_receiving(&mut self, at: Place) -> CheckResult {
@@ -413,6 +427,8 @@ impl<'a> World<'a> {
             return Ok(());
         }
         let has_work = process.has_work();
+        self.check_embedder_may_sleep(at)?;
+        let node = &mut self.nodes[at];
         if has_work {
             node.spins += 1;
             if node.spins > MAX_SPINS {
@@ -462,8 +478,7 @@ impl<'a> World<'a> {
             if let Some(process) = &host.process
                 && host.schedulable() & RECEIVE != 0
             {
-                let due_us = process.connections.deadline_us();
-                next = next.min(process.clock.true_time_of(due_us));
+                next = next.min(process.clock.true_time_of(process.deadline_us()));
             }
             for node in self.nodes.on_host(at) {
                 next = next.min(match &node.process {
@@ -537,8 +552,8 @@ impl<'a> World<'a> {
             self.wake_node(at)?;
         }
         if let Some(process) = &self.hosts[at].process {
-            let is_due = process.connections.deadline_us() <= process.clock.now_us();
-            self.hosts[at].receives |= is_due || self.network.state().has_input(at);
+            let is_due = process.deadline_us() <= process.clock.now_us();
+            self.hosts[at].receives |= is_due || self.has_input(at);
         }
         Ok(())
     }
@@ -556,7 +571,10 @@ impl<'a> World<'a> {
         if process.flush_done_us.is_some_and(|done| done <= now_us) {
             node.disk.hold_flushes(false);
             process.flush_done_us = Some(u64::MAX);
-            node.runnable |= Task::FinishFlush.bit();
+            match self.hosts[at.host].driver_mut() {
+                Some(driver) => driver.flushed |= 1 << at.group,
+                None => node.runnable |= Task::FinishFlush.bit(),
+            }
         }
         if node.wake_us <= now_us {
             // The node sets its next wake-up when it sleeps again.
@@ -599,7 +617,7 @@ fn draw_nodes(plan: &RunPlan, rng: &mut Rng) -> (Vec<SimHost>, Nodes) {
         let places = (0..groups).map(|group| Place { group, host });
         let here = places.map(|at| SimNode::new(at, plan, rng));
         let mut here: Vec<SimNode> = here.collect();
-        let host = SimHost::new(plan, rng);
+        let host = SimHost::new(host, plan, rng);
         for node in &mut here {
             node.start_us = match host_is_outside {
                 true => u64::MAX, // Until an operator needs it.

@@ -109,7 +109,7 @@ impl World<'_> {
         let now = (self.now_us, self.groups.len());
         self.hosts[at.host].set_clock_back(); // See `set_clock_wrong`.
         let host = self.hosts[at.host].running(at.host, now, &self.network);
-        let (wakers, clock) = (host.threads.wakers(at.number()), host.clock.clone());
+        let (wakers, clock) = (host.wakers(at), host.clock.clone());
         let (dir, on_complete) = self.open_directory(at, wakers.append.clone())?;
         let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
         node.disk.hold_flushes(true);
@@ -141,6 +141,7 @@ impl World<'_> {
             nonce: self.rng.next(),
             host: self.number,
             wakers,
+            is_driven: self.hosts[at.host].is_driven,
         })
     }
 
@@ -274,6 +275,9 @@ impl World<'_> {
     fn run_process(&mut self, at: Place, mut process: Process, model: LogModel) {
         let host = self.hosts[at.host].process.as_mut().expect("it runs");
         host.connections.open(&process.stages.network);
+        if let Some(driver) = &host.driver {
+            driver.add(at.group, &process.shared);
+        }
         let threads = &mut host.threads;
         process.chosen = threads.add(at.number(), &process.shared, &process.ending);
         let node = &mut self.nodes[at];
@@ -476,6 +480,9 @@ impl World<'_> {
             disk.failed_groups |= u32::from(armed.error || armed.power) << at.group;
             host.connections.close(self.nodes[at].config.group.id);
             host.threads.remove(at.number());
+            if let Some(driver) = &mut host.driver {
+                driver.remove(at.group);
+            }
         }
         self.remove_process(at, ProcessEnd::Killed, restart_us);
         trace!(self, at => "ends");
