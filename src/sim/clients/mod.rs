@@ -12,6 +12,7 @@
 mod draw;
 pub(crate) mod history;
 mod hosted;
+mod many;
 pub(crate) mod operation;
 pub(crate) mod sessions;
 
@@ -80,6 +81,12 @@ pub(crate) struct Clients {
     next_us: u64,
     left: u64,
     command: Vec<u8>,
+    /// The commands of a burst that are to be proposed together, with their operations.
+    gathered: Option<Vec<(u64, Vec<u8>)>>,
+    /// The operations that were accepted of each such burst, in their order.
+    sent_together: Vec<Vec<u64>>,
+    /// Frames may overtake each other within a connection, which no real one allows.
+    reorders_frames: bool,
     pub(crate) counts: Counts,
 }
 
@@ -127,6 +134,9 @@ impl Clients {
             next_us: 0,
             left: plan.ops,
             command: Vec::new(),
+            gathered: None,
+            sent_together: Vec::new(),
+            reorders_frames: plan.conditions.loss_ppm > 0 && plan.conditions.overtake_ppm > 0,
             counts: Counts::default(),
             workload,
         }
@@ -318,6 +328,10 @@ impl Clients {
     }
 
     fn propose(&mut self, op: u64, process: &Process) -> Result<(), RequestError> {
+        if let Some(gathered) = &mut self.gathered {
+            gathered.push((op, self.command.clone()));
+            return Ok(());
+        }
         match self.rng.below(8) {
             0 => {
                 let answers = process.answers.clone();
@@ -630,6 +644,7 @@ impl Clients {
 
     /// Checks the whole history at the end: it is linearizable, and sessions kept their guarantees.
     pub(crate) fn check_history(&mut self, counts: &mut Counts) -> CheckResult {
+        self.check_order()?;
         for op in &self.ops {
             if let (Operation::Update(update), 1..) = (op.operation, op.call) {
                 self.history.update_lost(op.call, update);

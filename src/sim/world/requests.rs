@@ -54,8 +54,16 @@ impl World<'_> {
         if !self.runs(at) {
             return Ok(());
         }
+        if count < 2 {
+            return (0..count).try_for_each(|_| self.start_operation(at));
+        }
+        self.groups[group].clients.gather_commands();
         for _ in 0..count {
             self.start_operation(at)?;
+        }
+        let process = self.nodes[at].process.as_ref().expect("it runs");
+        for outcome in self.groups[group].clients.propose_gathered(process)? {
+            self.count_refusal(outcome);
         }
         Ok(())
     }
@@ -99,18 +107,21 @@ impl World<'_> {
         if has_lease && clients.last_was_lease_read() {
             self.counts.add("path: lease read under a valid lease");
         }
-        match outcome {
-            Some(Outcome::Refused(why)) => {
-                self.counts.add(why);
-                if why == operation::name(&ProposeError::Busy.into()) {
-                    self.counts.add("path: request refused as busy");
-                }
-            }
-            Some(_) => unreachable!("only refusals are known at once"),
-            None => {}
+        if let Some(outcome) = outcome {
+            self.count_refusal(outcome);
         }
         let count = self.groups[at.group].clients.operation_count();
         trace!(self, at => "receives operation {}", count - 1);
         Ok(())
+    }
+
+    fn count_refusal(&mut self, outcome: Outcome) {
+        let Outcome::Refused(why) = outcome else {
+            unreachable!("only refusals are known at once");
+        };
+        self.counts.add(why);
+        if why == operation::name(&ProposeError::Busy.into()) {
+            self.counts.add("path: request refused as busy");
+        }
     }
 }
