@@ -1,4 +1,4 @@
-//! Checks that each planted bug of `tests/mutants` still applies to the code. `cargo run --release --example mutants`
+//! Checks that each planted bug of `tests/mutants` still applies to the code. `cargo run --example mutants`
 //! checks that all are caught.
 
 #[path = "../mutants/list.rs"]

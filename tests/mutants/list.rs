@@ -18,7 +18,7 @@
 //! |---|---|
 //! | `simulate …` | `examples/simulate`, with these options and the seeds of the run |
 //! | `loom` | the wake-up tests of `ringbuf` under loom |
-//! | `test …` | `cargo test …`, for bugs that the simulator cannot find; the description says why |
+//! | `test [-p PACKAGE] --lib …`, or `--test NAME …` | these tests, with the filters of `cargo test`, for bugs that the simulator cannot find; the description says why |
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -29,7 +29,39 @@ use std::{fmt, fs};
 pub enum Catcher {
     Simulate(Vec<String>),
     Loom,
-    Test(Vec<String>),
+    Test(Tests),
+}
+
+/// Some tests of one program.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Tests {
+    pub package: String,
+    /// The name of an integration test; `None`: the tests of the library.
+    pub target: Option<String>,
+    /// Filters and options of the program.
+    pub arguments: Vec<String>,
+}
+
+impl Tests {
+    /// From arguments of `cargo test`.
+    fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Option<Self> {
+        let (mut package, mut target, mut arguments) = ("ringraft", None, Vec::new());
+        while let Some(word) = words.next() {
+            match word {
+                "-p" | "--package" => package = words.next()?,
+                "--lib" if target.is_none() => target = Some(None),
+                "--test" if target.is_none() => target = Some(Some(words.next()?.to_owned())),
+                "--" => arguments.extend(words.by_ref().map(str::to_owned)),
+                option if option.starts_with('-') => return None,
+                filter => arguments.push(filter.to_owned()),
+            }
+        }
+        Some(Self {
+            package: package.to_owned(),
+            target: target?,
+            arguments,
+        })
+    }
 }
 
 impl fmt::Display for Catcher {
@@ -40,7 +72,17 @@ impl fmt::Display for Catcher {
                 options.iter().try_for_each(|option| write!(f, " {option}"))
             }
             Self::Loom => f.write_str("loom"),
-            Self::Test(arguments) => write!(f, "test {}", arguments.join(" ")),
+            Self::Test(tests) => {
+                write!(f, "test -p {}", tests.package)?;
+                match &tests.target {
+                    Some(name) => write!(f, " --test {name}")?,
+                    None => f.write_str(" --lib")?,
+                }
+                match &*tests.arguments {
+                    [] => Ok(()),
+                    arguments => write!(f, " -- {}", arguments.join(" ")),
+                }
+            }
         }
     }
 }
@@ -53,7 +95,9 @@ impl FromStr for Catcher {
         match words.next() {
             Some("simulate") => Ok(Self::Simulate(words.map(str::to_owned).collect())),
             Some("loom") => Ok(Self::Loom),
-            Some("test") => Ok(Self::Test(words.map(str::to_owned).collect())),
+            Some("test") => Tests::parse(words).map(Self::Test).ok_or_else(|| {
+                format!("the catcher `{text}` is not `test [-p PACKAGE] --lib|--test NAME [FILTER] [-- OPTION …]`")
+            }),
             _ => Err(format!(
                 "unknown catcher `{text}`; use simulate, loom or test …"
             )),

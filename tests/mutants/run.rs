@@ -1,28 +1,34 @@
 //! Tests the tests: plants known bugs, one at a time, and checks that each is caught.
 //!
 //! ```text
-//! cargo run --release --example mutants              all of them
-//! cargo run --release --example mutants -- --list
-//! cargo run --release --example mutants -- --only vote_not_flushed --seeds 5000
+//! cargo run --example mutants              all of them
+//! cargo run --example mutants -- --list
+//! cargo run --example mutants -- --only vote_not_flushed --seeds 5000
 //! ```
 //!
 //! The bugs are text files in `list`, so the product contains none of them. The source tree is copied to
 //! `target/mutants/tree`, where the bugs are planted and built: most of them together, each behind a switch
-//! (`switches.rs`). First, every catcher must pass with all switches off. Then it runs with its bug. The output of the
-//! catchers is in `target/mutants/logs`.
+//! (`switches.rs`, `builds.rs`). Each catcher then runs with its bug, and what has failed runs again without it (`trial.rs`).
+//! The output of the catchers is in `target/mutants/logs`.
 
+mod builds;
 mod list;
 mod sandbox;
 mod switches;
+mod trial;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Mutex;
+use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
+use builds::Builds;
 use list::{Catcher, Mutant};
-use sandbox::{Bug, Outcome, Sandbox};
+use sandbox::Sandbox;
+use trial::{Outcome, Trial};
 
 #[derive(Parser)]
 #[command(about = "Plants known bugs and checks that the tests catch each one")]
@@ -33,6 +39,9 @@ struct Options {
     /// Plant the bugs that change a file below this folder, instead of all; may be repeated
     #[arg(long, value_name = "FOLDER")]
     below: Vec<PathBuf>,
+    /// Plant only the bugs that have such a catcher
+    #[arg(long, value_name = "KIND")]
+    caught_by: Option<Kind>,
     /// Use this catcher for every bug, for example `test --lib`
     #[arg(long)]
     catcher: Option<Catcher>,
@@ -45,9 +54,27 @@ struct Options {
     /// Time limit of a catcher per bug in seconds, without the build
     #[arg(long, default_value_t = 300)]
     seconds: u64,
-    /// Threads of the simulator
+    /// Threads of the simulator, and the number of other catchers that run at the same time
     #[arg(long, default_value_t = 2)]
     jobs: usize,
+    /// The folder below `target` for the tree, the builds and the logs. Two runs at the same time need one each
+    #[arg(long, default_value = "mutants")]
+    dir: PathBuf,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    Simulator,
+    Tests,
+}
+
+impl Kind {
+    fn of(mutant: &Mutant) -> Self {
+        match mutant.catcher {
+            Catcher::Simulate(_) => Self::Simulator,
+            Catcher::Loom | Catcher::Test(_) => Self::Tests,
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -79,6 +106,7 @@ fn run(options: &Options) -> Result<bool, String> {
                 || mutant.edits.iter().any(|edit| is_below(&edit.file))
         });
     }
+    mutants.retain(|mutant| options.caught_by.is_none_or(|it| it == Kind::of(mutant)));
     if mutants.is_empty() {
         return Err("no planted bug matches these options; --list shows all".to_owned());
     }
@@ -97,70 +125,82 @@ fn run(options: &Options) -> Result<bool, String> {
         return Ok(true);
     }
 
-    let limit = Duration::from_secs(options.seconds);
-    let sandbox = Sandbox::new(root, options.seeds, options.jobs, limit)?;
-    let switched = switches::switch(sandbox.tree(), &mutants)?;
-    let planted = sandbox.plant(&switched.files)?;
-    let mut catchers: Vec<Catcher> = mutants.iter().map(|m| m.catcher.clone()).collect();
-    catchers.sort();
-    catchers.dedup();
-    for catcher in &catchers {
-        let begun = Instant::now();
-        match sandbox.run_catcher(Bug::None, catcher)? {
-            Outcome::Passed => {
-                let seconds = begun.elapsed().as_secs();
-                println!("baseline: `{catcher}` passes ({seconds} s)");
-            }
-            Outcome::TimedOut if matches!(catcher, Catcher::Simulate(_)) => {
-                let seconds = options.seconds;
-                println!(
-                    "baseline: `{catcher}` finds nothing in {seconds} s, but did not finish all seeds"
-                );
-            }
-            Outcome::BuildFailed => {
-                return Err(format!(
-                    "`{catcher}` does not compile with these bugs; see the newest file in target/mutants/logs"
-                ));
-            }
-            outcome => {
-                return Err(format!(
-                    "`{catcher}` fails without a planted bug: {outcome}"
-                ));
-            }
-        }
+    let escaped = plant(root, &mutants, options)?;
+    let (count, caught) = (mutants.len(), mutants.len() - escaped.len());
+    println!("\n{caught} of {count} planted bugs were caught");
+    if !escaped.is_empty() {
+        println!("not caught: {}", escaped.join(", "));
     }
+    Ok(escaped.is_empty())
+}
+
+/// Prints a line for each bug, and returns the names of those that were not caught.
+fn plant(root: &Path, mutants: &[Mutant], options: &Options) -> Result<Vec<String>, String> {
+    let target = std::env::var_os("CARGO_TARGET_DIR");
+    let target = root.join(target.unwrap_or_else(|| "target".into()));
+    let sandbox = Sandbox::new(root, target.join(&options.dir))?;
+    let builds = Builds::new(&sandbox, &target, mutants);
+    let switched = switches::switch(sandbox.tree(), mutants)?;
+    let planted = sandbox.plant(&switched.files)?;
+    let begun = Instant::now();
+    let Some(programs) = builds.build("switched", mutants)? else {
+        let log = sandbox.log("switched.build");
+        let log = log.display();
+        return Err(format!("the code does not compile with these bugs: {log}"));
+    };
+    println!("built in {} s", begun.elapsed().as_secs());
+    let trial = Trial {
+        sandbox: &sandbox,
+        programs: &programs,
+        seeds: options.seeds,
+        jobs: options.jobs,
+        limit: Duration::from_secs(options.seconds),
+    };
 
     let widest = mutants.iter().map(|m| m.name.len()).max().unwrap_or(0);
     println!("\n{:widest$}  {:>6}  {:>6}  caught by", "bug", "seeds", "s");
-    let mut escaped = Vec::new();
-    let mut try_bug = |bug: Bug<'_>, mutant: &Mutant| {
-        let begun = Instant::now();
-        let outcome = sandbox.run_catcher(bug, &mutant.catcher)?;
-        let seconds = begun.elapsed().as_secs();
-        let (name, seeds) = (&mutant.name, outcome.seeds());
+    let escaped = Mutex::new(Vec::new());
+    let report = |bug: &Mutant, begun: Instant, outcome: Outcome| {
+        let (name, seeds, seconds) = (&bug.name, outcome.seeds(), begun.elapsed().as_secs());
         println!("{name:widest$}  {seeds:>6}  {seconds:>6}  {outcome}");
         if !matches!(outcome, Outcome::Caught { .. }) {
-            escaped.push(name.clone());
+            escaped.lock().expect("no panic").push(name.clone());
         }
-        Ok::<(), String>(())
     };
-    for mutant in switched.bugs {
-        try_bug(Bug::Switched(&mutant.name), mutant)?;
+    // The simulator has threads of its own. Tests mostly wait.
+    for (kind, jobs) in [(Kind::Simulator, 1), (Kind::Tests, options.jobs.max(1))] {
+        let bugs = Mutex::new(switched.bugs.iter().filter(|bug| Kind::of(bug) == kind));
+        let next = || bugs.lock().expect("no panic").next();
+        let work = || -> Result<(), String> {
+            while let Some(bug) = next() {
+                report(bug, Instant::now(), trial.switched(bug)?);
+            }
+            Ok(())
+        };
+        thread::scope(|scope| {
+            let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
+            let mut results = workers.into_iter().map(|it| it.join().expect("no panic"));
+            results.try_for_each(|result| result)
+        })?;
+    }
+
+    let mut alone = Vec::new();
+    for bug in switched.others {
+        let begun = Instant::now();
+        match trial.baseline(bug)? {
+            Some(outcome) => report(bug, begun, outcome),
+            None => alone.push(bug),
+        }
     }
     planted.remove()?;
-    for mutant in switched.others {
-        let planted = sandbox.plant(&mutant.apply(sandbox.tree())?)?;
-        try_bug(Bug::Alone(&mutant.name), mutant)?;
+    for bug in alone {
+        let (begun, planted) = (Instant::now(), sandbox.plant(&bug.apply(sandbox.tree())?)?);
+        let outcome = match builds.build(&bug.name, std::slice::from_ref(bug))? {
+            Some(ref programs) => Trial { programs, ..trial }.with_bug(bug)?.0,
+            None => Outcome::BuildFailed,
+        };
+        report(bug, begun, outcome);
         planted.remove()?;
     }
-    match &*escaped {
-        [] => println!("\nall {} planted bugs were caught", mutants.len()),
-        names => println!(
-            "\n{} of {} planted bugs were not caught: {}",
-            names.len(),
-            mutants.len(),
-            names.join(", ")
-        ),
-    }
-    Ok(escaped.is_empty())
+    Ok(escaped.into_inner().expect("no panic"))
 }
