@@ -143,6 +143,35 @@ fn an_entry_causes_no_allocation() {
     }
 }
 
+/// On a slow machine a round takes seconds, so it can be free of allocations only if the periodic work of a node is.
+#[test]
+fn the_passing_of_time_causes_no_allocation() {
+    /// Longer than the period of the check of the directory.
+    const QUIET: Duration = Duration::from_secs(3);
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let shape = Shape {
+        nodes: 1,
+        flush: Flush::Never,
+        ..Shape::default()
+    };
+    let cluster = Cluster::start(dir.path(), &shape);
+    let mut load = Load::new(cluster.leader(), 16, 1);
+    let begin = Instant::now();
+    let mut last = (ALLOCATIONS.load(Ordering::Relaxed), begin);
+    while last.1.elapsed() < QUIET {
+        assert!(begin.elapsed() < 20 * QUIET, "no pause of {QUIET:?}");
+        load.poll();
+        std::thread::sleep(Duration::from_millis(10));
+        let count = ALLOCATIONS.load(Ordering::Relaxed);
+        if count != last.0 {
+            last = (count, Instant::now());
+        }
+    }
+    load.finish();
+    cluster.shutdown();
+}
+
 #[test]
 fn many_commands_in_one_call_cause_no_allocation() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);

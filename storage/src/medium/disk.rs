@@ -2,9 +2,11 @@
 //!
 //! A write goes to the page cache (about 4 µs, `disk_file.rs`). `flush.rs` and `uring.rs` make it durable.
 
+use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::hash::{BuildHasher, Hasher};
-use std::io;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,6 +56,17 @@ fn allocate_file(file: &fs::File, len: u64) -> io::Result<bool> {
 #[cfg(not(target_os = "linux"))]
 fn allocate_file(_: &fs::File, _: u64) -> io::Result<bool> {
     Ok(false)
+}
+
+/// Looks up `name` in the directory at `root`, without an allocation unless the path is long.
+fn metadata_in(root: &Path, name: &str) -> io::Result<fs::Metadata> {
+    let mut path = io::Cursor::new([0; 384]);
+    let parts = [root.as_os_str().as_bytes(), b"/", name.as_bytes()];
+    if root.as_os_str().is_empty() || parts.iter().any(|part| path.write_all(part).is_err()) {
+        return fs::metadata(root.join(name));
+    }
+    let length = path.position() as usize;
+    fs::metadata(OsStr::from_bytes(&path.get_ref()[..length]))
 }
 
 /// Writes every byte of a new file, unless it `may_stop` before.
@@ -256,7 +269,7 @@ impl Dir for Disk {
             | io::ErrorKind::StaleNetworkFileHandle => Err(error),
             _ => Ok(()),
         };
-        match fs::metadata(self.path(name)) {
+        match metadata_in(&self.0.root, name) {
             Ok(found) if FileId::of(&found) != *id => {
                 let detail = "it was replaced by another directory or file system";
                 return Err(io::Error::other(detail));
@@ -264,7 +277,7 @@ impl Dir for Disk {
             Ok(_) => {}
             Err(error) => return gone(error),
         }
-        fs::metadata(self.path("log")).map(drop).or_else(gone)
+        metadata_in(&self.0.root, "log").map(drop).or_else(gone)
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -81,8 +81,9 @@ impl<D: Dir> Snapshots<D> {
     /// It was removed, unmounted or replaced. Whatever the node acknowledges from now on would be lost when the process
     /// ends.
     pub fn check_directory(&self) -> Result<(), StorageError> {
-        let path = self.folder.path("");
-        self.folder.dir.check_place().doing("find", &path)
+        // A running node repeats this, so only an error allocates.
+        let found = self.folder.dir.check_place();
+        found.map_err(|error| StorageError::io("find", &self.folder.path(""), error))
     }
 
     /// The newest complete snapshot.
