@@ -20,6 +20,8 @@ struct State {
     replicas: Option<usize>,
     /// Since that was set.
     requests: usize,
+    /// The next request gets no answer.
+    stalls: bool,
 }
 
 pub struct ApiServer {
@@ -61,8 +63,13 @@ impl ApiServer {
     pub fn set(&self, replicas: Option<usize>) {
         *self.state.lock().expect("no panic") = State {
             replicas,
-            requests: 0,
+            ..State::default()
         };
+    }
+
+    /// Leaves the next request without an answer.
+    pub fn stall_once(&self) {
+        self.state.lock().expect("no panic").stalls = true;
     }
 
     /// The allowed requests since the last [`set`](Self::set).
@@ -92,6 +99,9 @@ fn serve(
             refusal(403, "forbidden")
         } else {
             let mut state = state.lock().expect("no panic");
+            if std::mem::take(&mut state.stalls) {
+                continue;
+            }
             state.requests += 1;
             match state.replicas {
                 Some(count) => (

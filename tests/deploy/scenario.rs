@@ -56,7 +56,10 @@ pub fn repairs(site: Site<'_>, kind: Kind) {
 
 pub fn scaling(site: Site<'_>, kind: Kind) {
     let mut play = Play::begin(Pods::apply(site, kind), kind);
-    play.step("start", |pods| pods.create(0..3));
+    play.step("start, with a slow API server", |pods| {
+        pods.api.stall_once();
+        pods.create(0..3);
+    });
     play.step("3 to 5", |pods| pods.scale(5));
     play.step("outage of everything", outage);
     play.step("5 to 3, without the leader", |pods| {
@@ -139,8 +142,12 @@ fn outage(pods: &mut Pods<'_>) {
         pods.api.set(replicas);
         let has_acted = |_: &Site<'_>| pods.api.requests() >= 2;
         pods.site.until("the leader has asked twice", has_acted);
-        let reports = (0..3).filter_map(|at| report(pods.pod(at), pods.manifest.raft_port()));
-        let counts: Vec<usize> = reports.map(|(_, it)| it.members.list.len()).collect();
+        let (port, mut counts) = (pods.manifest.raft_port(), Vec::new());
+        pods.site.until("each pod reports its members", |site| {
+            let reports = site.running.values().filter_map(|pod| report(pod, port));
+            counts = reports.map(|(_, it)| it.members.list.len()).collect();
+            counts.len() == 3
+        });
         assert_eq!(counts, [5; 3]);
     }
     pods.create(3..5);

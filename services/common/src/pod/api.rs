@@ -13,7 +13,23 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 /// Where Kubernetes mounts the token and the authority of the API server. It replaces both from time to time.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests at the start of a pod, if none is answered in time. Together they take less than a pod's liveness probe allows.
+const START_ATTEMPTS: u32 = 4;
 const MAX_ANSWER_BYTES: u64 = 64 << 10;
+
+/// Why the number of replicas is unknown.
+#[derive(Debug, PartialEq, Eq)]
+enum Failure {
+    TimedOut(String),
+    Other(String),
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        let (Failure::TimedOut(why) | Failure::Other(why)) = failure;
+        why
+    }
+}
 
 pub(super) struct Api {
     url: String,
@@ -42,19 +58,43 @@ impl Api {
 
     /// Blocks for up to [`TIMEOUT`].
     pub(super) fn replicas(&mut self) -> Result<u32, String> {
-        let agent = self.agent.take().map_or_else(new_agent, Ok)?;
-        let token = read("token")?;
-        let failed = |error: ureq::Error| format!("{}: {error}", self.url);
+        Ok(self.ask()?)
+    }
+
+    /// Asks again after a timeout: a start has no later chance, and its first request is slow on a busy machine, because TLS then seeds
+    /// its random generator.
+    pub(super) fn replicas_at_start(&mut self) -> Result<u32, String> {
+        Ok(repeat_after_timeout(|| self.ask())?)
+    }
+
+    fn ask(&mut self) -> Result<u32, Failure> {
+        let agent = self.agent.take().map_or_else(new_agent, Ok);
+        let agent = agent.map_err(Failure::Other)?;
+        let token = read("token").map_err(Failure::Other)?;
+        let failed = |error: ureq::Error| match error {
+            ureq::Error::Timeout(_) => Failure::TimedOut(format!("{}: {error}", self.url)),
+            _ => Failure::Other(format!("{}: {error}", self.url)),
+        };
         let request = agent.get(&self.url).header("Accept", "application/json");
         let request = request.header("Authorization", format!("Bearer {}", token.trim()));
         let mut answer = request.call().map_err(failed)?;
         let body = answer.body_mut().with_config().limit(MAX_ANSWER_BYTES);
         let body = body.read_to_vec().map_err(failed)?;
         let replicas = replicas_in(answer.status().as_u16(), &body);
-        let replicas = replicas.map_err(|why| format!("{}: {why}", self.url))?;
+        let replicas = replicas.map_err(|why| Failure::Other(format!("{}: {why}", self.url)))?;
         self.agent = Some(agent);
         Ok(replicas)
     }
+}
+
+fn repeat_after_timeout(mut ask: impl FnMut() -> Result<u32, Failure>) -> Result<u32, Failure> {
+    for _ in 1..START_ATTEMPTS {
+        match ask() {
+            Err(Failure::TimedOut(_)) => {}
+            answer => return answer,
+        }
+    }
+    ask()
 }
 
 fn read(name: &str) -> Result<String, String> {
@@ -96,6 +136,19 @@ fn replicas_in(status: u16, body: &[u8]) -> Result<u32, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_asks_again_only_after_a_timeout() {
+        let late = || Err(Failure::TimedOut("late".into()));
+        let refused = || Err(Failure::Other("refused".into()));
+        let result = |answers: Vec<_>| {
+            let mut answers = answers.into_iter();
+            repeat_after_timeout(|| answers.next().expect("no further request"))
+        };
+        assert_eq!(result(vec![late(), late(), Ok(3)]), Ok(3));
+        assert_eq!(result(vec![late(), refused()]), refused());
+        assert_eq!(result(vec![late(), late(), late(), late()]), late());
+    }
 
     #[test]
     fn only_a_scale_gives_a_number() {

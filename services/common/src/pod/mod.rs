@@ -57,7 +57,7 @@ impl PodOptions {
         };
         let replicas = match self.replicas {
             Some(replicas) => replicas,
-            None => (name.api()?.replicas()).or_else(|why| last_count(node_dir, &why))?,
+            None => (name.api()?.replicas_at_start()).or_else(|why| last_count(node_dir, &why))?,
         };
         if name.ordinal >= replicas {
             return Err(format!(
