@@ -14,6 +14,13 @@ use crate::promises::{self, DEMANDS, Lines};
 use crate::release::{Release, from_script, root, run};
 use crate::signature::{Printer, flag, items, text, variant};
 
+/// The crates beneath `ringraft`, whose items are public mostly for its sake.
+const INNER: [&str; 3] = ["ringbuf", "storage", "net"];
+/// The first words after the path of an item.
+const ITEMS: [&str; 10] = [
+    "module", "struct", "enum", "trait", "fn", "async", "type", "const", "static", "macro",
+];
+
 /// Traits that stable Rust cannot name.
 const UNSTABLE: [&str; 4] = [
     "Freeze",
@@ -26,11 +33,57 @@ const UNSTABLE: [&str; 4] = [
 #[ignore = "tests/released/run api"]
 fn is_kept() {
     let now = of_workspace(root());
+    let mut ever = Lines::new();
     for release in Release::all().into_iter().filter(|one| one.is_whole) {
         let released = promises::read(release, "api.txt");
         promises::assert_kept(release, &released, &now);
         println!("{}: all {} lines hold", release.commit, released.len());
+        ever.extend(released);
     }
+    let mut shown = newly_shown(&ever, &now);
+    shown.retain(|path| !include_str!("for_users").lines().any(|line| line == *path));
+    assert!(
+        shown.is_empty(),
+        "give these #[doc(hidden)], or list them in tests/released/for_users:\n{}",
+        Vec::from_iter(shown).join("\n")
+    );
+}
+
+/// The items of the [`INNER`] crates that the documentation shows now, and showed in no release. What is inside such an item is left
+/// out, as are fields, variants and implementations of traits.
+fn newly_shown<'a>(released: &Lines, now: &'a Lines) -> BTreeSet<&'a str> {
+    fn path(line: &str) -> Option<&str> {
+        let (path, what) = line.split_once(": ")?;
+        let is_inner = INNER.contains(&path.split("::").next()?);
+        let kind = what.split([' ', '(', '<']).next()?;
+        (is_inner && ITEMS.contains(&kind) && !path.contains('.')).then_some(path)
+    }
+    let known: BTreeSet<&str> = released.iter().filter_map(|line| path(line)).collect();
+    let paths = now.iter().filter_map(|line| path(line));
+    let new: BTreeSet<&str> = paths.filter(|path| !known.contains(path)).collect();
+    let is_inside = |path: &str| {
+        let mut outer = path.match_indices([':', '<']);
+        outer.any(|(at, _)| new.contains(&path[..at]))
+    };
+    new.iter().copied().filter(|it| !is_inside(it)).collect()
+}
+
+#[test]
+fn a_new_item_of_an_inner_crate_is_noticed() {
+    let lines = |text: &str| text.lines().map(|it| it.trim().to_owned()).collect();
+    let released = lines("storage::Log: struct\nstorage::Log::old: fn()");
+    let now = lines(
+        "storage::Log: struct
+         storage::Log: impl Clone for storage::Log
+         storage::Log.field: fn()
+         storage::Log::old: fn(u8)
+         storage::Log::new: fn()
+         net::Kind: enum<T>
+         net::Kind<T>::of: fn()
+         ringraft::Node::new: fn()",
+    );
+    let expected = BTreeSet::from(["net::Kind", "storage::Log::new"]);
+    assert_eq!(newly_shown(&released, &now), expected);
 }
 
 #[test]
