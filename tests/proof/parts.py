@@ -1,0 +1,92 @@
+"""The parts of the long proof: the commands of each, and the lines that show what it has done.
+
+Each part builds what it needs with the commands of the gate, so nothing is built twice. A script has the variables SEED, JOBS, and its
+duration as DURATION in seconds and as HOURS.
+"""
+
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+
+# As in the gate.
+ENVIRONMENT = {"CARGO_TERM_COLOR": "never", "CARGO_INCREMENTAL": "0"}
+
+# With an example among the targets, the dependencies have the features of `cargo test --workspace`.
+DEBUG = "cargo build --workspace --locked --bins --example counter --example mutants"
+OPTIMISED = f"""{DEBUG}
+mkdir -p target/optimised/debug
+cp -au target/debug/{{.fingerprint,build,deps}} target/optimised/debug
+cargo build --config .ci/optimised.toml --workspace --locked --example counter --example simulate --test chaos"""
+COUNTER = '"$PWD/target/optimised/debug/examples/counter"'
+SIMULATE = 'target/optimised/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
+MUTANTS = 'target/debug/examples/mutants --jobs "$JOBS"'
+CAUGHT = r"^(\d+ of \d+) planted bugs were (caught)$"
+SEEDS = r"^([1-9]\d* seeds) passed$"
+STEP_PASSED = r"^\S.* ok \([\d.]+ s\)"
+
+
+@dataclass(frozen=True)
+class Part:
+    name: str
+    script: str
+    # A regular expression for lines of the output. Without such a line the part has not passed. Its groups are the figures; if it has
+    # none, the lines are counted.
+    evidence: str
+    # For how long it runs by default, besides its builds; 0 if it has a fixed amount of work.
+    seconds: int = 0
+
+
+def releases(root: Path) -> list[str]:
+    """The released commits whose nodes run beside this build's."""
+    return re.findall(r"^(\w+) all$", (root / "tests/released/commits").read_text(), re.MULTILINE)
+
+
+def histories(server: str) -> Part:
+    find = f"""grep -F '"src_path":"'"$PWD"'/services/{server}/tests/histories/main.rs"' | sed 's/.*"executable":"\\([^"]*\\)".*/\\1/'"""
+    script = f"""program=$(cargo test --workspace --locked --no-run --test histories --message-format json-render-diagnostics | {find})
+"$program" --seconds "$DURATION" --seed "$SEED\""""
+    return Part(f"histories-{server}", script, r"^(\d.*): passed$", 300)
+
+
+def upgrade(commit: str, binaries: Path | None) -> Part:
+    script = f"tests/released/run upgrade {commit}" + (f" --binaries {shlex.quote(str(binaries))}" if binaries else "")
+    return Part(f"upgrade-{commit}", script, r"^(\w+) from \w+: (\d+) acknowledged (writes), none lost")
+
+
+def fuzz(target: str) -> Part:
+    return Part(f"fuzz-{target}", f'FUZZ_SEED=$SEED fuzz/run {target} "$DURATION"', r"^Done ([1-9]\d* runs in \d+) (s)econd", 120)
+
+
+def every(root: Path, binaries: dict[str, Path]) -> list[Part]:
+    chaos = f"""{OPTIMISED}
+cargo test --config .ci/optimised.toml --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
+    zookeeper = """cargo build --workspace --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
+mkdir -p target/proof/zookeeper
+(cd target/debug && cp --parents ringraft-zookeeper examples/differential ../proof/zookeeper)
+ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seconds "$DURATION\""""
+    return [
+        Part("seeds-clusters", f"{OPTIMISED}\n{SIMULATE}", SEEDS, 600),
+        Part("seeds-operator", f"{OPTIMISED}\n{SIMULATE} --erring-operator", SEEDS, 300),
+        Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
+        histories("zookeeper"),
+        histories("nacos"),
+        *(upgrade(commit, binaries.get(commit)) for commit in releases(root)),
+        Part("bugs-simulated", f"{DEBUG}\n{MUTANTS} --caught-by simulator --dir mutants-simulated", CAUGHT),
+        Part("bugs-tested", f"{DEBUG}\n{MUTANTS} --caught-by tests", CAUGHT),
+        Part("clients-redis", f"{OPTIMISED}\nCOUNTER={COUNTER} tests/clients/run", STEP_PASSED),
+        Part("clients-zookeeper", zookeeper, STEP_PASSED, 60),
+        Part("clients-nacos", f"{DEBUG}\nservices/nacos/tests/clients/run --server target/debug/ringraft-nacos", STEP_PASSED),
+        *(fuzz(file.stem) for file in sorted((root / "fuzz/fuzz_targets").glob("*.rs"))),
+    ]
+
+
+def choose(parts: list[Part], names: list[str]) -> list[Part]:
+    """The parts with these names or first words, in that order; all if there are no names."""
+    chosen = [] if names else list(parts)
+    for name in names:
+        found = [part for part in parts if name in (part.name, part.name.split("-")[0])]
+        if not found:
+            raise LookupError(name)
+        chosen += [part for part in found if part not in chosen]
+    return chosen
