@@ -3,6 +3,8 @@
 FROM rust:1-trixie AS build
 WORKDIR /source
 COPY . .
+# For `--version`, since git's files are not copied: --build-arg RINGRAFT_COMMIT=$(git rev-parse --short=8 HEAD)
+ARG RINGRAFT_COMMIT
 RUN cargo build --release --locked --workspace --bins
 
 FROM debian:trixie-slim

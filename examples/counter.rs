@@ -4,5 +4,5 @@
 //! three nodes in this process under load, whose leader is killed halfway.
 
 fn main() -> std::process::ExitCode {
-    counter::run("counter")
+    counter::run_with_version("counter", ringraft_version::version!())
 }

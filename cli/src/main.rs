@@ -27,7 +27,7 @@ use out::Output;
 
 /// Administers ringraft nodes, and inspects and repairs their data directories
 #[derive(Debug, Parser)]
-#[command(name = "ringraft", version, after_help = START_HERE)]
+#[command(name = "ringraft", version = ringraft_version::version!(), after_help = START_HERE)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

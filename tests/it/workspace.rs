@@ -42,7 +42,7 @@ pub static CRATES: LazyLock<Vec<Crate>> = LazyLock::new(|| {
     let describe = |package: &Value| {
         let targets = package["targets"].as_array().expect("a list").clone();
         let of_kind = |kind: &str| targets.iter().find(|target| target["kind"][0] == kind);
-        let main = of_kind("lib").or(of_kind("bin"));
+        let main = ["lib", "proc-macro", "bin"].into_iter().find_map(of_kind);
         let main = main.map(|main| path(&main["src_path"]));
         assert!(main.is_some() || targets.iter().all(|target| target["kind"][0] == "bench"));
         Crate {

@@ -8,8 +8,10 @@
 //! | `accepts PROGRAM WORDS` | the command line is accepted |
 //! | `takes PROGRAM WORDS` | no word is unexpected. `0` stands for any value, and may be refused |
 
+use std::process::Command;
+
 use crate::promises::{self, DEMANDS, Lines};
-use crate::release::{Build, Release};
+use crate::release::{Build, Release, root, run};
 
 const PROGRAMS: [&str; 5] = [
     "counter",
@@ -24,6 +26,22 @@ fn every_released_flag_and_subcommand_is_accepted() {
     for release in Release::all() {
         let released = promises::read(release, "flags.txt");
         promises::assert_kept(release, &released, &holding(Build::current(), &released));
+    }
+}
+
+#[test]
+fn every_program_prints_its_version_and_its_commit() {
+    let mut git = Command::new("git");
+    git.args(["rev-parse", "HEAD"]).current_dir(root());
+    let commit = match option_env!("RINGRAFT_COMMIT") {
+        Some(named) => named.to_owned(),
+        None if root().join(".git").exists() => run(&mut git)[..8].to_owned(),
+        None => "commit unknown".to_owned(),
+    };
+    for program in PROGRAMS {
+        let printed = run(Build::current().command(program).arg("--version"));
+        let expected = format!("{program} {} ({commit})\n", env!("CARGO_PKG_VERSION"));
+        assert_eq!(printed.replace(", modified", ""), expected);
     }
 }
 

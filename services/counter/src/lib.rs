@@ -59,7 +59,7 @@ use tracing::Level;
 use crate::server::{Server, Started};
 
 #[derive(Parser)]
-#[command(about = "Replicated 64-bit counters for any Redis client", version)]
+#[command(about = "Replicated 64-bit counters for any Redis client")]
 struct Cli {
     #[command(subcommand)]
     command: Option<Action>,
@@ -353,8 +353,14 @@ fn parse_addr(text: &str) -> Result<String, String> {
 /// Call it once, from `main`: it installs signal handlers and the global `tracing` subscriber, and it exits the
 /// process after `--help` or an invalid argument.
 pub fn run(program: &'static str) -> ExitCode {
+    run_with_version(program, env!("CARGO_PKG_VERSION"))
+}
+
+/// Like [`run`], with the text that `--version` prints after the name.
+pub fn run_with_version(program: &'static str, version: &'static str) -> ExitCode {
     let mut command = Cli::command()
         .name(program)
+        .version(version)
         .mut_arg("log", |arg| arg.global(true))
         .mut_arg("log_format", |arg| arg.global(true));
     let mut cli = Cli::from_arg_matches(&command.get_matches_mut())

@@ -18,7 +18,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// A server for Nacos's clients: durable, and replicated if it is one of several
 #[derive(Parser)]
 #[command(
-    version,
+    version = ringraft_version::version!(),
     args_conflicts_with_subcommands = true,
     disable_help_subcommand = true
 )]

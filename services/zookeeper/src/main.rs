@@ -14,7 +14,7 @@ use zookeeper::{Config, Moved, Setup, Sources};
 
 /// A server for ZooKeeper's clients: durable, and replicated if its configuration names several servers
 #[derive(Parser)]
-#[command(version, args_conflicts_with_subcommands = true)]
+#[command(version = ringraft_version::version!(), args_conflicts_with_subcommands = true)]
 struct Args {
     #[command(subcommand)]
     work: Option<Work>,
