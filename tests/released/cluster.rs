@@ -38,6 +38,9 @@ pub(crate) trait Server: Sized + Send {
     /// Makes every kind of change that `release` has. Round 1 precedes the snapshot, and round 2 follows it.
     fn write_everything(&mut self, release: Release, round: u32) -> Outcome<()>;
 
+    /// Ends the client that has made them, and removes what the server would remove later by itself.
+    fn leave(self) {}
+
     /// Everything that a client can see of these changes.
     fn read_everything(&mut self) -> Outcome<Value>;
 }

@@ -240,6 +240,20 @@ impl Server for Nacos {
         }
     }
 
+    /// A service goes some time after its last instance.
+    fn leave(mut self) {
+        self.holder = None;
+        let names = "held#\nbatch#\nleft#";
+        for name in requests(names, 1).chain(requests(names, 2)) {
+            Processes::new().until("the service is removed", || {
+                let _ = self.send(&format!("DELETE ns/service?serviceName={name}")); // Refused while it has instances.
+                let list = self.send("GET ns/service/list?pageNo=1&pageSize=100");
+                list.ok()
+                    .filter(|(status, list)| *status == 200 && !list.contains(&name))
+            });
+        }
+    }
+
     fn read_everything(&mut self) -> Outcome<Value> {
         let mut state = Map::new();
         for line in requests(READS, 1).chain(requests(READS, 2)) {

@@ -112,6 +112,7 @@ fn upgrade<S: Server>() {
     let write_everything = |id, round| {
         let mut client = S::connect(nodes.client_port(id)).expect("connected");
         client.write_everything(release, round).expect("written");
+        client.leave();
     };
     let until_serving = |cluster: &Cluster, id| {
         cluster.until(id, |mut client: S| client.has("any"));
@@ -188,6 +189,12 @@ fn check<S: Server>(cluster: &Cluster, keys: &[String]) -> serde_json::Value {
         .map(|id| cluster.until(id, read))
         .collect();
     states.dedup();
-    assert_eq!(states.len(), 1, "the nodes have different states");
+    if let [first, second, ..] = &states[..] {
+        let parts = first.as_object().into_iter().flatten();
+        let differing = parts.filter(|(name, part)| second[name] != **part);
+        let differing =
+            differing.map(|(name, part)| format!("{name}: {part} and {}", second[name]));
+        panic!("the nodes differ: {:#?}", Vec::from_iter(differing));
+    }
     states.remove(0)
 }
