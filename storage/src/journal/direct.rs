@@ -144,7 +144,7 @@ impl<D: Dir> Core<D> {
     /// the file.
     pub(super) fn write_back_soon(&self, below: u64) {
         self.write_back_due.fetch_max(below, Ordering::Relaxed);
-        match self.stand_in.has_owner {
+        match !D::BACKGROUND && self.stand_in.has_owner {
             true => self.stand_in.writes_back.store(true, Ordering::Relaxed),
             false => self.root.in_background(&self.write_back_work),
         }

@@ -5,7 +5,7 @@
 //! disk later, when the kernel writes them back. After a stop, [`replay`] restores them before any log opens.
 //!
 //! A round of the journal can be one direct write, which no other thread takes part in (`direct.rs`). That is quicker than the flush of a
-//! segment, so a busy log uses the journal for short flushes even if it is alone (`pace.rs`).
+//! segment, so a busy log uses the journal for short flushes even if it is alone (`pace.rs`). A thread writes the other rounds (`thread.rs`).
 //!
 //! ```text
 //!  append ─▶ segment, in the page cache ───────────────────── kernel, write_back ──▶ segment, on the disk
