@@ -49,6 +49,17 @@ pub(crate) fn set(meta: &impl File, run: Run) -> io::Result<()> {
 
 /// The journal that the log in `folder` needs. `folder` is empty, or ends with `/`. Recovery reports a missing or damaged `meta`.
 pub(crate) fn read<D: Dir>(dir: &D, folder: &str) -> Result<Option<Run>, StorageError> {
+    let bytes = read_bytes(dir, folder)?;
+    let Some(bytes) = bytes.filter(|bytes| small_file::is_intact(bytes, MAGIC)) else {
+        return Ok(None);
+    };
+    small_file::check_version(&bytes, VERSION, &dir.path(&format!("{folder}{META_NAME}")))?;
+    let (directory, number) = (u64_at(&bytes, 16), u64_at(&bytes, 24));
+    Ok(Some(Run { directory, number }))
+}
+
+/// `None` if `meta` is missing, too short or unreadable.
+fn read_bytes<D: Dir>(dir: &D, folder: &str) -> Result<Option<[u8; LEN]>, StorageError> {
     let name = format!("{folder}{META_NAME}");
     let (path, mut bytes) = (dir.path(&name), [0; LEN]);
     use io::ErrorKind::{NotFound, UnexpectedEof};
@@ -56,26 +67,20 @@ pub(crate) fn read<D: Dir>(dir: &D, folder: &str) -> Result<Option<Run>, Storage
         .open(&name)
         .and_then(|file| file.read_at(AT, &mut bytes))
     {
-        Err(e) if matches!(e.kind(), NotFound | UnexpectedEof) || is_medium_error(&e) => {
-            return Ok(None);
-        }
-        read => read.doing_at("read", &path, AT)?,
+        Err(e) if matches!(e.kind(), NotFound | UnexpectedEof) || is_medium_error(&e) => Ok(None),
+        read => read.doing_at("read", &path, AT).map(|()| Some(bytes)),
     }
-    if !small_file::is_intact(&bytes, MAGIC) {
-        return Ok(None);
-    }
-    small_file::check_version(&bytes, VERSION, &path)?;
-    let (directory, number) = (u64_at(&bytes, 16), u64_at(&bytes, 24));
-    Ok(Some(Run { directory, number }))
 }
 
-/// Clears the flag of the log in `folder`, durably, if it names a journal that is no longer needed.
+/// Clears the flag of the log in `folder`, durably, if it names a journal that is no longer needed. A flag that reads as clear is
+/// written again: after a failed flush or a killed process, only the page cache may have the zeros.
 pub(crate) fn clear_if<D: Dir>(
     dir: &D,
     folder: &str,
     is_done: impl FnOnce(Run) -> bool,
 ) -> Result<(), StorageError> {
-    if !read(dir, folder)?.is_some_and(is_done) {
+    let looks_clear = read_bytes(dir, folder)? == Some([0; LEN]);
+    if !looks_clear && !read(dir, folder)?.is_some_and(is_done) {
         return Ok(());
     }
     let name = format!("{folder}{META_NAME}");

@@ -195,7 +195,7 @@ impl Covered {
     }
 }
 
-/// Adds the logs in and below `folder` whose flags are covered, and which have no entries: all were written back.
+/// Adds the logs in and below `folder` whose flags may name a covered run, and which have no entries: all were written back.
 fn add_flagged<D: Dir>(
     root: &D,
     (folder, depth): (&str, usize),
@@ -205,15 +205,22 @@ fn add_flagged<D: Dir>(
     // What cannot be read keeps its flag.
     let incarnation = incarnation_in(root, folder).ok();
     if let Some(incarnation) = incarnation
-        && matches!(needs_journal::read(root, folder), Ok(Some(run)) if covered.contains(run))
         && logs.iter().all(|log| log.incarnation != incarnation)
-        && open_existing(root, &set_aside_name(incarnation))?.is_none()
     {
-        logs.push(OfLog {
+        let log = OfLog {
             folder: folder.into(),
             incarnation,
             patches: Patches::new(),
-        });
+        };
+        let may_be_flagged = match needs_journal::read(root, folder) {
+            Ok(Some(run)) => covered.contains(run),
+            // Clearing it may not be durable. A log that is in use belongs to another host.
+            Ok(None) => covered.current.is_some() && log.lock(root).is_ok(),
+            Err(_) => false,
+        };
+        if may_be_flagged && open_existing(root, &set_aside_name(incarnation))?.is_none() {
+            logs.push(log);
+        }
     }
     if depth == 0 || incarnation.is_none() && depth < MAX_DEPTH {
         for name in root.list_folders(folder).unwrap_or_default() {

@@ -194,3 +194,24 @@ fn flags_that_an_older_release_has_left_after_its_replay_are_cleared() {
     replay(&left).expect("replayed");
     assert_eq!(judge_without_journal(&groups, &left, "upgraded again"), 0);
 }
+
+/// After a failed flush the page cache shows a cleared flag, and the disk still has it.
+#[test]
+fn a_flag_whose_clearing_has_failed_does_not_return_after_a_power_failure() {
+    for closes_journal in [false, true] {
+        let (memory, mut groups) = journaled();
+        let dir = groups[0].log.dir.clone();
+        // The logs keep their flags, and have no entries.
+        (0..2).for_each(|_| dir.journal().0.settle());
+        memory.fail_next_flush("group-1/meta").expect("it is there");
+        dir.leave_journal().expect_err("the flush fails");
+        if closes_journal {
+            dir.journal().close().expect("closed");
+        }
+        let acknowledged = groups[0].acknowledged.clone();
+        groups.clear();
+        replay(&memory).expect("replayed");
+        let log = open_alone(&memory.power_cut(Loss::All), "group-1");
+        assert_eq!(log.expect("it needs no journal").contents(), acknowledged);
+    }
+}
