@@ -181,8 +181,8 @@ impl Inbound {
                     return;
                 }
                 if self.peers.group() == 0 {
-                    // Lost, until that is on disk. A digest goes to any peer, and everything else only to a member.
-                    if kind != wire::digest::DIGEST {
+                    // Lost, until that is on disk. Digests and the time go to any peer, and everything else only to a member.
+                    if !matches!(kind, wire::digest::DIGEST | wire::time::TIME) {
                         self.peers.join(peer);
                     }
                 } else if counts || !promises(kind, head) {
