@@ -62,6 +62,7 @@ pub(crate) struct Apply {
     /// `None` while the background worker restores a snapshot into it.
     machine: Option<Box<dyn StateMachine>>,
     /// Keeps the directory locked: the state machine may still read entries when the append stage has closed the log.
+    _lock: Arc<dyn Send + Sync>,
     reader: Reader,
     events: Receiver<ApplyEvent>,
     waiting: WaitingReads,
@@ -112,6 +113,8 @@ pub(crate) struct Start {
     pub(crate) trigger: SnapshotTrigger,
     pub(crate) settings: OwnSettings,
     pub(crate) digests: DigestTrigger,
+    /// The lock of the directory.
+    pub(crate) lock: Arc<dyn Send + Sync>,
 }
 
 impl Apply {
@@ -124,6 +127,7 @@ impl Apply {
         consensus: Waker,
     ) -> Self {
         let Start {
+            lock,
             machine,
             state,
             gap,
@@ -145,6 +149,7 @@ impl Apply {
             },
             timer_proposer,
             machine: Some(machine),
+            _lock: lock,
             reader,
             waiting: WaitingReads::new(events.gauge().capacity()),
             leadership: VecDeque::new(),
@@ -260,7 +265,7 @@ impl Apply {
             let checkpoint = self.digests.next_checkpoint(self.applied);
             let last = self.digest_between_seconds(target)?.min(checkpoint);
             // SAFETY: committed entries are never truncated, and a snapshot replaces the log by other files. Only entries up to the
-            // watermark `applied` are repaired, which rises after the last look at these. The reader keeps the directory locked.
+            // watermark `applied` are repaired, which rises after the last look at these. This stage keeps the directory locked.
             let slice = unsafe { self.reader.slice_in_place(first, last, self.budget.bytes()) };
             let Some(slice) = slice else {
                 assert!(

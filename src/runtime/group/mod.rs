@@ -237,7 +237,7 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
     let propose = &ends.ingress.propose;
     let settings = OwnSettings::open(&shared, log.settings(), propose, config);
     let apply = builder.apply(
-        log.locking_reader(),
+        (log.reader(), log.hold_lock()),
         (machine, state, settings),
         (propose.clone(), ends.apply),
         writers.apply,
@@ -404,7 +404,7 @@ impl Builder<'_> {
 
     fn apply(
         &self,
-        reader: Reader,
+        (reader, lock): (Reader, Arc<dyn Send + Sync>),
         (machine, start, settings): (Box<dyn StateMachine>, StartState, OwnSettings),
         (propose, events): (ManySender<Proposal>, Receiver<ApplyEvent>),
         watermarks: ApplyWatermarks,
@@ -427,6 +427,7 @@ impl Builder<'_> {
         }
         Apply::new(
             apply::Start {
+                lock,
                 digests: DigestTrigger::new(
                     &self.config.group,
                     state.index,

@@ -455,12 +455,10 @@ impl<D: Dir> Log<D> {
         Reader::new(self.published.clone())
     }
 
-    /// A reader that keeps the directory locked while it lives, also after the log is closed.
+    /// Keeps the directory locked while the result lives, also after the log is closed.
     #[doc(hidden)]
-    pub fn locking_reader(&self) -> Reader {
-        let mut reader = self.reader();
-        reader.lock = Some(self.lock.clone());
-        reader
+    pub fn hold_lock(&self) -> Arc<dyn Send + Sync> {
+        self.lock.clone()
     }
 
     /// A handle that measures the log from any thread.

@@ -8,7 +8,6 @@
 //! The bytes of a segment change when it is truncated, repaired or reused, also by a later opening of the directory that knows nothing of
 //! this one. So [`Reader::slice`] copies them. Only the `unsafe` [`Reader::slice_in_place`] does not.
 
-use std::any::Any;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
@@ -92,8 +91,6 @@ impl Published {
 pub struct Reader {
     published: Arc<Published>,
     cached: RefCell<CachedList>,
-    /// The lock of the directory, for a reader from [`Log::locking_reader`](crate::Log::locking_reader).
-    pub(crate) lock: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 /// The list of segments that a reader has used last. It keeps none of them: the space of purged segments has to be free although a
@@ -174,11 +171,7 @@ impl Reader {
             list: Arc::downgrade(&list),
         });
         drop(list);
-        Reader {
-            published,
-            cached,
-            lock: None,
-        }
+        Reader { published, cached }
     }
 
     /// The last readable index. It is not necessarily durable.

@@ -71,11 +71,11 @@ fn an_old_reader_finds_no_record_of_a_later_leader() {
 }
 
 #[test]
-fn a_locking_reader_keeps_a_later_opening_away() {
+fn a_held_lock_keeps_a_later_opening_away() {
     fn test<D: Dir>(dir: &D) {
-        let reader = open(dir).locking_reader();
+        let lock = open(dir).hold_lock();
         try_open(dir).expect_err("it is locked");
-        drop(reader);
+        drop(lock);
         try_open(dir).expect("it is free");
     }
     on_each_medium!(test);
