@@ -77,10 +77,10 @@ impl TimerProposer {
 }
 
 /// A log time that the leader's next entry reaches. `steady_us`: log time if nothing steers it. The entry may get the time of a wall
-/// clock that is a little behind (`consensus/log_clock.rs`).
-fn reached_us(steady_us: u64, wall_us: u64) -> u64 {
+/// clock that is a little behind, as far as half the speed since `reference_us` allows (`consensus/log_clock.rs`).
+fn reached_us(reference_us: u64, steady_us: u64, wall_us: u64) -> u64 {
     match steady_us.checked_sub(wall_us) {
-        Some(..=TOLERANCE_US) => wall_us,
+        Some(..=TOLERANCE_US) => wall_us.max(reference_us.min(steady_us).midpoint(steady_us)),
         _ => steady_us,
     }
 }
@@ -119,7 +119,9 @@ impl Apply {
             return 0;
         }
         let offset_us = self.shared.log_offset_us.load(Ordering::Relaxed);
-        let log_us = reached_us(now_us.wrapping_add(offset_us), wall_us).max(self.time_us);
+        let reference_us = self.shared.log_reference_us.load(Ordering::Relaxed);
+        let log_us =
+            reached_us(reference_us, now_us.wrapping_add(offset_us), wall_us).max(self.time_us);
         let mut pause_us = u64::MAX;
         let most = ROUND.min(propose.gauge().capacity() / 4);
         for (due_us, key) in self.effects.timers.by_time().take(most) {
@@ -152,10 +154,15 @@ mod tests {
     #[test]
     fn only_a_wall_clock_that_is_a_little_behind_delays_a_timer() {
         let reached = [0, 8_500_000, 9_000_000, 9_500_000, u64::MAX]
-            .map(|wall_us| reached_us(9_000_000, wall_us));
+            .map(|wall_us| reached_us(0, 9_000_000, wall_us));
         assert_eq!(
             reached,
             [9_000_000, 8_500_000, 9_000_000, 9_000_000, 9_000_000]
         );
+    }
+
+    #[test]
+    fn a_timer_takes_at_most_twice_its_time() {
+        assert_eq!(reached_us(8_900_000, 9_000_000, 8_500_000), 8_950_000);
     }
 }

@@ -92,6 +92,9 @@ impl Engine {
         self.shared
             .log_offset_us
             .store(offset_us, Ordering::Relaxed);
+        self.shared
+            .log_reference_us
+            .store(log_us, Ordering::Relaxed);
         log_us
     }
 

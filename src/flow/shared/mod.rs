@@ -88,6 +88,8 @@ pub(crate) struct Shared {
     pub(crate) levels: PeerLevels,
     /// On a leader: log time less the monotonic clock, wrapping. The consensus stage writes it, about once a second under load.
     pub(crate) log_offset_us: AtomicU64,
+    /// The log time at which that was found.
+    pub(crate) log_reference_us: AtomicU64,
     pub(crate) life_cycle: LifeCycle,
     /// From the members to this node while it leads.
     pub(crate) messages: Messages,
@@ -190,6 +192,7 @@ impl Shared {
             digests: Digests::default(),
             levels: PeerLevels::default(),
             log_offset_us: AtomicU64::new(0),
+            log_reference_us: AtomicU64::new(0),
             life_cycle: LifeCycle::default(),
             messages: Messages::default(),
             rings: rings.into(),
