@@ -53,6 +53,7 @@ impl Link for SimConnections {
         let frame = Frame {
             group,
             kind,
+            is_small: lane == Lane::Small,
             head: head.to_vec(),
             body: body.map_or_else(Vec::new, |body| body.as_ref().to_vec()),
         };
@@ -128,6 +129,7 @@ impl SimConnections {
                 let frame = Frame {
                     group: 0,
                     kind,
+                    is_small: false,
                     head: head.to_vec(),
                     body: Vec::new(),
                 };
@@ -146,6 +148,7 @@ impl SimConnections {
             let frame = Frame {
                 group: 0,
                 kind,
+                is_small: false,
                 head,
                 body: Vec::new(),
             };

@@ -57,6 +57,8 @@ pub(crate) enum Packet {
 pub(crate) struct Frame {
     pub(crate) group: u32,
     pub(crate) kind: u8,
+    /// It is in the small lane, and [`State::drop_small_frames`] may drop it.
+    pub(crate) is_small: bool,
     pub(crate) head: Vec<u8>,
     pub(crate) body: Vec<u8>,
 }
@@ -290,6 +292,18 @@ impl State {
         let most = (MAX_ROWS - 1) / count;
         let rows = rows.repeat(most.max(1));
         [row_len, rows.as_slice()].concat()
+    }
+
+    /// Drops the small frames of a group that are on their way. On a real connection they precede the next announcement, so a later
+    /// generation of the group never gets them. Here an announcement overtakes frames that are delayed.
+    pub(crate) fn drop_small_frames(&mut self, group: u32) {
+        let is_dropped = |delivery: &Delivery| {
+            let is_of_group = |frame: &Frame| frame.is_small && frame.group == group;
+            matches!(&delivery.packet, Packet::Frame(frame) if is_of_group(frame))
+        };
+        for in_flight in &mut self.in_flight {
+            in_flight.retain(|_, delivery| !is_dropped(delivery));
+        }
     }
 
     fn has_room(&mut self, to: usize, from: usize) -> bool {

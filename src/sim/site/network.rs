@@ -464,6 +464,7 @@ impl Connections<'_> {
 /// A frame without a group and a body.
 fn of_host(kind: u8, head: &[u8]) -> Frame {
     Frame {
+        is_small: false,
         group: 0,
         kind,
         head: head.to_vec(),

@@ -58,6 +58,8 @@ impl World<'_> {
             .map(|host| Place { group: 0, host })
             .collect();
         places.iter().try_for_each(|at| self.end_node(*at))?;
+        let id = self.nodes[places[0]].config.group.id;
+        self.network.state().drop_small_frames(id);
         self.check_reference(0)?;
         self.groups[0].clients.check_history(&mut self.counts)?;
         self.groups[0] = SimGroup::new(self.rng.fork(), &self.plan, 0);
