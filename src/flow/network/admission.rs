@@ -87,6 +87,7 @@ impl Inbound {
                     self.yield_to(outranked);
                 }
                 self.report_refusal(peer, by_peer, &refusal);
+                self.judge_again();
             }
         }
         self.report_undecided();
@@ -112,7 +113,11 @@ impl Inbound {
         self.standings.disconnected(peer);
         self.set_standing(peer, None);
         self.report_undecided();
-        // The peer may have been what kept a node without entries in its group.
+        self.judge_again();
+    }
+
+    /// A peer has disconnected, or has left this group. It may have been what kept a node without entries in the group.
+    fn judge_again(&mut self) {
         if self.own.has_joined && self.shared.watermarks.last.get() == 0 {
             for (other, theirs) in self.shared.life_cycle.standings() {
                 self.judge((other, self.shared.cluster(), false), &theirs);

@@ -10,6 +10,7 @@ use crate::sim::node::task::ALL_TASKS;
 use crate::sim::node::{Damage, SimNode};
 use crate::sim::nodes::Place;
 use crate::sim::world::World;
+use crate::sim::world::restart::ProcessEnd;
 use crate::status::Role;
 
 impl World<'_> {
@@ -51,12 +52,38 @@ impl World<'_> {
                 let progress = self.describe_progress(unfinished, after_us, last[unfinished]);
                 return violation("liveness", progress);
             }
+            if self.now_us > from_us + bound_us / 2 {
+                self.stop_former_member(unfinished)?;
+            }
             for (group, last) in last.iter_mut().enumerate() {
                 self.push(group, last);
             }
         }
         self.counts
             .add_many("simulated microseconds to settle", self.now_us - from_us);
+        Ok(())
+    }
+
+    /// An empty node that has met a member from before a reset first stays with that one. The operator stops the former member, as
+    /// `docs/operating.md` says, and the empty node has to join then.
+    fn stop_former_member(&mut self, group: usize) -> CheckResult {
+        let is_empty = |node: &SimNode| node.joins() && node.model.last() == 0;
+        let former = self.find(group, |_, node| {
+            node.is_left_behind && node.process.is_some()
+        });
+        let Some(former) = former.filter(|_| self.intact(group).any(is_empty)) else {
+            return Ok(());
+        };
+        self.counts
+            .add("operator: former member stopped for a node that joins");
+        self.nodes[former].retired = true;
+        self.end_host(former.host, ProcessEnd::Killed)?;
+        for at in self.nodes.places(former.host) {
+            let start_us = &mut self.nodes[at].start_us;
+            if *start_us != u64::MAX {
+                *start_us = self.now_us + 1;
+            }
+        }
         Ok(())
     }
 
