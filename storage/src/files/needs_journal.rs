@@ -58,6 +58,11 @@ pub(crate) fn read<D: Dir>(dir: &D, folder: &str) -> Result<Option<Run>, Storage
     Ok(Some(Run { directory, number }))
 }
 
+/// Whether the flag of the log in `dir` has gone with the rest of `meta`.
+pub(crate) fn is_lost<D: Dir>(dir: &D) -> Result<bool, StorageError> {
+    Ok(read_bytes(dir, "")?.is_none())
+}
+
 /// `None` if `meta` is missing, too short or unreadable.
 fn read_bytes<D: Dir>(dir: &D, folder: &str) -> Result<Option<[u8; LEN]>, StorageError> {
     let name = format!("{folder}{META_NAME}");

@@ -3,7 +3,7 @@
 //! A log whose directory is missing, exchanged or cannot be written must not keep the others from starting. Its entries are set aside
 //! in a file named after its incarnation: a header and one round. The log does not open before they are replayed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     let has_files =
         open_existing(root, NAMES[0])?.is_some() || open_existing(root, NAMES[1])?.is_some();
     if covered.may_contain_any() {
-        add_flagged(root, ("", 0), &covered, &mut logs)?;
+        add_flagged(root, &covered, &mut logs)?;
     }
     // Nothing is written before all logs are checked. They are locked one at a time, because there may be thousands.
     for log in logs.iter_mut().filter(|log| log.is_in(root)) {
@@ -195,44 +195,49 @@ impl Covered {
     }
 }
 
-/// Adds the logs in and below `folder` whose flags may name a covered run, and which have no entries: all were written back.
+/// Adds the logs whose flags may name a covered run, and which have no entries: all were written back.
 fn add_flagged<D: Dir>(
     root: &D,
-    (folder, depth): (&str, usize),
     covered: &Covered,
     logs: &mut Vec<OfLog>,
 ) -> Result<(), StorageError> {
-    // What cannot be read keeps its flag.
-    let incarnation = incarnation_in(root, folder).ok();
-    if let Some(incarnation) = incarnation
-        && logs.iter().all(|log| log.incarnation != incarnation)
-    {
-        let log = OfLog {
-            folder: folder.into(),
-            incarnation,
-            patches: Patches::new(),
-        };
-        let may_be_flagged = match needs_journal::read(root, folder) {
+    let with_entries: BTreeSet<_> = logs.iter().map(|log| log.incarnation).collect();
+    for log in find_logs(root, ("", 0))? {
+        let may_be_flagged = match needs_journal::read(root, &log.folder) {
             Ok(Some(run)) => covered.contains(run),
             // Clearing it may not be durable. A log that is in use belongs to another host.
             Ok(None) => covered.current.is_some() && log.lock(root).is_ok(),
             Err(_) => false,
         };
-        if may_be_flagged && open_existing(root, &set_aside_name(incarnation))?.is_none() {
+        if may_be_flagged && !with_entries.contains(&log.incarnation) {
             logs.push(log);
         }
     }
-    if depth == 0 || incarnation.is_none() && depth < MAX_DEPTH {
-        for name in root.list_folders(folder).unwrap_or_default() {
-            add_flagged(
-                root,
-                (&format!("{folder}{name}/"), depth + 1),
-                covered,
-                logs,
-            )?;
-        }
-    }
     Ok(())
+}
+
+/// The logs in and below `folder`, without those whose entries were set aside. What cannot be read is not found, and keeps its flag.
+fn find_logs<D: Dir>(root: &D, (folder, depth): (&str, usize)) -> Result<Vec<OfLog>, StorageError> {
+    let mut logs = Vec::new();
+    let incarnation = incarnation_in(root, folder).ok();
+    if let Some(incarnation) = incarnation
+        && open_existing(root, &set_aside_name(incarnation))?.is_none()
+    {
+        logs.push(OfLog {
+            folder: folder.into(),
+            incarnation,
+            patches: Patches::new(),
+        });
+    }
+    let names = match depth {
+        0 => root.list_folders("").doing("list", &root.path(""))?,
+        ..MAX_DEPTH if incarnation.is_none() => root.list_folders(folder).unwrap_or_default(),
+        _ => Vec::new(),
+    };
+    for name in names {
+        logs.extend(find_logs(root, (&format!("{folder}{name}/"), depth + 1))?);
+    }
+    Ok(logs)
 }
 
 /// What the journal has for one log.
@@ -277,14 +282,14 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
         State::Empty => None,
     };
     let standing = run::standing(root, found)?;
-    let current = found.and_then(|(_, run)| run);
-    let covered = Covered {
-        current: current.filter(|_| standing != Standing::WrittenBack),
-        last: LastRun::read(root)?,
-    };
-    let Some((salt, _)) = found.filter(|_| standing != Standing::WrittenBack) else {
+    let (current, last) = (found.and_then(|(_, run)| run), LastRun::read(root)?);
+    let covered = Covered { current, last };
+    let Some((salt, _)) = found else {
         return Ok((Vec::new(), covered));
     };
+    if standing == Standing::Earlier {
+        return needed_of_earlier(root, salt, covered);
+    }
     let contents = Contents::read(root, salt)?;
     let logs = needed_entries(&contents.rounds(root)?);
     if standing == Standing::Unknown && !logs.is_empty() {
@@ -298,6 +303,30 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
         patches: patches_of(entries),
     };
     Ok((logs.into_iter().map(of_log).collect(), covered))
+}
+
+/// The journal of an earlier run is only for the logs whose flags still name it: it was away while the others went on.
+fn needed_of_earlier<D: Dir>(
+    root: &D,
+    salt: u64,
+    mut covered: Covered,
+) -> Result<(Vec<OfLog>, Covered), StorageError> {
+    let run = covered.current;
+    let mut logs = find_logs(root, ("", 0))?;
+    logs.retain(|log| needs_journal::read(root, &log.folder).is_ok_and(|flag| flag == run));
+    if logs.is_empty() || run.is_some_and(|run| run::was_replayed_without_flags(covered.last, run))
+    {
+        covered.current = None;
+        return Ok((Vec::new(), covered));
+    }
+    let contents = Contents::read(root, salt)?;
+    for ((_, incarnation), entries) in needed_entries(&contents.rounds(root)?) {
+        let patches = patches_of(entries);
+        for log in logs.iter_mut().filter(|it| it.incarnation == incarnation) {
+            log.patches = patches.clone();
+        }
+    }
+    Ok((logs, covered))
 }
 
 /// Whether the journal has entries of this file of any log that are not void, whatever the file holds.

@@ -45,8 +45,8 @@ pub(super) struct LastRun {
 pub(super) enum Standing {
     /// Its entries are needed.
     Current,
-    /// It was written back before. A replay would bring back old bytes.
-    WrittenBack,
+    /// Its run has ended, or a later one. A replay would bring old bytes back to a log that has gone on.
+    Earlier,
     /// It has not begun here, so it must have no entries.
     Unknown,
 }
@@ -168,7 +168,7 @@ pub(super) fn standing<D: Dir>(
         |run: Run| run.directory == last.run.directory && run.number <= last.run.number;
     let what = match found {
         Some((_, Some(run))) if last.has_ended && is_earlier(run) => {
-            return Ok(Standing::WrittenBack);
+            return Ok(Standing::Earlier);
         }
         Some((_, Some(_))) if last.has_ended => return Ok(Standing::Unknown),
         _ if last.has_ended => return Ok(Standing::Current),

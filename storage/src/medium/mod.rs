@@ -410,7 +410,8 @@ impl Map {
         self.len() == 0
     }
 
-    /// A copy of the bytes in `range`, whose memory is freed with this handle. A clone begins without copies.
+    /// A copy of the bytes in `range`, whose memory is freed with this handle. A clone begins without copies, so in a loop read through
+    /// a clone, or use [`File::read_at`].
     ///
     /// # Panics
     /// If the range ends after the map.

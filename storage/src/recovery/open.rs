@@ -208,13 +208,12 @@ impl<D: Dir> Opening<D> {
             healing.record_journal_loss(needs_journal::MISSING)?;
             found.push(Decision::healing("journal", Found::JournalMissing));
         }
+        if options.heal && needs_journal::is_lost(&dir)? {
+            let detail = "the file is missing or unreadable, so it is unknown whether a journal is missing too";
+            healing.record_journal_loss(detail)?;
+        }
         let (meta, bad_slot) = match open_meta() {
             Err(lost) if options.heal && lost_vote::is_loss(&lost) => {
-                if matches!(lost, StorageError::Io { .. }) {
-                    let detail =
-                        "the file is missing, so it is unknown whether a journal is missing too";
-                    healing.record_journal_loss(detail)?;
-                }
                 let covered = snapshots.covered();
                 let remade = lost_vote::remake_meta(
                     &dir,

@@ -106,20 +106,76 @@ fn a_replay_clears_a_flag_only_when_its_log_is_complete() {
     }
 }
 
+fn move_journal(memory: &Memory, from: &str, to: &str) {
+    for name in NAMES {
+        let moved = memory.rename(&format!("{from}{name}"), &format!("{to}{name}"));
+        moved.expect("moved");
+    }
+}
+
 #[test]
 fn a_refused_log_opens_when_its_journal_is_back() {
     let (memory, groups) = journaled();
     let left = memory.power_cut(Loss::All);
-    let move_journal = |from: &str, to: &str| {
-        for name in NAMES {
-            let moved = left.rename(&format!("{from}{name}"), &format!("{to}{name}"));
-            moved.expect("moved");
-        }
-    };
-    move_journal("", "away/");
+    move_journal(&left, "", "away/");
     assert!(open_all(&left).is_err());
-    move_journal("away/", "");
+    move_journal(&left, "away/", "");
     judge(&groups, &left, "it is back");
+}
+
+#[test]
+fn a_journal_that_returns_after_a_later_run_completes_only_the_logs_that_wait_for_it() {
+    let (memory, mut groups) = journaled();
+    let left = memory.power_cut(Loss::All);
+    move_journal(&left, "", "away/");
+    // The first log heals, and goes on with another journal.
+    let (mut log, _) = heal(&left.folder("group-1")).expect("it opens");
+    log.healed().expect("removed");
+    drop(log);
+    let journal = Journal::start(left.clone(), SMALL).expect("it needs no thread");
+    let log = open(&Journaled::new(
+        left.folder("group-1"),
+        Some(journal.clone()),
+    ));
+    groups[0] = Group {
+        acknowledged: log.contents(),
+        written: log.contents(),
+        log,
+    };
+    (0..9).for_each(|_| groups[0].commit(1, 200).expect("durable"));
+    journal.close().expect("closed");
+
+    let left = left.power_cut(Loss::Nothing);
+    let last = LastRun::read(&left).expect("read").expect("a run");
+    assert_eq!((last.run.number, last.has_ended), (2, true));
+    move_journal(&left, "away/", "");
+    judge(&groups, &left, "it is back");
+}
+
+#[test]
+fn a_copy_of_a_log_does_not_keep_the_flag_of_the_original_set() {
+    let (memory, groups) = journaled();
+    // The logs keep their flags, and have no entries.
+    (0..2).for_each(|_| groups[0].log.dir.journal().0.settle());
+    let left = memory.power_cut(Loss::All);
+    for name in ["identity", "meta"] {
+        let file = left.open(&format!("group-1/{name}")).expect("it is there");
+        let mut bytes = vec![0; file.length().expect("its length") as usize];
+        file.read_at(0, &mut bytes).expect("read");
+        let copy = left.create(&format!("copy/{name}"), bytes.len() as u64);
+        copy.expect("created").write_at(0, &bytes).expect("written");
+    }
+    judge(&groups, &left, "beside a copy");
+}
+
+#[test]
+fn an_unreadable_flag_counts_as_a_missing_journal() {
+    let left = journaled().0.power_cut(Loss::All);
+    remove_journal(&left);
+    let made = left.make_unreadable("group-1/meta", needs_journal::AT);
+    made.expect("it is there");
+    let (_, found) = heal(&left.folder("group-1")).expect("it opens");
+    assert_eq!(found.data_loss.expect("it lacks data").upto, u64::MAX);
 }
 
 #[test]
