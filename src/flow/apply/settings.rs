@@ -20,7 +20,7 @@ use crate::flow::shared::{Shared, Stop};
 use crate::request::pending::Pending;
 use crate::request::table::{Caller, WAITING_CALLER};
 use crate::state_machine::timers::Timers;
-use crate::state_machine::{Entry, Lend, StateMachine};
+use crate::state_machine::{Entry, Kind, Lend, StateMachine};
 use crate::util::clock::micros;
 use crate::wire::level::Level;
 
@@ -61,6 +61,14 @@ fn commands(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     all.map(|(command, _)| command)
 }
 
+/// The settings that a node had although it has no file. `Sessions` has always had its limits, which come first in its list. Proposing
+/// them would undo a `SetLimits` in a log of 531ac4f.
+fn before_the_file(shared: &Shared) -> &[u8] {
+    let has_sessions = shared.machine.kind == Kind::Sessions as u16;
+    let first = split_first(&shared.settings).filter(|_| has_sessions);
+    &shared.settings[..first.map_or(0, |(_, rest)| shared.settings.len() - rest.len())]
+}
+
 /// What the apply stage has to do about this node's settings.
 #[derive(Default)]
 pub(crate) struct OwnSettings {
@@ -98,7 +106,10 @@ impl OwnSettings {
         };
         let Settings { first, known } = stored.unwrap_or_else(|| {
             let ran_without = is_missing && shared.life_cycle.has_history.get();
-            let known = if ran_without { &[] } else { configured };
+            let known = match ran_without {
+                true => before_the_file(shared),
+                false => configured,
+            };
             record(configured, known);
             let (first, known) = (configured.into(), known.into());
             Settings { first, known }

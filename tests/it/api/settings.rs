@@ -133,6 +133,22 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
 }
 
 #[test]
+fn the_first_start_after_a_release_without_settings_keeps_the_limits_in_force() {
+    let mut group = Group::start(Places::new(), [(1, 1); 3]);
+    lead(&group.nodes, 1);
+    commit(&group.nodes[0], &encoded(Request::SetLimits(limits(5))));
+    assert_eq!(group.in_force(), [(5, 1); 3]);
+    let dir = group.places.config(1).host.data_dir;
+    std::fs::remove_file(dir.join("group-0/settings")).expect("it is there");
+    group.restart(1, (1, 2));
+    // The limits would be proposed before the setting of the machine inside.
+    until("all have the new setting", || {
+        group.in_force().iter().all(|(_, dial)| *dial == 2)
+    });
+    assert_eq!(group.in_force(), [(5, 2); 3]);
+}
+
+#[test]
 fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
     let mut group = Group::start(Places::new(), [(1, 1); 3]);
     let until_in_force = |group: &Group, setting| {
