@@ -1,6 +1,6 @@
 //! When the apply stage takes a digest of the state. All nodes have to choose the same entries without asking each other:
 //!
-//! - Under a light load: the last entry in each second of log time. A node that is far behind the commit index leaves these out, which
+//! - Under a light load: the last entry in each second of log time. A node that is many entries or seconds behind leaves these out, which
 //!   costs only a comparison.
 //! - Under a heavy load: an index that is a multiple of 1,024, if its log time is in another second than that of the multiple before.
 //! - When nothing was applied for a while, the last entry. All nodes of an idle group end there, also one that has just started. This
@@ -9,6 +9,7 @@
 use std::io;
 
 use ringbuf::Waker;
+use storage::record::Record;
 
 use crate::config::group::GroupConfig;
 use crate::error::Fault;
@@ -79,7 +80,11 @@ impl Apply {
         let mut records = slice.records().map(|record| record.header);
         let second = records.next().map_or(0, |next| next.time_us / SECOND_US);
         let was_idle = trigger.seen == self.applied && trigger.due_us == NEVER;
-        if second != self.time_us / SECOND_US && !was_idle {
+        let is_recent = |last: Record<'_>| last.header.time_us / SECOND_US <= second + 1;
+        if second != self.time_us / SECOND_US
+            && !was_idle
+            && slice.records().last().is_some_and(is_recent)
+        {
             self.take_digest()?;
         }
         let end_us = (second + 1).saturating_mul(SECOND_US);

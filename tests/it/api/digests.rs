@@ -207,3 +207,26 @@ fn states_are_compared_every_second_under_a_light_load() {
         }
     }
 }
+
+#[test]
+fn a_node_that_catches_up_takes_no_digest_for_each_second_that_it_has_missed() {
+    let digested = Arc::new(Mutex::new(Vec::new()));
+    let shared = digested.clone();
+    let mut cluster = TestCluster::new(1, 1, move || Count {
+        digested: shared.clone(),
+        ..Count::default()
+    });
+    let only = cluster.leader();
+    for _ in 0..50 {
+        let pending = cluster.node(only).propose(b"").expect("there is room");
+        cluster.block_on(pending).expect("it is applied");
+        cluster.run_for(Duration::from_secs(1));
+    }
+    cluster.kill(only);
+    digested.lock().expect("no panic").clear();
+    cluster.restart(only);
+    cluster.run_for(Duration::from_secs(10));
+    assert!(cluster.node(only).status().applied > 50);
+    let digested = digested.lock().expect("no panic");
+    assert!(digested.len() < 10, "{digested:?}");
+}
