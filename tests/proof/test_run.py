@@ -69,8 +69,8 @@ class Runner(unittest.TestCase):
         (self.root / "target/broken").touch()
         seed = self.proof("seeded")[1]["seeded"][1]
         (self.root / "target/broken").unlink()
-        self.assertEqual(self.proof("seeded")[1]["seeded"][:2], ["FAILED", seed])
-        self.assertEqual(self.proof("seeded", "--seed", seed)[1]["seeded"], ["passed", seed, f"seed {seed} (3 runs, 1 failed)"])
+        self.assertEqual(self.proof("seeded", "--seed", "1")[1]["seeded"][:2], ["FAILED", seed])
+        self.assertEqual(self.proof("seeded")[1]["seeded"], ["passed", seed, f"seed {seed} (3 runs, 1 failed)"])
 
     def test_the_time_limit_ends_all_processes_of_a_part(self) -> None:
         self.assertEqual(self.proof("endless", "--limit", "0.03")[1]["endless"], ["FAILED", "", "time limit reached"])
