@@ -44,12 +44,10 @@ const MAX_REQUESTS: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Lease {
-    /// As a leader: `(number, when it was sent)` of the latest requests.
-    requests: VecDeque<(u64, u64)>,
+    /// Only on a leader that has requested a lease.
+    asked: Option<Box<Asked>>,
     /// The number of the latest request. Numbers rise over the whole run of the process.
     last_request: u64,
-    /// As a leader: `(peer, latest request that it has granted)`.
-    grants: Vec<(u64, u64)>,
     /// As a leader: when the lease ends.
     until_us: u64,
     /// The term and the number of the latest request that this node has granted.
@@ -62,6 +60,14 @@ pub(crate) struct Lease {
     observed_us: u64,
 }
 
+#[derive(Debug, Default)]
+struct Asked {
+    /// `(number, when it was sent)` of the latest requests.
+    requests: VecDeque<(u64, u64)>,
+    /// `(peer, latest request that it has granted)`.
+    grants: Vec<(u64, u64)>,
+}
+
 impl Lease {
     /// The state after a start. In its previous run the node may have granted a lease, unless it is the only voter.
     pub(super) fn new(config: &CoreConfig, is_sole_voter: bool, now_us: u64) -> Self {
@@ -70,9 +76,8 @@ impl Lease {
             _ => 0,
         };
         Self {
-            requests: VecDeque::new(),
+            asked: None,
             last_request: 0,
-            grants: Vec::new(),
             until_us: 0,
             granted: (0, 0),
             granted_until_us: 0,
@@ -105,12 +110,13 @@ impl Core {
         if self.config.lease_us.is_none() || self.is_transferring() {
             return;
         }
-        if self.lease.requests.len() == MAX_REQUESTS {
-            self.lease.requests.pop_front();
+        let requests = &mut self.lease.asked.get_or_insert_default().requests;
+        if requests.len() == MAX_REQUESTS {
+            requests.pop_front();
         }
         self.lease.last_request += 1;
         let number = self.lease.last_request;
-        self.lease.requests.push_back((number, self.now_us));
+        requests.push_back((number, self.now_us));
         let request = Message::LeaseRequest {
             term: self.term,
             number,
@@ -129,7 +135,7 @@ impl Core {
         if term != self.term || self.role != Role::Leader || number > self.lease.last_request {
             return;
         }
-        let grants = &mut self.lease.grants;
+        let grants = &mut self.lease.asked.get_or_insert_default().grants;
         match grants.iter_mut().find(|grant| grant.0 == from) {
             Some(grant) => grant.1 = grant.1.max(number),
             None => grants.push((from, number)),
@@ -139,20 +145,19 @@ impl Core {
 
     /// Lets the lease run from when the latest request that a quorum has granted was sent.
     fn extend_lease(&mut self) {
-        let Some(lease_us) = self.config.lease_us else {
+        let (Some(lease_us), Some(asked)) = (self.config.lease_us, &self.lease.asked) else {
             return;
         };
         let (own, last_request) = (self.id(), self.lease.last_request);
-        let grants = &self.lease.grants;
         let granted = self.memberships.current().quorum_index(|id| {
             if id == own {
                 last_request
             } else {
-                let grant = grants.iter().find(|grant| grant.0 == id);
+                let grant = asked.grants.iter().find(|grant| grant.0 == id);
                 grant.map_or(0, |grant| grant.1)
             }
         });
-        let mut requests = self.lease.requests.iter();
+        let mut requests = asked.requests.iter();
         if let Some(&(_, sent_us)) = requests.find(|request| request.0 == granted) {
             self.lease.until_us = self.lease.until_us.max(sent_us + lease_us);
         }
@@ -164,8 +169,7 @@ impl Core {
     }
 
     pub(super) fn end_lease(&mut self) {
-        self.lease.requests.clear();
-        self.lease.grants.clear();
+        self.lease.asked = None;
         self.lease.until_us = 0;
     }
 }

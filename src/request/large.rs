@@ -4,6 +4,7 @@
 //! Invariants: the bytes of waiting commands are within the budget, which is reserved before a buffer is taken; the number of spare
 //! buffers of each size class is limited.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::util::lazy_queue::Queue;
@@ -21,7 +22,7 @@ pub(crate) struct LargeCommands {
     /// Bytes of waiting commands.
     waiting: AtomicUsize,
     /// The spare buffers of each class.
-    kept: [Queue<Vec<u8>>; CLASSES.len()],
+    kept: OnceLock<Box<[Queue<Vec<u8>>; CLASSES.len()]>>,
 }
 
 impl LargeCommands {
@@ -29,8 +30,13 @@ impl LargeCommands {
         Self {
             budget,
             waiting: AtomicUsize::new(0),
-            kept: CLASSES.map(|(len, count)| Queue::new(count.min(budget / len).max(1))),
+            kept: OnceLock::new(),
         }
+    }
+
+    fn kept(&self, class: usize) -> &Queue<Vec<u8>> {
+        let queue = |(len, count): (usize, usize)| Queue::new(count.min(self.budget / len).max(1));
+        &self.kept.get_or_init(|| Box::new(CLASSES.map(queue)))[class]
     }
 
     /// Copies a command into a buffer; `None` if that would exceed the budget.
@@ -41,7 +47,7 @@ impl LargeCommands {
             return None;
         }
         let class = CLASSES.iter().position(|class| command.len() <= class.0);
-        let kept = class.and_then(|class| self.kept[class].pop());
+        let kept = class.and_then(|class| self.kept(class).pop());
         let len = class.map_or(command.len(), |class| CLASSES[class].0);
         let mut buffer = kept.unwrap_or_else(|| Vec::with_capacity(len));
         buffer.extend_from_slice(command);
@@ -57,7 +63,7 @@ impl LargeCommands {
             .position(|class| buffer.capacity() == class.0);
         if let Some(class) = class {
             // With enough spare buffers this one is freed.
-            let _ = self.kept[class].push(buffer);
+            let _ = self.kept(class).push(buffer);
         }
     }
 

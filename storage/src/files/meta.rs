@@ -123,8 +123,8 @@ pub(crate) struct Meta<F> {
     /// The state to save. Newer than the file while `unwritten`.
     state: MetaState,
     unwritten: bool,
-    /// The state last written, and the state last made durable.
-    written_state: MetaState,
+    /// The state last written, until it is durable.
+    written_state: Option<Box<MetaState>>,
     durable_state: MetaState,
     incarnation: u64,
     /// Sequence of the slot last written. Slot number: `sequence % 2`.
@@ -199,7 +199,7 @@ impl<F: File> Meta<F> {
             file,
             state,
             unwritten: false,
-            written_state: state,
+            written_state: None,
             durable_state: state,
             incarnation,
             sequence,
@@ -273,18 +273,18 @@ impl<F: File> Meta<F> {
             .write_at(at, &bytes)
             .doing_at("write", self.file.path(), at)?;
         self.sequence = sequence;
-        self.written_state = self.state;
+        self.written_state = Some(Box::new(self.state));
         self.unwritten = false;
         Ok(())
     }
 
     /// Records that the last write is durable.
     pub(crate) fn flushed(&mut self) {
-        if self.durable != self.sequence {
-            self.one_copy = self.durable_state != self.written_state;
+        if let Some(written) = self.written_state.take() {
+            self.one_copy = self.durable_state != *written;
+            self.durable_state = *written;
         }
         self.durable = self.sequence;
-        self.durable_state = self.written_state;
     }
 }
 
