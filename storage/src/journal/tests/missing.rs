@@ -128,6 +128,7 @@ fn a_journal_that_returns_after_a_later_run_completes_only_the_logs_that_wait_fo
     let (memory, mut groups) = journaled();
     let left = memory.power_cut(Loss::All);
     move_journal(&left, "", "away/");
+    left.sync_dir("away").expect("flushed");
     // The first log heals, and goes on with another journal.
     let (mut log, _) = heal(&left.folder("group-1")).expect("it opens");
     log.healed().expect("removed");
