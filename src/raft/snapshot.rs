@@ -37,8 +37,8 @@ impl Core {
         self.now_us = now_us;
         let takes_no_part = self.excluded || self.lost_vote.is_some();
         let is_invalid = index >= MAX_INDEX || term >= MAX_INDEX;
-        !(self.role == Role::Leader || is_invalid || takes_no_part)
-            && !self.rejects_snapshot_as_diverged(index, term)
+        let is_refused = self.role == Role::Leader || is_invalid || takes_no_part;
+        !is_refused && !self.rejects_snapshot_as_diverged(index, term)
     }
 
     /// Installs a snapshot that was received and is durable here. It covers everything up to entry `index` of `term`.
