@@ -8,12 +8,16 @@
 //! | a node is excluded, or has stopped for its digest | empties its directory. Without `follow_list`, or a list that leads to the group, it joins by the cluster's id |
 //! | a node is refused as one of another cluster or group than the one to keep | the same |
 //! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter down for good, or after a rollback | resets the members on the node with the most recent log |
+//! | that node refuses, because it has heard of its removal | empties its directory |
 //! | after a rollback and several attempts, there is a leader and nobody serves | empties the leader's directory |
 //! | after several attempts, a node that is to leave still runs with a wrong address in its list | corrects that line |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 
+use std::time::Duration;
+
 use crate::admin::member_change::MemberChange;
+use crate::error::ResetError;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::site::{OWN, Site};
@@ -219,7 +223,11 @@ impl Site<'_> {
         running.runnable = ALL_TASKS;
         let pending = running.process.node.unsafe_reset_members();
         self.run_for(super::ELECTION_US)?;
-        drop(pending);
+        let answer = pending.map(|pending| pending.wait_timeout(Duration::ZERO));
+        if matches!(answer, Ok(Ok(Err(ResetError::NotMember)))) {
+            self.remedy("remedy: directory of a removed node emptied", &[at]);
+            self.empty_all(&[at])?;
+        }
         Ok(true)
     }
 
