@@ -323,11 +323,10 @@ impl Inbound {
     }
 }
 
-/// Whether the frame counts towards a quorum.
+/// Whether the frame counts towards a quorum. A digest is heard from any directory: a node that has diverged may have other members.
 fn promises(kind: u8, head: &[u8]) -> bool {
     match wire::decode(kind, head) {
         Ok(wire::Frame::Message { message, .. }) => message.is_promise(),
-        Ok(wire::Frame::Digest(_)) => true,
         _ => false,
     }
 }
