@@ -118,13 +118,15 @@ mod tests {
         for buffer in many.into_iter().flatten() {
             large_commands.give_back(buffer);
         }
-        assert_eq!(large_commands.kept[2].len(), CLASSES[2].1);
+        assert_eq!(large_commands.kept(2).len(), CLASSES[2].1);
         let longest = large_commands
             .take(&vec![0; 3 << 20])
             .expect("within the budget");
         large_commands.give_back(longest);
         assert_eq!(
-            large_commands.kept.iter().map(Queue::len).sum::<usize>(),
+            (0..CLASSES.len())
+                .map(|class| large_commands.kept(class).len())
+                .sum::<usize>(),
             16
         );
     }
