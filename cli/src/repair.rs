@@ -149,6 +149,9 @@ fn accept_shorter_log(inspection: &Inspection) -> Result<RepairPlan, CliError> {
         let text = decision.to_string();
         match (decision.action, text.rsplit_once(": ")) {
             // There are no peers to recover the records from.
+            (Action::Heal, Some((found, _))) if lacks_journal(decision) => {
+                format!("{found}: given up")
+            }
             (Action::Heal, Some((found, _action))) => format!("{found}: cut there"),
             _ => text,
         }

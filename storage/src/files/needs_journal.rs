@@ -100,8 +100,8 @@ pub(crate) fn is_missing<D: Dir>(dir: &D, heal: bool) -> Result<bool, StorageErr
     let is_missing = read(dir, "")?.is_some();
     if is_missing && !heal {
         let detail = format!(
-            "{MISSING}; put the files `journal-*` back beside this folder, or restore a backup, or give these records up with \
-             `ringraft repair --unsafe-accept-shorter-log`"
+            "{MISSING}; put the files `journal-*` back beside this folder. Otherwise a node with peers heals when it starts; on a \
+             single node restore a backup, or give these records up with `ringraft repair --unsafe-accept-shorter-log`"
         );
         return Err(StorageError::corrupt(&dir.path(""), 0, detail));
     }

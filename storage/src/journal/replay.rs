@@ -23,6 +23,10 @@ use crate::record::is_zero;
 /// Begins the name of a file with entries that were set aside.
 const SET_ASIDE: &str = "journal-of-";
 
+/// Ends the error about a journal that lacks a part.
+const IN_PART: &str = "with acknowledged records that may be nowhere else; put the whole journal back, or give it up: move \
+                       `journal-0`, `journal-1` and `journal-run` away (docs/operating.md, \"Check a directory\")";
+
 /// How many folders below the journal a log is searched for its flag.
 const MAX_DEPTH: usize = 4;
 
@@ -369,7 +373,7 @@ fn check_length(path: &Path, bytes: Option<&[u8]>, other_len: usize) -> Result<(
         Some(len) if len < other_len || len <= STEP as usize => (len, "truncated"),
         Some(_) => return Ok(()),
     };
-    let detail = format!("the file is {found}, with acknowledged records that may be nowhere else");
+    let detail = format!("the file is {found}, {IN_PART}");
     Err(StorageError::corrupt(path, at as u64, detail))
 }
 
@@ -399,7 +403,7 @@ impl Contents {
 
     fn rounds<D: Dir>(&self, root: &D) -> Result<Vec<Round<'_>>, StorageError> {
         valid_rounds(&self.files, self.salt).map_err(|(file, at)| {
-            let detail = "a round of the journal is missing, with acknowledged records that may be nowhere else";
+            let detail = format!("a round of the journal is missing, {IN_PART}");
             StorageError::corrupt(&root.path(NAMES[file]), at, detail)
         })
     }
