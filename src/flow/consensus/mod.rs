@@ -529,6 +529,8 @@ impl Engine {
             }
             PeerEvent::Time(message) => self.exchange_time(slot.from, message),
             PeerEvent::Excluded => self.core.exclude(now_us),
+            // The answer would be that the log may not stay empty, which excludes the node for good.
+            PeerEvent::Outranked if self.is_giving_up() => return Take::Stop,
             PeerEvent::Outranked => self.yield_to_history(now_us),
             PeerEvent::Undecided(is_undecided) => self.core.set_undecided(is_undecided),
             PeerEvent::Reset | PeerEvent::Standing => {}

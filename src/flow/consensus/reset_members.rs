@@ -80,6 +80,12 @@ impl Engine {
         self.send_bulk(0, BulkMessage::Order(Order::Yield { is_empty }), |_| {});
     }
 
+    /// Whether this node has given up founding, and something of its former peers may still be on a ring.
+    pub(super) fn is_giving_up(&self) -> bool {
+        let reset = self.reset.as_ref();
+        reset.is_some_and(|reset| reset.alone.is_none())
+    }
+
     /// Forgets the members, once nothing of them is left.
     fn wait_to_join(&mut self, now_us: u64) {
         self.shared.life_cycle.has_given_up.set(true);

@@ -28,3 +28,9 @@ fn the_same_seed_is_the_same_run() {
     assert_eq!(passes(1).trace_hash, traced.trace_hash);
     assert_ne!(passes(2).trace_hash, traced.trace_hash);
 }
+
+/// A second peer outranks the node before its consensus stage has finished giving up for the first.
+#[test]
+fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
+    assert!(passes(684).counts.of("path: node gave up founding") > 0);
+}
