@@ -9,7 +9,7 @@
 //! | a node is refused as one of another cluster or group than the one to keep | the same |
 //! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter down for good, or after a rollback | resets the members on the node with the most recent log |
 //! | that node refuses, because it has heard of its removal | empties its directory |
-//! | after a rollback and several attempts, there is a leader and nobody serves | empties the leader's directory |
+//! | after a rollback, there is a leader and nobody serves, and other remedies do not apply or have failed | empties the leader's directory |
 //! | after several attempts, a node that is to leave still runs with a wrong address in its list | corrects that line |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
@@ -41,7 +41,8 @@ impl Site<'_> {
                 || attempt >= MAX_ATTEMPTS / 2 && self.empty_stuck_leader()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.correct_leaving_lists()?
                 || self.rejoin()?
-                || self.set_members()?;
+                || self.set_members()?
+                || self.empty_stuck_leader()?;
             match self.check_calm_site()? {
                 None => return Ok(()),
                 Some(still) => wrong = still,
