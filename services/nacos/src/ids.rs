@@ -9,13 +9,14 @@
 //! 6. its place in the list, or else the lowest
 //!
 //! If no server has entries, the ids are the places. An empty server that has guessed so goes on asking, and starts again if it was wrong.
+//! So does a server with entries and a changed list: if all servers move at once, none may answer at the start of another.
 
 use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
 use ringraft::admin::{Answer, Client, Command, GroupReport, MemberReport, Request};
-use ringraft::{Guard, Member, StoredNode};
+use ringraft::{Guard, Member, Status, StoredNode};
 
 use crate::options::{Options, Server};
 
@@ -39,10 +40,19 @@ pub(crate) struct Witness {
     listed: Vec<Line>,
 }
 
-/// The servers of the list with their ids, for a start.
-pub(crate) fn at_start(options: &Options, own: &Server) -> Vec<Server> {
+/// The servers of the list with their ids.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Assigned {
+    /// The ids are right, or have to stay as they are.
+    Final(Vec<Server>),
+    /// A listed server that answers later may show that they are wrong.
+    Guessed(Vec<Server>),
+}
+
+/// The ids for a start.
+pub(crate) fn at_start(options: &Options, own: &Server) -> Assigned {
     if options.servers.is_empty() {
-        return Vec::new();
+        return Assigned::Final(Vec::new());
     }
     let stored = StoredNode::read(&options.data_dir, GROUP);
     let is_settled = stored.as_ref().is_some_and(|it| !it.is_list_pending);
@@ -60,10 +70,13 @@ pub(crate) fn at_start(options: &Options, own: &Server) -> Vec<Server> {
         && directory.listed.len() == options.servers.len()
         && let Some(servers) = as_known(&options.servers, &directory.listed)
     {
-        return servers;
+        return match directory.has_entries {
+            true => Assigned::Final(servers),
+            false => Assigned::Guessed(servers),
+        };
     }
     let witnesses = survey(options, own, directory.as_ref());
-    assign(&options.servers, directory.as_ref(), &witnesses)
+    Assigned::Guessed(assign(&options.servers, directory.as_ref(), &witnesses))
 }
 
 /// The ids that an empty server should have instead of those with which it runs, if a listed server with entries shows that.
@@ -77,6 +90,48 @@ pub(crate) fn revised(listed: &Options, running: &Options) -> Option<Vec<Server>
     let revised = assign(&options.servers, Some(&running), &witnesses);
     let has_evidence = witnesses.iter().any(|witness| witness.has_entries);
     (has_evidence && revised != *servers).then_some(revised)
+}
+
+/// Compares the ids with which a server with entries runs with those that the listed servers have. Blocks.
+pub(crate) fn checked(listed: &Options, running: &Options, status: &Status) -> Assigned {
+    let servers = &running.servers;
+    let lines: Vec<Line> = servers.iter().map(|it| line_of(&it.member())).collect();
+    let members: Vec<Line> = status.members.list.iter().map(line_of).collect();
+    let are_members = lines.iter().all(|line| members.contains(line));
+    let (false, Ok(own)) = (are_members, running.own()) else {
+        return Assigned::Final(servers.clone());
+    };
+    let directory = Witness {
+        own: line_of(&own.member()),
+        cluster: status.cluster,
+        has_entries: true,
+        index: 0,
+        members,
+        listed: lines,
+    };
+    let witnesses = survey(listed, &own, Some(&directory));
+    compare(&listed.servers, servers, &directory, &witnesses)
+}
+
+/// Only a server of the same cluster that answers with entries and another id changes the `running` ids, which `directory` lists.
+fn compare(
+    listed: &[Server],
+    running: &[Server],
+    directory: &Witness,
+    others: &[Witness],
+) -> Assigned {
+    let is_peer = |it: &&Witness| it.has_entries && it.cluster == directory.cluster;
+    let peers = others.iter().filter(is_peer).chain([directory]);
+    let certain: Vec<&Line> = peers.map(|witness| &witness.own).collect();
+    if directory.listed.iter().all(|line| certain.contains(&line)) {
+        return Assigned::Final(running.to_vec());
+    }
+    let revised = assign(listed, Some(directory), others);
+    let mut lines = revised.iter().map(|server| line_of(&server.member()));
+    match lines.any(|line| certain.contains(&&line) && !directory.listed.contains(&line)) {
+        true => Assigned::Guessed(revised),
+        false => Assigned::Guessed(running.to_vec()),
+    }
 }
 
 /// Asks the listed servers, and then the members that they know and the list lacks.
@@ -321,6 +376,28 @@ mod tests {
         assert_eq!(ids("a b c", None, std::slice::from_ref(&single)), "2 1 3");
         let waits = witness("2a", "", "2a 1b 3c");
         assert_eq!(ids("a b c", Some(single), &[waits]), "2 1 3");
+    }
+
+    #[test]
+    fn only_a_peer_with_entries_corrects_the_guess_of_a_server_that_has_moved() {
+        let mut options = Options::default();
+        options.set_servers(["z", "x", "y"]).expect("a list");
+        let (listed, three) = (&options.servers, "1a 2b 3c");
+        let with = |text| as_known(listed, &lines(text)).expect("all lines");
+        let (wrong, right) = ("3y 1x 2z", "1x 2y 3z");
+        let check = |ids, others: &[Witness]| {
+            compare(listed, &with(ids), &witness("1x", three, ids), others)
+        };
+        let [y, z] = ["2y", "3z"].map(|own| witness(own, three, "1z 2y 3x"));
+        let mut stranger = y.clone();
+        stranger.cluster = 8;
+        for others in [vec![], vec![stranger], vec![witness("2y", "", "")]] {
+            assert_eq!(check(wrong, &others), Assigned::Guessed(with(wrong)));
+        }
+        let both = [y, z];
+        assert_eq!(check(wrong, &both[..1]), Assigned::Guessed(with(right)));
+        assert_eq!(check(right, &both[..1]), Assigned::Guessed(with(right)));
+        assert_eq!(check(right, &both), Assigned::Final(with(right)));
     }
 
     #[test]

@@ -31,6 +31,7 @@ use crate::app::App;
 use crate::app::connections::Connections;
 use crate::http::connection::{self, HEAD_LIMIT};
 use crate::http::parameters::{MAX_CONTENT, Peer};
+use crate::ids::Assigned;
 use crate::options::{Options, Server};
 use crate::own_address::{self, Listening};
 use crate::store::machine::{Machine, Shared};
@@ -43,7 +44,7 @@ const MAX_CONNECTIONS: usize = 50_000;
 const GRPC_PORT_OFFSET: u16 = 1_000;
 /// How long requests under way may take when the server ends.
 const END_LIMIT: Duration = Duration::from_secs(5);
-/// An empty server asks the others for their ids so often.
+/// A server that has guessed the ids asks the others for theirs so often.
 const SURVEY: Duration = Duration::from_secs(1);
 /// The server looks for a signal to stop so often.
 const STOP_CHECK: Duration = Duration::from_millis(50);
@@ -148,12 +149,12 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
         tracing::warn!("option {option} has no effect on this server");
     }
     let mut servers = match setup.pod {
-        Some(_) => options.servers.clone(),
+        Some(_) => Assigned::Final(options.servers.clone()),
         None => ids::at_start(options, &options.own()?),
     };
     while let Some(revised) = run(setup, &listening, servers, metrics.as_ref(), &stop)? {
         tracing::info!("starting again: the listed servers have other ids than this one assumed");
-        servers = revised;
+        servers = Assigned::Guessed(revised);
     }
     Ok(())
 }
@@ -162,12 +163,14 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
 fn run(
     setup: &Setup,
     listening: &Listening,
-    servers: Vec<Server>,
+    servers: Assigned,
     metrics: Option<&Endpoint>,
     stop: &AtomicBool,
 ) -> Result<Option<Vec<Server>>, String> {
-    // The ids of pods are no guess.
-    let listed = setup.pod.is_none().then(|| Arc::new(setup.options.clone()));
+    let (servers, listed) = match servers {
+        Assigned::Final(servers) => (servers, None),
+        Assigned::Guessed(servers) => (servers, Some(Arc::new(setup.options.clone()))),
+    };
     let options = Options {
         servers,
         ..setup.options.clone()
@@ -283,17 +286,24 @@ fn routes(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-/// Ends with other ids for the `listed` servers, if this one is empty and has guessed them wrong.
+/// Ends with other ids for the `listed` servers, if this one has guessed them wrong.
 async fn revise_ids(app: Arc<App>, listed: Option<Arc<Options>>) -> Vec<Server> {
     while let Some(listed) = &listed
         && listed.servers.len() > 1
-        && app.node.status().last == 0
     {
         sleep(SURVEY).await;
-        let (running, listed) = (app.clone(), listed.clone());
-        let revised = spawn_blocking(move || ids::revised(&listed, &running.options)).await;
-        if let (Ok(Some(revised)), 0) = (revised, app.node.status().last) {
-            return revised;
+        let (running, listed, status) = (app.clone(), listed.clone(), app.node.status());
+        if status.last == 0 {
+            let revised = spawn_blocking(move || ids::revised(&listed, &running.options)).await;
+            if let (Ok(Some(revised)), 0) = (revised, app.node.status().last) {
+                return revised;
+            }
+            continue;
+        }
+        match spawn_blocking(move || ids::checked(&listed, &running.options, &status)).await {
+            Ok(Assigned::Guessed(servers)) if servers != app.options.servers => return servers,
+            Ok(Assigned::Guessed(_)) => {}
+            Ok(Assigned::Final(_)) | Err(_) => break,
         }
     }
     std::future::pending().await

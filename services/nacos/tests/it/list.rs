@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{Read, Write};
 use std::thread;
 
+use rustix::process::Signal;
+
 use crate::servers::Servers;
 
 const KEPT: [(&str, &str); 3] = [("dataId", "kept"), ("group", "G"), ("content", "1")];
@@ -91,6 +93,27 @@ fn a_single_server_grows_and_shrinks_by_its_list() {
     });
     servers.start_listing(&[2, 4], &[3, 4, 2]);
     assert_eq!(until_cluster(&servers, &[2, 3, 4]), five[2..]);
+}
+
+#[test]
+fn servers_keep_their_ids_if_all_move_and_none_answers_at_the_start_of_another() {
+    let mut servers = Servers::prepare(3);
+    servers.start_listing(&[0, 1, 2], &[0, 1, 2]);
+    publish(&servers, 0);
+    assert_eq!(until_cluster(&servers, &[0, 1, 2]), [1, 2, 3]);
+    for at in 0..3 {
+        servers.kill(at);
+        servers.move_away(at);
+    }
+    for at in 0..3 {
+        servers.start_listing(&[at], &[2, 0, 1]);
+        servers.until("it runs", || {
+            servers.send(at, "GET", "ns/raft/state", &[], b"")
+        });
+        servers.signal(at, Signal::STOP);
+    }
+    (0..3).for_each(|at| servers.signal(at, Signal::CONT));
+    assert_eq!(until_cluster(&servers, &[0, 1, 2]), [1, 2, 3]);
 }
 
 #[test]
