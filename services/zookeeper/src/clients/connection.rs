@@ -7,12 +7,12 @@ use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Instant;
 
 use common::event_loop::Socket;
-use ringraft::Index;
+use ringraft::{Index, NodeId};
 
 use crate::auth::Login;
 use crate::clients::latency::{Answered, Latency};
 use crate::protocol::jute::frame;
-use crate::protocol::records::{Id, Ids, OwnedIds};
+use crate::protocol::records::{Id, Ids, OwnedIds, op};
 use crate::tls::subject;
 
 /// Requests under way, at most; then the connection is not read.
@@ -84,6 +84,8 @@ pub(crate) struct Connection {
     pub(crate) awaits_worker: bool,
     /// Whether a majority of the voters runs that its next request, a `reconfig`, asks for.
     pub(crate) has_new_quorum: Option<bool>,
+    /// The voters of that request that did not answer.
+    pub(crate) silent_voters: Vec<NodeId>,
     pub(crate) transfer: Option<Transfer>,
     /// When bytes were last received or sent. Kept only while it has no session.
     pub(crate) active: Instant,
@@ -91,7 +93,8 @@ pub(crate) struct Connection {
     events: VecDeque<(Index, Vec<u8>)>,
     /// Their bytes.
     waiting: usize,
-    /// All of one kind: a change waits for earlier queries, which must not see it, and a query for earlier changes. A `sync` is alone.
+    /// All of one kind: a change waits for earlier queries, which must not see it, and a query for earlier changes. A `sync` or
+    /// `reconfig` is alone.
     pub(crate) pending: VecDeque<Asked>,
     /// Nothing more is read, and the connection is closed when all is sent.
     pub(crate) is_closing: bool,
@@ -138,6 +141,7 @@ impl Connection {
             login: Login::New,
             awaits_worker: false,
             has_new_quorum: None,
+            silent_voters: Vec::new(),
             transfer: None,
             active: Instant::now(),
             events: VecDeque::new(),
@@ -178,6 +182,12 @@ impl Connection {
     pub(crate) fn has_to_wait(&self, kind: Pending) -> bool {
         let latest = self.pending.back();
         latest.is_some_and(|latest| latest.kind != kind || kind == Pending::Sync)
+            || self.is_reconfiguring()
+    }
+
+    /// Whether the request under way is a `reconfig`.
+    pub(crate) fn is_reconfiguring(&self) -> bool {
+        (self.pending.front()).is_some_and(|asked| asked.operation == op::RECONFIG)
     }
 
     /// Counts a request that is answered now.

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod counters;
+pub(crate) mod held;
 pub(crate) mod latency;
 mod session_tracker;
 
@@ -16,6 +17,7 @@ use ringraft::{Index, RequestError};
 
 use crate::clients::connection::{Asked, Attached, Connection, MAX_UNSENT, Pending, Phase};
 use crate::clients::counters::Counters;
+use crate::clients::held::HeldReply;
 use crate::clients::latency::Latency;
 use crate::clients::session_tracker::Leases;
 use crate::protocol::jute::{Input, Output};
@@ -49,6 +51,8 @@ pub(crate) struct Clients {
     pub(crate) leases: Leases,
     /// The node that names the servers.
     pub(crate) servers: Configured,
+    /// Replies to `reconfig` that wait for the members, one for a connection at most.
+    pub(crate) held: Vec<HeldReply>,
     /// Connections that have ended, and whose watches are to be removed.
     pub(crate) forgotten: Vec<ConnectionId>,
 }
@@ -162,7 +166,7 @@ impl Clients {
     }
 
     /// [`close`](Self::close), with a line in the log.
-    fn cut(&mut self, id: ConnectionId, reason: &'static str) {
+    pub(crate) fn cut(&mut self, id: ConnectionId, reason: &'static str) {
         if let Some((_, connection)) = self.get(id).filter(|(_, it)| !it.is_cut) {
             cut_off(connection.socket.peer, reason);
         }
@@ -254,6 +258,29 @@ impl Clients {
 
     /// Takes the answer to the oldest request of a connection.
     pub(crate) fn complete(
+        &mut self,
+        id: ConnectionId,
+        result: Result<Index, RequestError>,
+        reply: &[u8],
+        now: Instant,
+        zxid: i64,
+    ) {
+        if let Ok(applied) = result
+            && let Some((_, connection)) = self.get(id)
+            && connection.is_reconfiguring()
+            && let Some(held) = HeldReply::of(id, connection, applied, reply, now)
+        {
+            return self.held.push(held);
+        }
+        self.answer(id, result, reply, now, zxid);
+    }
+
+    /// Sends a reply that was held back, if its connection still waits for it.
+    pub(crate) fn release(&mut self, held: HeldReply, now: Instant, zxid: i64) {
+        self.answer(held.connection, Ok(held.applied), &held.reply, now, zxid);
+    }
+
+    fn answer(
         &mut self,
         id: ConnectionId,
         result: Result<Index, RequestError>,

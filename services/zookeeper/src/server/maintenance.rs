@@ -26,11 +26,12 @@ const LEVEL_OF_SECOND_EDITION: u32 = 2;
 
 impl Server {
     /// Without a leader for long, this server is cut off from the others: its clients have to find one that is not. Those of a
-    /// server that is no member have to at once.
+    /// server that is no member have to at once, except for the client that waits to hear of the removal.
     pub(super) fn check_leader(&mut self, is_known: bool) {
         if !self.node.is_member() {
-            self.clients
-                .cut_all(NO_MEMBER, |connection| connection.phase != Phase::New);
+            self.clients.cut_all(NO_MEMBER, |connection| {
+                connection.phase != Phase::New && !connection.is_reconfiguring()
+            });
         }
         let limit = Duration::from_millis(self.config.tick_time.max(0) as u64);
         match is_known {

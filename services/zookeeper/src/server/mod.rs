@@ -167,7 +167,10 @@ impl Server {
                     logins::answer(connection, xid, step, &self.settings.auth, self.edition);
                 self.clients.counters.failed_logins += u64::from(has_failed);
             }
-            Outcome::Quorum(runs) => connection.has_new_quorum = Some(runs),
+            Outcome::Quorum(silent) => {
+                connection.has_new_quorum = Some(silent.is_some());
+                connection.silent_voters = silent.unwrap_or_default();
+            }
             Outcome::Bytes | Outcome::Transferred { .. } => {
                 self.transfers.note(&outcome, &mut self.clients.counters)
             }
@@ -315,6 +318,7 @@ impl Service for Server {
             return Err(fault.to_string());
         }
         let leads = state.role == Role::Leader;
+        self.answer_reconfigs();
         self.check_leader(state.leader.is_some());
         self.check_memory();
         self.forget_watches();

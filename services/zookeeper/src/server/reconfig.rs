@@ -1,17 +1,23 @@
-//! Refuses a `reconfig` whose voters have no majority that runs. The leader would never finish it.
+//! A `reconfig` on the server of its client: the check before the request, and the wait before the reply.
 //!
-//! The server asks each of them as an administration client, and only for a request that would otherwise be accepted: so no client
-//! without the right makes it dial an address.
+//! The server refuses a `reconfig` whose voters have no majority that runs. The leader would never finish it. The server asks each of
+//! them as an administration client, and only for a request that would otherwise be accepted: so no client without the right makes it
+//! dial an address.
+//!
+//! The request only changes `/zookeeper/config`, and the leader changes the members afterwards (`members.rs`). The server holds the reply
+//! back until those members are committed, because the client may then stop the servers that it has removed.
 
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use ringraft::admin::Client;
-use ringraft::{Consistency, Guard, Node};
+use ringraft::{Consistency, Guard, MemberChange, Node, NodeId, Status};
 
 use super::requests::refuse;
 use super::workers::{Outcome, Work};
 use super::{Server, Taken};
 use crate::clients::connection::Connection;
+use crate::clients::held::HeldReply;
 use crate::protocol::reconfiguration;
 use crate::protocol::records::Code;
 use crate::protocol::server_line::{ServerLine, node_id};
@@ -19,6 +25,8 @@ use crate::store::query::{PREVIEW, Query};
 
 /// How long another server may take to answer.
 const LIMIT: Duration = Duration::from_secs(2);
+/// How long a reply waits for the members. The change goes on afterwards.
+const REPLY_LIMIT: Duration = Duration::from_secs(60);
 
 impl Server {
     /// The request waits in its connection while a worker asks, and is taken again then.
@@ -46,44 +54,96 @@ impl Server {
         }
         .write(&mut query);
         let (node, guard, own) = (self.node.clone(), self.guard.clone(), self.config.id);
-        let job = move |_: &_| Outcome::Quorum(has_quorum(&node, &query, &guard, own));
+        let job = move |_: &_| Outcome::Quorum(probe_voters(&node, &query, &guard, own));
         connection.awaits_worker = self.workers.start(Work::Probes, self.clients.id(at), job);
         match connection.awaits_worker {
             true => Taken::Later,
             false => refuse(connection, xid, Code::THROTTLED),
         }
     }
+
+    /// Sends the held replies whose members are committed. Closes the connection of a request that has no such end: no error code says
+    /// that a change has happened in part.
+    pub(super) fn answer_reconfigs(&mut self) {
+        if self.clients.held.is_empty() {
+            return;
+        }
+        // The leader ends a request after its members are in the log, so this status is at least as new as the node.
+        let (node, status) = (self.clients.servers.clone(), self.node.status());
+        let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
+        for mut held in std::mem::take(&mut self.clients.held) {
+            if node.is_requested() {
+                // A later request replaces this one.
+                held.wanted = node.clone();
+            }
+            let (id, members) = (held.connection, &status.members);
+            let has_members = has_members(&held, &status);
+            // A removed node may hear of its removal without the entry.
+            let is_dropped = |id| (held.wanted.servers().iter()).all(|it| node_id(it.id) != id);
+            if has_members && members.index <= status.committed
+                || status.removed && is_dropped(status.id)
+            {
+                self.clients.release(held, Instant::now(), zxid);
+            } else if !has_members && !node.is_requested() {
+                self.clients.cut(id, "its reconfig was given up");
+            } else if held.since.elapsed() > REPLY_LIMIT {
+                self.clients.cut(id, "its reconfig is still under way");
+            } else {
+                self.clients.held.push(held);
+            }
+        }
+    }
 }
 
-/// Also true for a request that the state machine refuses for another reason.
-fn has_quorum(node: &Node, query: &[u8], guard: &Guard, own: u32) -> bool {
-    let Ok(reply) =
-        (node.read(query, Consistency::Linearizable)).and_then(|pending| pending.wait())
-    else {
-        return false;
-    };
+/// Whether the members in the log are the wanted ones. A new voter that did not answer may still be a learner, and a new observer missing.
+fn has_members(held: &HeldReply, status: &Status) -> bool {
+    let present = &status.members.list;
+    let mut wanted = reconfiguration::wanted(&held.wanted, present);
+    // A new observer changes no majority. One at 0.0.0.0, which ZooKeeper accepts, never becomes a member.
+    wanted.retain(|member| member.votes || present.iter().any(|it| it.id == member.id));
+    for member in wanted.iter_mut().filter(|it| held.silent.contains(&it.id)) {
+        member.votes &= present.iter().any(|it| it.id == member.id && it.votes);
+    }
+    let next = MemberChange::Set(wanted).next_step(present, true);
+    !status.members.changing && matches!(next, Ok(None))
+}
+
+/// The voters of a request that do not answer; `None` if the others are no majority. A request that the state machine refuses for
+/// another reason has no voters.
+fn probe_voters(node: &Node, query: &[u8], guard: &Guard, own: u32) -> Option<Vec<NodeId>> {
+    let reply = node
+        .read(query, Consistency::Linearizable)
+        .ok()?
+        .wait()
+        .ok()?;
+    let present = node.members().list;
     let text = String::from_utf8_lossy(&reply.bytes);
     let voters: Vec<ServerLine> = reconfiguration::servers(&text)
         .filter(|line| line.votes)
         .collect();
     let (majority, mut silent) = (voters.len() / 2 + 1, Vec::new());
-    for (asked, line) in (1..).zip(&voters) {
+    let mut running = 0;
+    for line in &voters {
+        // The reply waits for each new voter that answers, so those are asked in any case.
+        let has_vote = (present.iter()).any(|it| it.id == node_id(line.id) && it.votes);
+        if has_vote && running >= majority {
+            continue;
+        }
         let answers = || {
             Client::connect(&line.addr, guard, LIMIT).is_ok_and(|it| it.node() == node_id(line.id))
         };
-        if line.id != own && !answers() {
-            silent.push(format!("server.{} at {}", line.id, line.addr));
-        }
-        if asked - silent.len() >= majority {
-            break;
+        match line.id == own || answers() {
+            true => running += 1,
+            false => silent.push(line),
         }
         if voters.len() - silent.len() < majority {
+            let name = |line: &&ServerLine| format!("server.{} at {}", line.id, line.addr);
             tracing::warn!(
                 "reconfig refused: the new voters have no majority without {}. Start them first",
-                silent.join(", ")
+                Vec::from_iter(silent.iter().map(name)).join(", ")
             );
-            return false;
+            return None;
         }
     }
-    true
+    Some(silent.iter().map(|line| node_id(line.id)).collect())
 }

@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 
 use common::event_loop::Waker;
+use ringraft::NodeId;
 
 use crate::admin::transfer::{Ending, Kind};
 use crate::auth::{Login, Step};
@@ -26,8 +27,8 @@ pub(super) enum Outcome {
         login: Login,
         step: Result<Step, String>,
     },
-    /// Whether a majority of the new voters runs.
-    Quorum(bool),
+    /// The new voters that do not answer, if a majority runs.
+    Quorum(Option<Vec<NodeId>>),
     /// A transfer has more to send.
     Bytes,
     /// The last outcome of a transfer.

@@ -180,6 +180,65 @@ fn a_reconfig_removes_a_server_although_a_new_one_does_not_run_yet() {
     until_voters(&site, 3);
 }
 
+/// Three servers, and the super user on the leader or on a follower. Returns its server first, and then the other two.
+fn prepare_reconfig(on_leader: bool) -> (Site, Client, [usize; 3]) {
+    let mut site = Site::new(
+        "reconfigEnabled=true\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=",
+    );
+    let mut ids = [0, 1, 2];
+    site.start(&ids, &ids);
+    assert_eq!(site.client(0).create("/kept", 0).expect("a reply"), 0);
+    site.until_ensemble(&ids);
+    let leads =
+        |id: &usize| (site.servers.ask(*id, "srvr")).is_some_and(|it| it.contains("leader"));
+    let leader = site.servers.until("a leader", || (0..3).find(leads));
+    ids.sort_by_key(|id| (*id == leader) != on_leader);
+    let mut client = site.client(ids[0]);
+    assert_eq!(crate::add_auth(&mut client, "digest", "super:test"), 0);
+    (site, client, ids)
+}
+
+#[test]
+fn servers_may_be_killed_as_soon_as_a_reconfig_has_removed_them() {
+    for (on_leader, stays) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (mut site, mut client, mut ids) = prepare_reconfig(on_leader);
+        ids.rotate_left(usize::from(!stays));
+        let [last, first, second] = ids;
+        let change = path("").text(&format!("{first},{second}")).int(-1).long(-1);
+        assert_eq!(client.call(16, change).expect("a reply").0, 0);
+        site.servers.kill(first);
+        site.servers.kill(second);
+        site.until_ensemble(&[last]);
+    }
+}
+
+#[test]
+fn a_new_server_that_runs_is_a_voter_when_the_reconfig_answers() {
+    let (mut site, mut client, ids) = prepare_reconfig(false);
+    site.start(&[3], &[0, 1, 2, 3]);
+    site.until_says(3, "srvr", "waits to be added");
+    let change = path(&site.line(3)).int(-1).int(-1).long(-1);
+    assert_eq!(client.call(16, change).expect("a reply").0, 0);
+    let mut admin = site.admin(ids[0]);
+    let leader = admin.leader(0).expect("it answers").expect("a leader");
+    let members = leader.1.members;
+    let voters = members.list.iter().filter(|member| member.votes).count();
+    assert_eq!((voters, members.changing), (4, false));
+}
+
+/// The tests of kazoo add such an observer.
+#[test]
+fn a_reconfig_does_not_wait_for_an_observer_without_an_address() {
+    let (_site, mut client, _) = prepare_reconfig(false);
+    let add = path("server.100=0.0.0.0:1:2:observer").int(-1);
+    for change in [add, path("").text("100")] {
+        assert_eq!(
+            client.call(16, change.int(-1).long(-1)).expect("a reply").0,
+            0
+        );
+    }
+}
+
 #[test]
 fn a_line_that_leads_to_another_ensemble_changes_neither() {
     let (mut site, mut other) = (Site::new(""), Site::new(""));
