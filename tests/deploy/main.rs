@@ -7,6 +7,7 @@ mod api_server;
 mod clients;
 mod compose;
 mod container;
+mod hardening;
 mod image;
 mod manifest;
 mod pods;
@@ -28,11 +29,14 @@ use crate::image::Image;
 /// A name, the number of addresses that it needs, and the play.
 type Play = (&'static str, usize, fn(Site<'_>, Kind));
 
-const PLAYS: [Play; 4] = [
+const PLAYS: [Play; 5] = [
     ("kubernetes::repairs", 4, scenario::repairs),
     ("kubernetes::scaling", 7, scenario::scaling),
     ("compose", 3, compose::play),
     ("systemd", 1, systemd::play),
+    ("systemd::exposure", 0, |_, kind| {
+        hardening::check_exposure(systemd::unit_of(kind).0)
+    }),
 ];
 
 fn main() -> ExitCode {

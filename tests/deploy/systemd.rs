@@ -9,18 +9,24 @@ use rustix::process::Signal;
 
 use crate::clients::Kind;
 use crate::container::{Site, Spec};
+use crate::hardening::{self, Filter};
 
 /// Stands for the user of the unit, which can write only to its `StateDirectory`.
 const USER: (u32, u32) = (999, 999);
 /// This machine, in the comments.
 const EXAMPLE_ADDRESS: &str = "10.0.0.1";
 
-pub fn play(mut site: Site<'_>, kind: Kind) {
-    let (name, port) = match kind {
+/// The name of the unit, and its port for clients.
+pub fn unit_of(kind: Kind) -> (&'static str, u16) {
+    match kind {
         Kind::Counter => ("counter", 6379),
         Kind::ZooKeeper => ("ringraft-zookeeper", 2181),
         Kind::Nacos => ("ringraft-nacos", 8848),
-    };
+    }
+}
+
+pub fn play(mut site: Site<'_>, kind: Kind) {
+    let (name, port) = unit_of(kind);
     let unit = crate::read(&format!("systemd/{name}.service"));
     let find =
         |key: &str| (unit.lines()).find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
@@ -58,6 +64,11 @@ pub fn play(mut site: Site<'_>, kind: Kind) {
         let len = systemd.recv(&mut message).unwrap_or(0);
         message[..len].trim_ascii() == what.as_bytes()
     };
+    let (filter, traces) = (Filter::of(&unit), site.folder("traces"));
+    chown(&traces, Some(USER.0), Some(USER.1)).expect("root may");
+    if filter.is_some() {
+        command.splice(..0, hardening::install_tracer(&traces, "/run/traces"));
+    }
     let spec = Spec {
         command,
         env: vec![("NOTIFY_SOCKET".into(), "/run/systemd/notify".into())],
@@ -65,6 +76,7 @@ pub fn play(mut site: Site<'_>, kind: Kind) {
         mounts: vec![
             (state, state_path),
             (site.folder("systemd"), "/run/systemd".into()),
+            (traces.clone(), "/run/traces".into()),
         ],
     };
 
@@ -77,6 +89,11 @@ pub fn play(mut site: Site<'_>, kind: Kind) {
         kind.until_all_have(&mut site, port, &Vec::from_iter(0..=round));
         site.stop_all(Signal::TERM);
         assert!(hears("STOPPING=1"));
+        if let Some(filter) = &filter {
+            let summary = || fs::read_to_string(traces.join("calls")).unwrap_or_default();
+            site.until("strace has ended", |_| summary().ends_with("total\n"));
+            filter.check(&summary());
+        }
     }
 }
 
