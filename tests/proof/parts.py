@@ -77,6 +77,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("clients-redis", f"{OPTIMISED}\nCOUNTER={COUNTER} tests/clients/run", STEP_PASSED),
         Part("clients-zookeeper", zookeeper, STEP_PASSED, 60),
         Part("clients-nacos", f"{DEBUG}\nservices/nacos/tests/clients/run --server target/debug/ringraft-nacos", STEP_PASSED),
+        Part("kubernetes", f"{DEBUG}\ntests/kubernetes/run", r"^(\w+): ([1-9]\d* steps) passed$"),
         *(fuzz(file.stem) for file in sorted((root / "fuzz/fuzz_targets").glob("*.rs"))),
     ]
 

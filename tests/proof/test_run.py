@@ -87,6 +87,8 @@ class Parts(unittest.TestCase):
             ("chaos", "skipped: power: no qemu\n0 nemeses in 0 s: passed", ("skipped", "skipped: power: no qemu")),
             ("clients-redis", "a  ok (1.5 s): b\nJedis  skipped: c", ("incomplete", "1 checks; 1 left out, first Jedis skipped: c")),
             ("upgrade-f7023cfe", "nacos from f7023cfe: 8 acknowledged writes, none lost, no error", ("passed", "nacos 8 writes")),
+            ("kubernetes", "nacos start: ok (5.5 s)\nnacos: 10 steps passed", ("passed", "nacos 10 steps")),
+            ("kubernetes", "skipped: micromamba is not installed", ("skipped", "skipped: micromamba is not installed")),
             ("fuzz-wire", "Done 9000 runs in 61 second(s)", ("passed", "9000 runs in 61 s")),
             ("fuzz-wire", "Done 257 runs in 61 second(s)", ("incomplete", "257 runs in 61 s; too few inputs")),
         ]:
