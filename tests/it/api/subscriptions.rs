@@ -5,11 +5,13 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use ringraft::session::{Request, SessionLimits};
-use ringraft::{Batch, Node, Session, Sessions, StateMachine, SubscribeError, Subscription};
+use ringraft::{
+    Batch, Node, Session, Sessions, ShutdownError, StateMachine, SubscribeError, Subscription,
+};
 use storage::medium::disk::DiskLock;
 
 use super::on_disk::{Tally, fill_and_snapshot, start_single};
-use super::{DEADLINE, PLANS, Places, Three, answer, block_on, commit, until};
+use super::{DEADLINE, PLANS, Places, Three, answer, block_on, commit, hasty, until};
 
 /// The commands that are applied by now.
 fn drain(feed: &mut Subscription) -> Result<Vec<Vec<u8>>, SubscribeError> {
@@ -192,12 +194,17 @@ fn the_directory_stays_locked_while_the_state_machine_holds_an_entry() {
     let mut config = places.config(0);
     config.group.members.truncate(1);
     config.host.threads = ringraft::Threads::SeparateApply;
+    hasty(&mut config);
     let lock = config.host.data_dir.join("group-0/LOCK");
     let node = Node::start(config, Holder(holds, is_released)).expect("it starts");
     node.wait_for_leader(DEADLINE).expect("it leads");
     let _pending = node.propose(b"held").expect("proposed");
     is_holding.recv_timeout(DEADLINE).expect("it is applied");
-    // Gives the other threads a second to end.
+    // The other stages hold the lock too, until they give up the proposal.
+    until(
+        "only the apply stage still runs",
+        || matches!(node.shutdown(), Err(ShutdownError::StillRunning { stages, .. }) if stages == ["apply"]),
+    );
     drop(node);
     DiskLock::shared(&lock).expect_err("another process could reuse the segment");
     drop(release);
