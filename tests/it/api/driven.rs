@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use ringraft::{Driver, Host, Member, Node, NodeId, ShutdownError};
+use ringraft::{Driver, Host, Member, Node, NodeId, Pending, Role, ShutdownError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tempfile::TempDir;
 
@@ -37,16 +37,20 @@ fn drive_until<T>(drivers: &mut [Driver], mut outcome: impl FnMut() -> Option<T>
     }
 }
 
+fn drive_to_outcome<E, T>(drivers: &mut [Driver], pending: Pending<E, T>) -> Result<T, E> {
+    let mut pending = Some(pending);
+    drive_until(drivers, || {
+        let outcome = pending.take()?.wait_timeout(Duration::ZERO);
+        outcome.map_err(|again| pending = Some(again)).ok()
+    })
+}
+
 /// Returns the number of commands so far.
 fn commit(drivers: &mut [Driver], node: &Node) -> u64 {
     loop {
         drive_until(drivers, || node.leader());
-        let mut pending = Some(node.propose(b"x").expect("there is room"));
-        let outcome = drive_until(drivers, || {
-            let outcome = pending.take()?.wait_timeout(Duration::ZERO);
-            outcome.map_err(|again| pending = Some(again)).ok()
-        });
-        match outcome {
+        let pending = node.propose(b"x").expect("there is room");
+        match drive_to_outcome(drivers, pending) {
             Ok(reply) => return number(&reply),
             Err(error) => assert!(error.definitely_not_applied(), "{error}"),
         }
@@ -112,6 +116,46 @@ fn one_event_loop_drives_the_groups_of_three_hosts() {
     }
     assert_eq!(commit(&mut drivers, &groups[1][0]), 4);
     assert!(drivers.iter().all(Driver::is_running));
+}
+
+#[test]
+fn a_leader_that_shuts_down_waits_for_its_follower() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (listeners, mut members) = three_members();
+    members.truncate(2);
+    let started = members.iter().zip(listeners).map(|(member, listener)| {
+        let config = host_config(member, dir.path().join(member.id.to_string()));
+        Host::start_driven_on(listener, config).expect("it starts")
+    });
+    let (hosts, mut drivers): (Vec<Host>, Vec<Driver>) = started.unzip();
+    let open = |host: &Host| {
+        let mut config = group_config(0, &members);
+        config.proposal_timeout = DEADLINE;
+        host.open(config, machine()).expect("it opens")
+    };
+    let nodes: Vec<Node> = hosts.iter().map(open).collect();
+    commit(&mut drivers, &nodes[0]);
+    let at = drive_until(&mut drivers, || {
+        let mut roles = nodes.iter().map(|node| node.status().role);
+        roles.position(|role| role == Role::Leader)
+    });
+
+    // Nobody polls the follower, so the leader runs out of work while the command is in flight.
+    let (leader, own_driver) = (&nodes[at], &mut drivers[at..=at]);
+    let last = leader.status().last;
+    let pending = leader.propose(b"x").expect("there is room");
+    drive_until(own_driver, || (leader.status().last > last).then_some(()));
+    assert!(matches!(
+        leader.shutdown(),
+        Err(ShutdownError::WouldDeadlock)
+    ));
+    for _ in 0..3 {
+        while own_driver[0].poll() {}
+        own_driver[0].wait(Duration::from_millis(1));
+    }
+
+    let reply = drive_to_outcome(&mut drivers, pending);
+    assert_eq!(number(&reply.expect("the shutdown finishes it")), 2);
 }
 
 #[test]
