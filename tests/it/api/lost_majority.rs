@@ -1,8 +1,9 @@
 //! Most members of a group are gone for good, and the last one goes on alone.
 
 use std::path::Path;
+use std::time::Duration;
 
-use ringraft::{NodeId, ResetError, Role};
+use ringraft::{Member, NodeId, ResetError, Role};
 use storage::inspect::inspect;
 use storage::{Disk, Log, Options};
 
@@ -127,4 +128,47 @@ fn the_last_node_of_three_goes_on_alone_after_a_repair() {
     repair(&nodes.path(1).join("group-0"));
     nodes.start(1, &[1, 2, 3]);
     grows_again_and_refuses_the_others(&mut nodes);
+}
+
+/// A node that starts asks each peer for the time, also one that it would not lead.
+#[test]
+fn a_former_member_does_not_recruit_a_waiting_node_by_asking_for_the_time() {
+    let mut nodes = Nodes::new();
+    for id in [1, 2] {
+        nodes.start(id, &[1, 2]);
+    }
+    let learner = Member::learner(NodeId(3), nodes.addr(3));
+    nodes.change(|list| {
+        list.retain(|member| member.votes);
+        list.push(learner.clone());
+    });
+    until("2 knows the address of 3", || {
+        nodes.node(2).members().list.len() == 3
+    });
+    for id in [1, 2] {
+        nodes.stop(id);
+    }
+    repair(&nodes.path(1).join("group-0"));
+
+    // 2 does not campaign, so its question is all that 3 gets from it.
+    nodes.start(3, &[]);
+    let usual = std::mem::replace(&mut nodes.election_timeout, Duration::from_secs(600));
+    nodes.start(2, &[1, 2]);
+    // 3 drops the frames of a new peer until it has that peer on disk, so 2 has to ask again.
+    until("3 knows 2", || {
+        let mut events = nodes.node(3).status().events.into_iter();
+        events.any(|event| event.name == "peer_up" && event.count > 0)
+    });
+    nodes.stop(2);
+    nodes.start(2, &[1, 2]);
+    nodes.election_timeout = usual;
+    until("2 has sent its question", || {
+        let rings = nodes.node(2).status().rings;
+        let bulk = rings.iter().find(|ring| ring.name == "send_bulk");
+        bulk.is_some_and(|ring| ring.sent > 0 && ring.depth == 0)
+    });
+
+    nodes.start(1, &[1, 2]);
+    nodes.add(3);
+    nodes.until_agreed(&[1, 3]);
 }
