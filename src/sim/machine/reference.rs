@@ -102,8 +102,8 @@ pub(crate) struct KeptCommand {
 }
 
 impl ReferenceHistory {
-    /// A node goes on alone with the first `kept` entries and others of its log, up to `last`.
-    pub(crate) fn begin_anew(&mut self, kept: Index, last: Index) {
+    /// A node goes on alone with the first `kept` entries and others of its log, up to the entry `last`, which begins `term`.
+    pub(crate) fn begin_anew(&mut self, kept: Index, (last, term): (Index, Term)) {
         let lost = self
             .entries
             .split_off(self.entries.len().min(kept as usize));
@@ -121,7 +121,7 @@ impl ReferenceHistory {
         self.check_snapshot.split_off(&(kept + 1));
         self.session_ends.retain(|_, at| *at <= kept);
         self.timers.truncate(kept);
-        self.true_times.truncate(kept);
+        self.true_times.begin_anew(kept, term);
         self.rescued = kept + 1..last;
     }
 

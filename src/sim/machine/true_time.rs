@@ -90,8 +90,8 @@ impl Service {
 #[derive(Debug, Default)]
 pub(crate) struct TrueTimes {
     pub(crate) errors: ClockErrors,
-    /// By term: its leader's host, and the last index and true time of each append.
-    appends: BTreeMap<Term, (usize, Vec<(Index, u64)>)>,
+    /// By term: the last index and the true time of each append.
+    appends: BTreeMap<Term, Vec<(Index, u64)>>,
     /// By session: the index and the true time of each use.
     uses: BTreeMap<u64, Vec<(Index, u64)>>,
     pub(crate) sessions_expired: u64,
@@ -99,11 +99,8 @@ pub(crate) struct TrueTimes {
 
 impl TrueTimes {
     /// The log of the leader of `term` ends with `last` at the true time `now_us`.
-    pub(crate) fn note_log(&mut self, (term, host): (Term, usize), last: Index, now_us: u64) {
-        let (leader, appends) = self.appends.entry(term).or_default();
-        if std::mem::replace(leader, host) != host {
-            appends.clear(); // The term is used again after a reset of the members.
-        }
+    pub(crate) fn note_log(&mut self, term: Term, last: Index, now_us: u64) {
+        let appends = self.appends.entry(term).or_default();
         if appends.last().is_none_or(|append| append.0 < last) {
             appends.push((last, now_us));
         }
@@ -111,7 +108,7 @@ impl TrueTimes {
 
     /// The true time of an entry. `None` if its leader has stepped down in the poll that appended it.
     fn of(&self, term: Term, index: Index) -> Option<u64> {
-        let (_, appends) = self.appends.get(&term)?;
+        let appends = self.appends.get(&term)?;
         let append = appends.get(appends.partition_point(|append| append.0 < index))?;
         Some(append.1)
     }
@@ -121,7 +118,10 @@ impl TrueTimes {
         Some(self.of(timer.term, timer.index)? + timer.delay_us)
     }
 
-    pub(crate) fn truncate(&mut self, kept: Index) {
+    /// A reset of the members keeps the first `kept` committed entries, and begins `term`. The new history uses that term and the later
+    /// ones again, perhaps with the same leaders.
+    pub(crate) fn begin_anew(&mut self, kept: Index, term: Term) {
+        self.appends.split_off(&term);
         for uses in self.uses.values_mut() {
             uses.retain(|(index, _)| *index <= kept);
         }
@@ -210,7 +210,7 @@ mod tests {
     fn times(wall_us: u64) -> TrueTimes {
         let mut times = TrueTimes::default();
         times.errors.wall_us = wall_us;
-        (1..=9).for_each(|index| times.note_log((1, 0), index, index * 1000));
+        (1..=9).for_each(|index| times.note_log(1, index, index * 1000));
         times
     }
 
@@ -226,6 +226,18 @@ mod tests {
             |wall_us, delay_us| times(wall_us).check_timer((1, 4), timer(delay_us)).is_ok();
         assert!(passes(0, 3000) && !passes(0, 3001));
         assert!(passes(10, 3020) && !passes(10, 3021));
+    }
+
+    #[test]
+    fn a_term_that_is_used_again_after_a_reset_has_new_times() {
+        let mut times = times(0);
+        times.note_log(2, 12, 12_000);
+        times.begin_anew(5, 2);
+        times.note_log(2, 11, 50_000);
+        let passes = |entry, at_us| times.check_stamp(entry, true_unix_us(at_us)).is_ok();
+        assert!(passes((2, 11), 50_000) && !passes((2, 11), 12_000));
+        // The reset commits the rest of the survivor's log, with the times that it has.
+        assert!(passes((1, 8), 8000) && !passes((1, 8), 50_000));
     }
 
     #[test]

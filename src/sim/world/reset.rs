@@ -14,6 +14,7 @@ use crate::request::token::Reply;
 use crate::sim::invariants::logs::{DurableState, term_in};
 use crate::sim::invariants::members::EntryId;
 use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::machine::true_time::Service;
 use crate::sim::node::disk::{self, CLUSTER};
 use crate::sim::node::task::Task;
 use crate::sim::node::{ArmedFaults, SimNode};
@@ -235,7 +236,8 @@ impl World<'_> {
         group
             .clients
             .begin_anew((kept, entry.0), &mut self.counts)?;
-        group.reference.lock().begin_anew(kept, entry.0);
+        group.reference.lock().begin_anew(kept, entry);
+        group.service = Service::default();
         group.leadership.begin_anew(kept, entry.1);
         group.registry.forget_from(entry.1);
         let is_in_log = |(index, term): EntryId| match terms.get(index as usize - 1) {

@@ -56,7 +56,7 @@ impl World<'_> {
         if core.is_leader() && !node.is_left_behind {
             let times = &mut self.groups[at.group].reference.lock().true_times;
             times.errors = self.clock_errors();
-            times.note_log((core.term(), at.host), core.last_index(), self.now_us);
+            times.note_log(core.term(), core.last_index(), self.now_us);
         }
     }
 
