@@ -93,6 +93,10 @@ impl Memberships {
         self.0.drain(..committed.saturating_sub(1));
     }
 
+    pub(super) fn release_memory(&mut self) {
+        self.0.shrink_to_fit();
+    }
+
     /// Whether `id` votes in a membership that may still be in force on some node.
     pub(super) fn may_campaign(&self, id: u64) -> bool {
         self.0.iter().any(|(_, membership)| membership.is_voter(id))

@@ -560,6 +560,7 @@ impl Core {
         if self.is_resting() {
             self.votes = Vec::new(); // It is no candidate.
         }
+        self.memberships.release_memory();
         self.writes.release_memory();
         self.reads.release_memory();
     }

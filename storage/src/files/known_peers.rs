@@ -19,6 +19,8 @@
 //! reset has the new number here before its log says so, and one that skips a command by order of an operator has the number
 //! that follows from it (`recovery/skip_command.rs`). The membership's `index` is that of the command skipped last.
 
+use std::collections::BTreeMap;
+
 use crate::error::StorageError;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::small_file::{self, COPY_LEN, Copies};
@@ -36,8 +38,37 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr peer\n");
 pub struct KnownPeers<D: Dir> {
     dir: D,
     sync: bool,
-    known: Membership,
+    known: Known,
     copies: Copies,
+}
+
+/// The content of the file, in less memory than the [`Membership`] that encodes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Known {
+    founding: u64,
+    /// The index of the command that was skipped last, or 0.
+    skipped: u64,
+    peers: Box<[(u64, u64)]>,
+}
+
+impl Known {
+    fn of(stored: &Membership) -> Self {
+        let peers = stored.members().iter();
+        Self {
+            founding: stored.founding,
+            skipped: stored.index,
+            peers: peers.map(|peer| (peer.id, peer.incarnation)).collect(),
+        }
+    }
+
+    fn stored(&self) -> Result<Membership, MembershipError> {
+        let peers = self.peers.iter().map(|&(id, incarnation)| Member {
+            id,
+            incarnation,
+            ..Member::default()
+        });
+        Membership::new(self.founding, self.skipped, peers.collect())
+    }
 }
 
 impl<D: Dir> KnownPeers<D> {
@@ -51,7 +82,7 @@ impl<D: Dir> KnownPeers<D> {
         Ok(Self {
             dir,
             sync,
-            known,
+            known: Known::of(&known),
             copies,
         })
     }
@@ -67,8 +98,7 @@ impl<D: Dir> KnownPeers<D> {
 
     /// The pairs `(node, incarnation)`, ordered by node.
     pub fn list(&self) -> Vec<(u64, u64)> {
-        let members = self.known.members().iter();
-        members.map(|peer| (peer.id, peer.incarnation)).collect()
+        self.known.peers.to_vec()
     }
 
     /// The group that this directory has joined, or that it is since its members were reset ([`Membership::founding`]); 0 if
@@ -79,8 +109,8 @@ impl<D: Dir> KnownPeers<D> {
 
     /// Whether the directory has met a peer, joined a group, or had its members reset.
     pub fn has_history(&self) -> bool {
-        let has_skipped = self.known.index > 0;
-        !self.known.members().is_empty() || self.known.founding != 0 && !has_skipped
+        let has_skipped = self.known.skipped > 0;
+        !self.known.peers.is_empty() || self.known.founding != 0 && !has_skipped
     }
 
     /// Records the group that this directory joins. Durable when it returns.
@@ -97,7 +127,7 @@ impl<D: Dir> KnownPeers<D> {
     /// it returns.
     pub(crate) fn skip(&mut self, founding: u64, index: u64) -> Result<(), StorageError> {
         let mut known = self.known.clone();
-        (known.founding, known.index) = (founding, index);
+        (known.founding, known.skipped) = (founding, index);
         self.replace(known)
     }
 
@@ -107,9 +137,10 @@ impl<D: Dir> KnownPeers<D> {
     /// # Errors
     /// The file could not be written. Nothing has changed.
     pub fn reset(&mut self, founding: u64) -> Result<(), StorageError> {
-        let mut known = Membership::default();
-        known.founding = founding;
-        self.replace(known)
+        self.replace(Known {
+            founding,
+            ..Known::default()
+        })
     }
 
     /// Records peers, each with the incarnation of its directory, in place of the one that it was known by. Durable when
@@ -118,25 +149,16 @@ impl<D: Dir> KnownPeers<D> {
     /// # Errors
     /// The file could not be written. The known peers are those from before, and the new ones must not be counted.
     pub fn record(&mut self, incarnations: &[(u64, u64)]) -> Result<(), StorageError> {
-        let known = self.known.members();
-        let mut peers = Vec::with_capacity(known.len() + incarnations.len());
-        peers.extend_from_slice(known);
-        for &(id, incarnation) in incarnations {
-            match peers.iter_mut().find(|peer| peer.id == id) {
-                Some(peer) => peer.incarnation = incarnation,
-                None => peers.push(Member {
-                    id,
-                    incarnation,
-                    ..Member::default()
-                }),
-            }
-        }
-        let known = Membership::new(self.known.founding, self.known.index, peers)
-            .map_err(|error| StorageError::membership(&self.dir.path(PEERS_NAME), error))?;
-        self.replace(known)
+        let all = self.known.peers.iter().chain(incarnations);
+        let mut peers = BTreeMap::new();
+        peers.extend(all.copied());
+        self.replace(Known {
+            peers: peers.into_iter().collect(),
+            ..self.known
+        })
     }
 
-    fn replace(&mut self, known: Membership) -> Result<(), StorageError> {
+    fn replace(&mut self, known: Known) -> Result<(), StorageError> {
         if known != self.known {
             self.publish(&known)?;
             self.known = known;
@@ -152,8 +174,11 @@ impl<D: Dir> KnownPeers<D> {
         exclusion.publish(&self.dir, ExclusionCause::OtherDirectory, self.sync)
     }
 
-    fn publish(&self, known: &Membership) -> Result<(), StorageError> {
-        small_file::replace_copies(&self.dir, PEERS_NAME, &encode(known), self.sync)
+    fn publish(&self, known: &Known) -> Result<(), StorageError> {
+        let stored = known
+            .stored()
+            .map_err(|error| StorageError::membership(&self.dir.path(PEERS_NAME), error))?;
+        small_file::replace_copies(&self.dir, PEERS_NAME, &encode(&stored), self.sync)
     }
 }
 
