@@ -14,3 +14,8 @@ pub(crate) use storage::record::KIND_SKIPPED;
 pub(crate) use storage::record::KIND_SKIPPED_TIMER;
 /// A timer is due (`state_machine/timers.rs`). Empty; the token is the timer's key.
 pub(crate) use storage::record::KIND_TIMER;
+
+/// Whether a caller or a state machine has caused an entry of this kind.
+pub(crate) fn is_command(kind: u8) -> bool {
+    !matches!(kind, KIND_TERM_START | KIND_MEMBERSHIP)
+}

@@ -102,6 +102,7 @@
 #![warn(unreachable_pub)]
 
 pub mod admin;
+mod advice;
 mod config;
 mod entry;
 mod error;
@@ -109,6 +110,7 @@ mod event;
 mod flow;
 mod hooks;
 mod host;
+mod life_cycle;
 mod node;
 mod raft;
 mod request;
@@ -129,6 +131,7 @@ mod wire;
 struct Embedding;
 
 pub use admin::member_change::{MemberChange, MemberChangeError};
+pub use advice::Deployment;
 pub use config::Config;
 pub use config::group::{GroupConfig, Lease};
 pub use config::host::{Flush, HostConfig, IdleStrategy, Threads};

@@ -164,6 +164,11 @@ struct RepairArgs {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 struct RepairKind {
+    /// End the exclusion of a node: it takes part in its group again at its next start. No data change.
+    /// Run it on every excluded node of the group while all are stopped, and first stop or correct
+    /// the node that has caused the exclusion.
+    #[arg(long, verbatim_doc_comment)]
+    resume: bool,
     /// Cut the log before the first damaged place, and treat the rest as complete.
     /// Acknowledged records after that place are LOST. If this node was part of the majority
     /// that stored them, the cluster may lose them too.

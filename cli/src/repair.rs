@@ -37,6 +37,7 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
     let journal = JournalView::of_group(dir)?;
     let inspection = inspect_with(dir, &journal)?;
     let plan = match args.kind {
+        kind if kind.resume => resume(&inspection),
         kind if kind.unsafe_accept_shorter_log => accept_shorter_log(&inspection)?,
         kind if kind.unsafe_forget_heal => forget_heal(&inspection)?,
         kind if kind.unsafe_reset_members => reset_members(&inspection)?,
@@ -46,7 +47,7 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
         } => skip_command(&journal.replayed(dir).0, &inspection, index)?,
         _ => forget_peers(&inspection)?,
     };
-    if args.yes && !matches!(plan, RepairPlan::Nothing { .. }) {
+    if args.is_confirmed() && !matches!(plan, RepairPlan::Nothing { .. }) {
         check_user(dir)?;
         let _host = host.as_deref().map(lock).transpose()?;
         let host = host.map(Disk::new);
@@ -76,7 +77,7 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
         done?;
     }
     report(dir, &plan, args, out)?;
-    match (&plan, args.yes) {
+    match (&plan, args.is_confirmed()) {
         (RepairPlan::Nothing { .. }, _) | (_, true) => Ok(Verdict::Sound),
         _ => Err(CliError::Message(
             "nothing was changed; run the command again with --yes to apply this".to_owned(),
@@ -106,6 +107,27 @@ enum RepairPlan {
         change: String,
         order: SkipCommand,
     },
+}
+
+impl RepairArgs {
+    /// `--resume` loses nothing, and needs no `--yes`.
+    fn is_confirmed(&self) -> bool {
+        self.yes || self.kind.resume
+    }
+}
+
+fn resume(inspection: &Inspection) -> RepairPlan {
+    match inspection.excluded {
+        None => RepairPlan::Nothing { reason: "the node is not excluded".to_owned() },
+        Some(_) if inspection.exclusion_cause == storage::ExclusionCause::Diverged => RepairPlan::Nothing {
+            reason: "the node has diverged, and would drop the entries that only it has. Save them with `ringraft backup --data`, \
+                     then start it with an empty directory".to_owned(),
+        },
+        Some(_) => RepairPlan::Remove {
+            file: "excluded",
+            lost: "the node takes part again at its next start, and is excluded again if it meets the same peer".to_owned(),
+        },
+    }
 }
 
 fn accept_shorter_log(inspection: &Inspection) -> Result<RepairPlan, CliError> {
@@ -415,7 +437,7 @@ fn report(
             (lost.clone(), vec![change.clone()])
         }
     };
-    let done = args.yes && !matches!(plan, RepairPlan::Nothing { .. });
+    let done = args.is_confirmed() && !matches!(plan, RepairPlan::Nothing { .. });
     if args.common.json {
         return out.json(&json!({ "path": dir, "done": done, "lost": lost, "files": files }));
     }

@@ -193,7 +193,7 @@ pub enum Refusal {
         /// The refused node.
         theirs: u64,
     },
-    /// Two running processes use the same node id. The one that started to connect last is kept.
+    /// Two running processes use the same node id. The one that started to connect last is kept, unless the owner of the network contests it.
     Duplicate {
         /// The random number of the process that stays connected.
         ours: u64,

@@ -25,6 +25,15 @@ const FORGET_UNLISTED_AFTER: Duration = Duration::from_secs(60);
 const START_TIME: Duration = Duration::from_secs(10);
 
 impl<B: AsRef<[u8]>> Net<B> {
+    /// The process that is connected as this peer may be a second one with its id. If the one that it has replaced still runs, that one
+    /// gets the connection back when it dials.
+    #[doc(hidden)]
+    pub fn contest(&mut self, id: u64) {
+        if let Some(peer) = find(&mut self.peers, id) {
+            peer.is_contested = true;
+        }
+    }
+
     /// Starts to connect to the peer at this index of the list.
     fn dial(&mut self, at: usize) {
         let (waker, now) = (self.waker(), self.now);

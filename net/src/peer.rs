@@ -29,6 +29,8 @@ pub(crate) struct Peer<B> {
     pub(crate) nonce: Option<u64>,
     /// The nonces of the processes that were connected before, the latest first.
     replaced: Vec<u64>,
+    /// The connected process keeps none of those out (`Net::contest`).
+    pub(crate) is_contested: bool,
     /// Its connection, in any state.
     pub(crate) conn: Option<Key>,
     /// The connection is established: frames may be queued.
@@ -53,6 +55,7 @@ impl<B: AsRef<[u8]>> Peer<B> {
             lost_at: dial_at,
             nonce: None,
             replaced: Vec::new(),
+            is_contested: false,
             conn: None,
             up: false,
             dial_at: Some(dial_at),
@@ -70,6 +73,7 @@ impl<B: AsRef<[u8]>> Peer<B> {
 
     /// Notes which process is connected.
     pub(crate) fn set_nonce(&mut self, nonce: u64) {
+        self.is_contested = false;
         let earlier = self.nonce.replace(nonce);
         if let Some(earlier) = earlier.filter(|earlier| *earlier != nonce) {
             self.replaced.retain(|replaced| *replaced != nonce);
@@ -82,7 +86,7 @@ impl<B: AsRef<[u8]>> Peer<B> {
     /// so both are running.
     pub(crate) fn replacement_of(&self, nonce: u64) -> Option<u64> {
         self.nonce
-            .filter(|_| self.up && self.replaced.contains(&nonce))
+            .filter(|_| self.up && !self.is_contested && self.replaced.contains(&nonce))
     }
 }
 

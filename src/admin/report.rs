@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::advice;
 use crate::status::{
-    HopStatus, PeerStatus, RefusalStatus, RingStatus, SnapshotStatus, Status, TransferStatus,
+    HopStatus, PeerStatus, RefusalStatus, RingStatus, Role, SnapshotStatus, Status, TransferStatus,
 };
 use crate::types::{Member, Members, NodeId};
 
@@ -55,6 +56,8 @@ pub struct GroupReport {
     pub pending: u64,
     /// [`Status::members`]
     pub members: MembersReport,
+    /// [`Status::open_seats`]
+    pub open_seats: Vec<u32>,
     /// [`Status::change`], as text.
     pub change: Option<String>,
     /// [`Status::peers`]
@@ -253,6 +256,7 @@ impl GroupReport {
             flushed_entries: status.flush_sizes.sum,
             pending: status.pending as u64,
             members: MembersReport::from(&status.members),
+            open_seats: status.open_seats.iter().map(|id| id.0).collect(),
             change: status.change.as_ref().map(ToString::to_string),
             peers: status.peers.iter().map(PeerReport::from).collect(),
             snapshot: SnapshotReport::from(&status.snapshot),
@@ -291,7 +295,11 @@ fn problems(status: &Status) -> Vec<String> {
     let snapshots = snapshots.into_iter().flatten().cloned();
     let list = status.list_problem.iter();
     let list = list.map(|problem| format!("list of members: {problem}"));
-    error.chain(excluded).chain(list).chain(snapshots).collect()
+    let open = Vec::from_iter(status.open_seats.iter().map(NodeId::to_string));
+    let open = (status.role == Role::Leader && !open.is_empty())
+        .then(|| advice::open_seats(&open.join(", ")));
+    let all = error.chain(excluded).chain(list).chain(open);
+    all.chain(snapshots).collect()
 }
 
 impl From<&Members> for MembersReport {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use storage::{Membership, MembershipError};
+use storage::{Author, Membership, MembershipError};
 
 use crate::config::check::{address_problem, hash, is_same_address, refuse};
 use crate::error::StartError;
@@ -67,12 +67,12 @@ pub struct GroupConfig {
     /// States that this node's old directory is gone for good and that no process runs on a copy of it: the node may then rejoin
     /// under its own id with an empty directory. **Unsafe if the old directory can come back.**
     ///
-    /// The node waits until it has heard from **all** other members, learners too. They must still have their directories, but need
-    /// not be up at the same time. From then on they refuse the old directory. The node fetches the log from the leader. Until the log
-    /// is complete, it does not campaign, and grants votes only where that is safe for a node that may have lost entries.
+    /// The leader replaces the member, as with [`StartOptions::follow_list`](crate::StartOptions::follow_list), also at another address:
+    /// the node becomes a learner, and votes again when it has the log. The other voters must be a majority. From then on they refuse
+    /// the old directory.
     ///
-    /// If the members were ever changed, or the group began with a backup, the leader replaces the member instead, as with
-    /// [`StartOptions::follow_list`](crate::StartOptions::follow_list), also at another address. That needs only a majority of the voters.
+    /// In a group of an earlier release that has no seats yet and its first members, the node waits until it has heard from **all**
+    /// other members instead, learners too. Until its log is complete, it does not campaign.
     ///
     /// Needs at least three members. Has no effect on a directory that is not empty, except for a log line. Default: false; peers
     /// that know the old directory then refuse an empty one.
@@ -449,8 +449,8 @@ impl GroupConfig {
     }
 
     fn membership(&self) -> Result<Membership, MembershipError> {
-        let ids = self.members.iter().map(|member| member.id.0.into());
-        stored(&self.members, founding_number(ids), 0)
+        let roles = self.members.iter().map(|one| (one.id.0.into(), one.votes));
+        stored(&self.members, founding_number(roles), 0)
     }
 
     /// The members as a new directory records them. The configuration has to be checked.
@@ -485,11 +485,6 @@ pub(crate) fn stored(
         ..storage::Member::voter(member.id.0.into(), &member.addr)
     });
     Membership::new(founding, index, members.collect())
-}
-
-/// A number for a group whose members are reset now, by the process `origin`. No other group has it.
-pub(crate) fn founding_after_reset(origin: u64, unix_us: u64) -> u64 {
-    hash(&format!("{unix_us} reset by {origin:x}")).max(1)
 }
 
 /// The most members of a group.
@@ -529,9 +524,29 @@ fn problem_of_member(member: &Member, earlier: &[Member]) -> Option<String> {
     ))
 }
 
-/// The number of a group that empty directories with these ids have founded.
-pub(crate) fn founding_number(ids: impl Iterator<Item = u64>) -> u64 {
-    let mut ids: Vec<String> = ids.map(|id| id.to_string()).collect();
-    ids.sort();
-    hash(&ids.join(","))
+/// The number of a group that empty directories found with these ids, each with whether it votes.
+fn founding_number(roles: impl Iterator<Item = (u64, bool)>) -> u64 {
+    let line = |(id, votes)| format!("{id}{}", if votes { "" } else { "?" });
+    let mut lines: Vec<String> = roles.map(line).collect();
+    lines.sort();
+    hash(&lines.join(","))
+}
+
+/// The number that the first leader has drawn for these members, if they are as founded.
+pub(crate) fn drawn_number(members: &Membership) -> Option<u64> {
+    let founders = founding_number(members.members().iter().map(|one| (one.id, one.voter)));
+    let is_drawn = founders != members.founding && founders as u32 == members.founding as u32;
+    is_drawn.then_some(members.founding)
+}
+
+/// Whether the members are those with which their group began, and it began with a backup.
+pub(crate) fn is_restored(members: &Membership) -> bool {
+    let is_as_founded = members.index == 0 || members.author() == Some(Author::Founders);
+    // Releases up to f7023cfe left the roles out.
+    let has_number = |has_roles: bool| {
+        let roles = members.members().iter();
+        let number = founding_number(roles.map(|one| (one.id, one.voter || !has_roles)));
+        number as u32 == members.founding as u32
+    };
+    is_as_founded && !members.members().is_empty() && !has_number(true) && !has_number(false)
 }

@@ -126,6 +126,11 @@ pub struct HostConfig {
 }
 
 impl HostConfig {
+    /// A node that runs has dialed this one by then: it does so within half of the connection timeout.
+    pub(crate) fn redial_time(&self) -> Duration {
+        self.connection_timeout * 2 / 3
+    }
+
     /// The defaults for node `id`, which the others reach at `addr` (`host:port`).
     pub fn new(id: NodeId, data_dir: impl Into<PathBuf>, addr: impl Into<String>) -> Self {
         Self {

@@ -1,5 +1,7 @@
 //! The options of a start that are not part of [`Config`](crate::Config), whose fields are fixed.
 
+use crate::advice::Deployment;
+
 /// Further options with which a node starts, or a host opens a group.
 ///
 /// ```no_run
@@ -16,6 +18,7 @@ pub struct StartOptions {
     pub(crate) renumber: bool,
     pub(crate) catch_up_bytes: Option<u64>,
     pub(crate) generation: Option<u16>,
+    pub(crate) deployment: Deployment,
 }
 
 impl StartOptions {
@@ -35,6 +38,9 @@ impl StartOptions {
     ///   [`Status::list_problem`](crate::Status::list_problem) says what a change waits for.
     /// - **A lost directory.** A member that starts with an empty directory, at its old address, is replaced by itself: it becomes a
     ///   learner, and votes again once it has the log. The other voters must be a majority. From then on they refuse the old directory.
+    ///   A member whose directory is connected is not replaced.
+    ///
+    /// [`Node::set_list`](crate::Node::set_list) changes the list without a restart.
     pub fn follow_list(mut self, follows: bool) -> Self {
         self.follow_list = follows;
         self
@@ -67,9 +73,16 @@ impl StartOptions {
 
     /// Tells this group from earlier ones with the same number ([`Host::delete_group`](crate::Host::delete_group)). Members of different
     /// generations refuse each other, so a replica that has missed its deletion cannot affect the new group. Give the same generation to
-    /// every new member, also to one that joins. The host records it. Default: the recorded one, or 0. Maximum: 4,095.
+    /// every new member, also to one that joins. The host records it. Default: the recorded one, or 0; an empty directory that asks for its seat
+    /// takes that of its group. Maximum: 4,095.
     pub fn generation(mut self, generation: u16) -> Self {
         self.generation = Some(generation);
+        self
+    }
+
+    /// How the node is run, so that its advice names steps that its operator can take. Default: [`Deployment::Machines`].
+    pub fn deployment(mut self, deployment: Deployment) -> Self {
+        self.deployment = deployment;
         self
     }
 }

@@ -152,9 +152,11 @@ pub(crate) enum Record {
     Leads {
         term: Term,
     },
+    /// An `Option` for `to` would make every record half as large again.
     TransfersLeadership {
         term: Term,
-        to: Option<NodeId>,
+        to: NodeId,
+        is_named: bool,
     },
     StoppedLeading {
         term: Term,
@@ -185,7 +187,10 @@ impl From<Record> for EventKind {
     fn from(record: Record) -> Self {
         match record {
             Record::Leads { term } => Self::Leads { term },
-            Record::TransfersLeadership { term, to } => Self::TransfersLeadership { term, to },
+            Record::TransfersLeadership { term, to, is_named } => Self::TransfersLeadership {
+                term,
+                to: is_named.then_some(to),
+            },
             Record::StoppedLeading { term } => Self::StoppedLeading { term },
             Record::Follows { leader, term } => Self::Follows { leader, term },
             Record::StoppedFollowing { leader, term } => Self::StoppedFollowing { leader, term },
@@ -207,9 +212,17 @@ pub(crate) fn members_of(membership: &Membership) -> Members {
         ..Member::voter(NodeId(member.id as u32), member.address.as_str())
     });
     Members {
-        index: membership.index,
+        index: public_index(membership),
         list: list.collect(),
         changing: membership.joint,
+    }
+}
+
+/// [`Members::index`]: entries that only name the founders' directories change nothing that callers see.
+pub(crate) fn public_index(membership: &Membership) -> u64 {
+    match membership.author() {
+        Some(storage::Author::Founders) => 0,
+        _ => membership.index,
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use ringbuf::Notify;
 
 use crate::config::Config;
-use crate::config::group::{founding_after_reset, problem_of_members, stored};
+use crate::config::group::{problem_of_members, stored};
 use crate::error::{
     AckMetadataTooLong, ChangeError, ProposeError, ReadError, ResetError, ShutdownError,
     SnapshotError, TransferError, WaitError,
@@ -322,6 +322,27 @@ impl Node {
         Ok(self.pending(token))
     }
 
+    /// Replaces this node's list, as a restart with other [`GroupConfig::members`](crate::GroupConfig::members) would. The members follow when
+    /// a majority of the voters has it ([`StartOptions::follow_list`](crate::StartOptions::follow_list)). The answer arrives when the node has
+    /// taken the list. Give the next start the same one.
+    ///
+    /// # Errors
+    /// `Invalid`, `Busy` and `Stopped`, at once or by the [`Pending`]. `Invalid` also if the node was started without `follow_list`.
+    pub fn set_list(&self, list: &[Member]) -> Result<Pending<ChangeError>, ChangeError> {
+        let own = self.inner.shared.id;
+        let lacks_own = || {
+            list.iter()
+                .all(|line| line.id != own)
+                .then(|| format!("this node, {own}, is not listed"))
+        };
+        if let Some(problem) = problem_of_members(list).or_else(lacks_own) {
+            return Err(ChangeError::Invalid(problem));
+        }
+        let list = stored(list, 0, 0).map_err(|error| ChangeError::Invalid(error.to_string()))?;
+        let token = self.submit(ProposalKind::List, Caller::default(), &list.encode())?;
+        Ok(self.pending(token))
+    }
+
     /// Takes back the change of the voters that this leader has begun, without waiting to see whether the new ones answer. The answer
     /// arrives when the members from before are committed and applied here; the call of [`change_members`](Node::change_members) ends
     /// with `TakenBack`. Nodes that were to be added are learners then.
@@ -341,8 +362,8 @@ impl Node {
     /// that were never acknowledged are committed now. So do this on **one** node, the one with the most recent log: that whose last
     /// entry has the highest term, and among those the highest index (`ringraft log info`).
     ///
-    /// The other members are refused from then on, should they return: they can neither vote nor lead in this group. But if a majority
-    /// of them is alive somewhere, it goes on as a group of its own, and there are two. So make sure that they are stopped. To grow
+    /// The other members are refused from then on, should they return: they can neither vote nor lead in this group. They stop when they
+    /// reach this node. Until then a majority of them goes on as a group of its own, so make sure that they are stopped. To grow
     /// again, start nodes with empty directories ([`Config::joining`](crate::Config::joining)), and add them with
     /// [`change_members`](Node::change_members).
     ///
@@ -351,10 +372,7 @@ impl Node {
     /// # Errors
     /// `Busy` and `Stopped` at once, the other errors by the [`Pending`].
     pub fn unsafe_reset_members(&self) -> Result<Pending<ResetError>, ResetError> {
-        let shared = &self.inner.shared;
-        let founding = founding_after_reset(shared.origin, shared.clock.unix_us());
-        let kind = ProposalKind::Reset { founding };
-        let token = self.submit(kind, Caller::default(), &[])?;
+        let token = self.submit(ProposalKind::Reset, Caller::default(), &[])?;
         Ok(self.pending(token))
     }
 

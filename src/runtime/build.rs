@@ -250,6 +250,7 @@ pub(crate) fn open_group(
     service::check_name(machine.as_ref())?;
     let founds = !config.group.members.is_empty() && !config.group.rejoin_with_empty_dir;
     let generation = generation::begin(&*host.directory()?, config.group.id, options, founds)?;
+    let has_generation = options.generation.is_some();
     let options = &options.clone().generation(generation);
     let place = host.place(number.unwrap_or(ONLY), config)?;
     let wakers = place.wakers();
@@ -266,7 +267,10 @@ pub(crate) fn open_group(
         (cluster, disk),
         (wakers.append.clone(), &host.clock()),
     )?;
-    let beginning = Beginning::read((config, options), cluster, &log, &recovered)?;
+    let mut beginning = Beginning::read((config, options), cluster, &log, &recovered)?;
+    if beginning.asks && !has_generation {
+        beginning.take_generation(generation::setter(&host.directory()?, config.group.id));
+    }
     let config = &with_stored_members(config, &recovered);
     let state = restore_state(machine.as_mut(), &log, &recovered, config)?;
     host.check()?;

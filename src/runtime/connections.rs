@@ -142,6 +142,15 @@ impl Link for Connections {
         self.net.set_cluster(cluster);
     }
 
+    fn contest(&mut self, peer: u64) {
+        self.net.contest(peer);
+    }
+
+    fn amend(&mut self, announcement: Announcement) {
+        self.multiplexer.amend(announcement);
+        self.announce();
+    }
+
     fn announce_anew(&mut self, announcement: Announcement) {
         self.multiplexer.reopen(announcement);
         self.announce();

@@ -60,6 +60,11 @@ impl Link for SimConnections {
         state.send(self.me, to as usize - 1, lane == Lane::Bulk, frame)
     }
 
+    fn amend(&mut self, announcement: Announcement) {
+        self.multiplexer.amend(announcement);
+        self.announce();
+    }
+
     fn announce_anew(&mut self, announcement: Announcement) {
         self.multiplexer.reopen(announcement);
         self.announce();

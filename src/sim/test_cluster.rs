@@ -236,7 +236,8 @@ impl TestCluster {
                             == Some(NodeId(*id as u32))
                 };
                 let voters = &process.stages.consensus.core().membership().1.voters;
-                2 * voters.iter().filter(follows).count() > voters.len()
+                let has_seats = !process.shared.life_cycle.is_tentative.get();
+                has_seats && 2 * voters.iter().filter(follows).count() > voters.len()
             };
             (1..=is_cut.len() as u64)
                 .find(leads)
@@ -713,7 +714,7 @@ mod tests {
         let status = cluster.node(former).status();
         assert_eq!(
             (status.snapshot.restored, status.durable),
-            (1, 101),
+            (1, 102),
             "{status:?}"
         );
         cluster.run_for(Duration::from_secs(5));

@@ -6,10 +6,11 @@ use net::SendError;
 use storage::Memory;
 
 use super::*;
-use crate::flow::life_cycle::dialed::place_of;
+use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::network::link::{Link, LinkEvent, Outgoing};
 use crate::flow::network::presence::GroupEvent;
 use crate::flow::shared::Shared;
+use crate::life_cycle::Directory;
 use crate::raft::{Membership, Message};
 use crate::sim::driver::Embedder;
 use crate::sim::invariants::bounds;
@@ -247,8 +248,10 @@ fn lost_durable_entries_are_found() {
     let mut world = running_cluster();
     world.end_host(0, ProcessEnd::Killed).expect("it ran");
     world.nodes[on(0)].disk = Memory::new(1);
+    world.nodes[on(0)].machine_disk = Default::default();
     let later = world.now_us + 60_000_000;
-    assert!(check_of(world.run(later, u64::MAX)).starts_with("durable"));
+    let check = check_of(world.run(later, u64::MAX));
+    assert!(check.starts_with("durable"), "{check}");
 }
 
 #[test]
@@ -334,15 +337,22 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
             peer: by,
             by_peer: true,
             refusal,
+            is_routine: false,
         }));
         // The peer then says which group it means.
         let (members, address) = (process.shared.report.members.get(), format!("sim:{by}"));
         let standing = Standing {
-            founding: members.founding,
+            history: network.announcement().history,
             incarnation: 7,
             has_history: true,
+            has_commands: true,
+            has_leader: true,
+            is_seated: true,
             own_address: address_number(&address),
-            places: members.members().iter().map(place_of).collect(),
+            places: match by {
+                99 => Vec::new(),
+                _ => Dialed::new(members.clone(), &members).places(),
+            },
             address,
             ..Standing::default()
         };
@@ -430,6 +440,8 @@ impl Link for Nowhere {
     }
 
     fn announce_anew(&mut self, _announcement: Announcement) {}
+
+    fn amend(&mut self, _announcement: Announcement) {}
 }
 
 #[test]
@@ -458,10 +470,11 @@ fn a_message_of_a_former_member_that_has_arrived_does_not_reach_a_node_that_goes
     let (peer, incarnation) = known[0];
     network.on(LinkEvent::Group(GroupEvent::Up {
         peer,
-        incarnation,
-        founding: network.announcement().founding,
-        replaces: false,
-        has_joined: false,
+        directory: Directory {
+            incarnation,
+            history: network.announcement().history,
+            ..Directory::default()
+        },
         level: Default::default(),
     }));
     let mut head = wire::Head::default();

@@ -8,6 +8,7 @@ use std::time::Duration;
 use storage::decision::{Action, Found};
 use storage::{Recovered, SnapshotId};
 
+use crate::advice;
 use crate::error::Fault;
 use crate::status::histogram::Histogram;
 use crate::types::{Index, Member, Members, NodeId, Term};
@@ -93,7 +94,7 @@ pub struct Status {
     pub flush_backend: &'static str,
     /// The rings between its stages.
     pub rings: Vec<RingStatus>,
-    /// Tells this group from others with its number: it changes when its members are reset
+    /// Identifies the group's history. It is drawn when a new group has its first leader, and changes when the members are reset
     /// ([`Node::unsafe_reset_members`](crate::Node::unsafe_reset_members)). 0 until the node has joined.
     pub founding: u64,
     /// The format level that this node reads: a later version that adds kinds of entries, messages or snapshots has a higher one.
@@ -106,6 +107,8 @@ pub struct Status {
     pub lowest_format_level: u32,
     /// The members of the group.
     pub members: Members,
+    /// The founders that have not run yet. They vote only after a leader has named their directories in the log.
+    pub open_seats: Vec<NodeId>,
     /// The change of the members that is in progress, if there is one.
     pub change: Option<ChangeStatus>,
     /// The peers as the leader sees them; empty on other nodes. A node that was removed stays until it knows that.
@@ -352,8 +355,8 @@ impl Repairs {
 /// Why a node is excluded: its data directory does not fit its group.
 ///
 /// The node takes no part in elections, acknowledges nothing, answers no request and gives no backup, because a vote or an answer from
-/// this directory could contradict those of the group. The exclusion is recorded in the file `excluded`, so a restart does not end it.
-/// Its text says what to do.
+/// this directory could contradict those of the group. The exclusion is recorded in the file `excluded`, so a restart does not end it;
+/// `ringraft repair --resume` does. Its text says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Exclusion {
@@ -373,7 +376,7 @@ pub struct Exclusion {
 pub enum ExclusionCause {
     /// The peer knows the node with another directory.
     OtherDirectory,
-    /// The node's group was founded with a node that is a member of an older group.
+    /// The node's group shares a seat with another group, and is the one to stop.
     FoundedOver,
     /// An entry that is committed here differs from the one that the peer has committed as the leader; or one has the same index
     /// and term as another entry of the leader.
@@ -381,15 +384,18 @@ pub enum ExclusionCause {
         /// The entry.
         index: Index,
     },
+    /// An operator has reset the members of the node's group on the peer.
+    Reset,
 }
 
 impl Exclusion {
     pub(crate) fn of(exclusion: &storage::Exclusion, cause: storage::ExclusionCause) -> Self {
         let known = exclusion.known;
         let (cause, known_incarnation) = match cause {
-            storage::ExclusionCause::FoundedOver => (ExclusionCause::FoundedOver, known),
+            storage::ExclusionCause::OtherDirectory => (ExclusionCause::OtherDirectory, known),
             storage::ExclusionCause::Diverged => (ExclusionCause::Diverged { index: known }, 0),
-            _ => (ExclusionCause::OtherDirectory, known),
+            storage::ExclusionCause::Reset => (ExclusionCause::Reset, 0),
+            _ => (ExclusionCause::FoundedOver, 0),
         };
         Self {
             by: (exclusion.by != 0).then_some(NodeId(exclusion.by as u32)),
@@ -402,42 +408,15 @@ impl Exclusion {
 
 impl fmt::Display for Exclusion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SAVE: &str = "`ringraft backup --data` saves what only this directory has";
-        const RETURN: &str = "start it with an empty directory, as docs/operating.md says under \"The directory is empty\"";
         let peer = self
             .by
             .map_or("a peer".to_owned(), |by| format!("node {by}"));
-        match self.cause {
-            ExclusionCause::OtherDirectory => {
-                match self.by {
-                    Some(_) => write!(
-                        f,
-                        "{peer} knows this node with the directory {:x}, but this one is {:x}. ",
-                        self.known_incarnation, self.incarnation
-                    )?,
-                    None => f.write_str("a peer knows this node with another directory. ")?,
-                }
-                write!(
-                    f,
-                    "This node takes no part in elections and acknowledges nothing. If its volume is not mounted, stop the node and \
-                     mount it. If the other directory is lost for good, stop the node, and {RETURN}. If the peer is wrong, remove the \
-                     file `excluded` from this directory"
-                )
-            }
-            ExclusionCause::FoundedOver => write!(
-                f,
-                "this node's group was founded over a member of an older one, as the contact with {peer} shows. This node answers \
-                 nothing any more. If its volume is not mounted, stop the node and mount it. Otherwise stop it ({SAVE}), give it the \
-                 list of the older group, and {RETURN}. If this group is the one to keep, stop all nodes of both, remove the file \
-                 `excluded` from the directories of this one, and start only these"
-            ),
-            ExclusionCause::Diverged { index } => write!(
-                f,
-                "entry {index} conflicts with that of the leader, {peer}, and cannot be replaced: a majority has lost acknowledged \
-                 entries, for example by returning from earlier copies of their volumes. This node answers nothing any more. Stop it \
-                 ({SAVE}). Then restore that backup on all nodes, or give up these entries and {RETURN}"
-            ),
-        }
+        f.write_str(&match self.cause {
+            ExclusionCause::OtherDirectory => advice::replaced(&peer),
+            ExclusionCause::FoundedOver => advice::founded_over(&peer),
+            ExclusionCause::Reset => advice::reset_elsewhere(&peer),
+            ExclusionCause::Diverged { index } => advice::diverged(&peer, index),
+        })
     }
 }
 

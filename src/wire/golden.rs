@@ -57,7 +57,10 @@ fn lines() -> String {
         announcement: Announcement {
             group: 6,
             incarnation: 0xA1,
-            founding: 0xF0,
+            history: crate::life_cycle::History {
+                number: 0xF0,
+                is_tentative: false,
+            },
             kind: 2,
             version: 1,
             service: 0,

@@ -22,11 +22,13 @@ impl Level {
     pub(crate) const ASSUMED: Self = Self(2);
     /// The question for a peer's log time, and its answer.
     pub(crate) const LOG_TIME: Self = Self(3);
+    /// Members with seats and a drawn number, and announcements that are amended.
+    pub(crate) const SEATS: Self = Self(4);
     /// What this build reads.
-    pub(crate) const OWN: Self = Self::LOG_TIME;
+    pub(crate) const OWN: Self = Self::SEATS;
 
     /// An announcement has room for this many bits.
-    const BITS: u32 = 6;
+    const BITS: u32 = 5;
 
     /// The level in the lowest bits of an integer.
     pub(crate) fn from_bits(bits: u64) -> Self {

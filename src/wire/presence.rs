@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use crate::advice;
+use crate::life_cycle::History;
 use crate::wire::level::Level;
 use crate::wire::{Head, HeadError, exactly};
 
@@ -22,6 +24,8 @@ const ROW_LEN: usize = 4;
 const REPLACES: u64 = 1;
 /// Flag of a row: the node has joined a group that existed, or is to join one.
 const JOINED: u64 = 2;
+/// Flag of a row: its history is tentative. Earlier releases take it for the highest bit of the level, which does no harm.
+const TENTATIVE: u64 = 1 << 7;
 
 /// The first bit of a row's last integer that stands for the format level.
 const LEVEL_AT: u32 = 34;
@@ -48,14 +52,20 @@ pub(crate) fn generation_in(kind: impl Into<u64>) -> u64 {
     kind.into() >> GENERATION_AT
 }
 
+/// The generation in the `other` kind, if only that differs from this node's, and is later.
+pub(crate) fn later_generation(own: u64, other: u64) -> Option<u16> {
+    let is_later = other > own && (own ^ other).is_multiple_of(1 << GENERATION_AT);
+    let generation = u16::try_from(generation_in(other)).ok();
+    generation.filter(|it| is_later && *it <= MAX_GENERATION)
+}
+
 /// A group as its node announces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
     pub(crate) group: u32,
     /// Identifies the group's directory.
     pub(crate) incarnation: u64,
-    /// Hash of the ids of the members that founded the group; 0 if it has none yet, because it joins.
-    pub(crate) founding: u64,
+    pub(crate) history: History,
     /// Kind of the state machine, [`with_generation`]; 0 if unknown.
     pub(crate) kind: u16,
     /// Version of the state machine.
@@ -87,7 +97,7 @@ pub(crate) enum GroupRefusal {
     Kind { ours: u64, theirs: u64 },
     /// The two sides run different services.
     Service { ours: u64, theirs: u64 },
-    /// The group was founded twice, with different member lists.
+    /// The two histories do not fit.
     Founding { ours: u64, theirs: u64 },
     /// A reason introduced by a later version.
     Other { code: u8 },
@@ -96,16 +106,7 @@ pub(crate) enum GroupRefusal {
 impl fmt::Display for GroupRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Incarnation { ours, theirs } => write!(
-                f,
-                "incarnation {theirs:#x} does not match the recorded {ours:#x}: the node's data directory was wiped or replaced, \
-                 and its votes and acknowledgements are lost. If its volume is not mounted, mount it. Where the members follow the \
-                 list, a node with an empty directory gets its place back by itself. Otherwise, if the \
-                 directory is gone for good and no process runs on a copy of it, start the node once with an empty one and its \
-                 consent to that: --rejoin for the counter and Nacos servers, followServerList=true for the ZooKeeper server, \
-                 GroupConfig::rejoin_with_empty_dir in the library. If both sides refuse each other, a line of the list leads to \
-                 another cluster with the same name: correct it"
-            ),
+            Self::Incarnation { ours, theirs } => f.write_str(&advice::other_directory(*theirs, *ours)),
             Self::Kind { ours, theirs } if generation_in(*ours) != generation_in(*theirs) => write!(
                 f,
                 "the members are of different generations of this group, {} and {}: delete the replica of the older one \
@@ -122,17 +123,7 @@ impl fmt::Display for GroupRefusal {
                 "the state machines belong to different services (StateMachine::service): run the same one on every node, or \
                  correct the name of the cluster or the address",
             ),
-            Self::Founding { ours, theirs } => write!(
-                f,
-                "the two nodes belong to different groups of this number ({theirs:#x} and {ours:#x}). If a line of the list \
-                 leads to another cluster with the same name, correct it. If the members have been \
-                 reset after the loss of a majority, the node from before is out: it can join again, with an empty directory. \
-                 If one of them began with a backup (`ringraft restore`), the other began with another backup, or with none: \
-                 stop it, move its directory away, and restore the same backup there, with the same list of members. \
-                 If only one of the nodes skips a command (`ringraft repair --unsafe-skip-command`), let the other skip it too. \
-                 Otherwise the group was founded twice, with different lists of members: start every founding member with the same \
-                 list, and remove the directory of a group that was founded by mistake"
-            ),
+            Self::Founding { ours, theirs } => f.write_str(&advice::other_history(*theirs, *ours)),
             Self::Other { code } => write!(f, "reason {code}, which this version does not know"),
         }
     }
@@ -167,12 +158,15 @@ impl<'a> Rows<'a> {
 
     pub(crate) fn iter(self) -> impl Iterator<Item = Opening> + use<'a> {
         self.bytes.chunks_exact(self.row_bytes).map(|row| {
-            let [id, incarnation, founding, rest] = [0, 1, 2, 3].map(|at| u64_at(row, at));
+            let [id, incarnation, number, rest] = [0, 1, 2, 3].map(|at| u64_at(row, at));
             Opening {
                 announcement: Announcement {
                     group: id as u32,
                     incarnation,
-                    founding,
+                    history: History {
+                        number,
+                        is_tentative: rest >> 32 & TENTATIVE != 0,
+                    },
                     kind: rest as u16,
                     version: (rest >> 16) as u16,
                     service: (rest >> SERVICE_AT) as u32,
@@ -193,11 +187,12 @@ pub(crate) fn announce(openings: &[Opening]) -> Vec<u8> {
         let row = &opening.announcement;
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(row.replaces, REPLACES) | flag(row.has_joined, JOINED);
+        let flags = flags | flag(row.history.is_tentative, TENTATIVE);
         let flags = flags | row.level.bits() << (LEVEL_AT - 32);
         let flags = flags | u64::from(row.service) << (SERVICE_AT - 32);
         let rest = flags << 32 | u64::from(row.version) << 16 | u64::from(row.kind);
         let id = pair(row.group, opening.number);
-        for value in [id, row.incarnation, row.founding, rest] {
+        for value in [id, row.incarnation, row.history.number, rest] {
             head.extend_from_slice(&value.to_le_bytes());
         }
     }
@@ -297,7 +292,10 @@ mod tests {
             announcement: Announcement {
                 group,
                 incarnation: 1 << 40 | u64::from(group),
-                founding: 7 << 50,
+                history: History {
+                    number: 7 << 50,
+                    is_tentative: group.is_multiple_of(5),
+                },
                 kind: 2,
                 version: 0x304,
                 service: 0xFF_FFFE,
@@ -344,10 +342,7 @@ mod tests {
                 "run the same one",
             ),
             (GroupRefusal::Kind { ours, theirs }, "different generations"),
-            (
-                GroupRefusal::Founding { ours, theirs },
-                "with the same list",
-            ),
+            (GroupRefusal::Founding { ours, theirs }, "check the lists"),
             (GroupRefusal::Other { code: 77 }, "reason 77"),
         ] {
             assert!(refusal.to_string().contains(remedy), "{refusal}");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use storage::Membership;
 
+use crate::life_cycle::{Cause, Has, History};
 use crate::wire::HeadError;
 
 /// A head without a body, on the small lane.
@@ -16,6 +17,14 @@ pub(crate) const MAX_PLACES: usize = 64;
 
 const FIXED: usize = 32;
 const PLACE: usize = 9;
+/// The codes of how the sender has a node. Earlier releases read all but the first as a member.
+const HAS: [Has; 4] = [Has::Listed, Has::Member, Has::Seat, Has::OpenSeat];
+const CAUSES: [Cause; 4] = [
+    Cause::NoCommands,
+    Cause::FoundedOver,
+    Cause::SeatTaken,
+    Cause::Reset,
+];
 
 /// A node that the sender dials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,8 +32,8 @@ pub(crate) struct Place {
     pub(crate) id: u32,
     /// Its [`address_number`].
     pub(crate) address: u32,
-    /// The sender's log has it as a member at this address. Otherwise only its list does.
-    pub(crate) is_member: bool,
+    /// At least [`Has::Listed`].
+    pub(crate) has: Has,
 }
 
 /// A number that stands for an address, however its case or its IP address is written.
@@ -39,16 +48,16 @@ pub(crate) fn address_number(address: &str) -> u32 {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
     /// As in an announcement.
-    pub(crate) founding: u64,
+    pub(crate) history: History,
     pub(crate) incarnation: u64,
     pub(crate) has_joined: bool,
-    /// When its directory was created, in µs since 1970; 0 if a version that did not record that created it. A node that has
-    /// joined has the time of the oldest peer that it has met in its group.
-    pub(crate) created_us: u64,
-    /// Its log has entries of a leader of its group, and it is not excluded.
+    /// Its log has entries of a leader of its group or of a backup, and it is not excluded.
     pub(crate) has_history: bool,
-    /// It is excluded because its group was founded over a member of another one.
-    pub(crate) is_founded_over: bool,
+    /// True for an earlier release that has history.
+    pub(crate) has_commands: bool,
+    pub(crate) is_seated: bool,
+    /// Why its group has to stop, and the node that has shown that. `None` in a note.
+    pub(crate) stop: Option<(Cause, u32)>,
     /// Its cluster has a name.
     pub(crate) is_named: bool,
     /// If a member with its id has another directory, it asks to take that member's place.
@@ -57,8 +66,6 @@ pub(crate) struct Standing {
     pub(crate) replaces_anywhere: bool,
     /// Its list has changed, and asks for a change of the members.
     pub(crate) is_pending: bool,
-    /// Its group began with a backup.
-    pub(crate) is_restored: bool,
     /// It leads, or is connected to its leader. Only peers that are refused hear when that changes.
     pub(crate) has_leader: bool,
     /// The [`address_number`] of its own address.
@@ -68,8 +75,8 @@ pub(crate) struct Standing {
     pub(crate) address: String,
     /// Its list, if the members follow that. `None` in a note.
     pub(crate) list: Option<Arc<Membership>>,
-    /// The id and the [`address_number`] of each founder of its group. Empty in a note, and if the members were reset.
-    pub(crate) founders: Box<[(u32, u32)]>,
+    /// Since when this directory has been connected, on the receiver's clock. It is not sent.
+    pub(crate) since_us: u64,
 }
 
 impl Standing {
@@ -79,17 +86,30 @@ impl Standing {
         places.filter(move |place| u64::from(place.id) == id)
     }
 
-    fn flags(&self) -> [bool; 9] {
+    /// How the sender has the node with this id and standing.
+    pub(crate) fn has(&self, id: u64, other: &Self) -> Has {
+        let has = |place: &Place| match place.address == other.own_address {
+            true => place.has,
+            false => Has::Elsewhere,
+        };
+        self.places_of(id).map(has).max().unwrap_or(Has::Not)
+    }
+
+    /// Only the release f7023cfe sets bits 2 and 7.
+    fn flags(&self) -> [bool; 12] {
         [
             self.has_joined,
             self.has_history,
-            self.is_founded_over,
+            false,
             self.is_named,
             self.replaces,
             self.replaces_anywhere,
             self.is_pending,
-            self.is_restored,
+            false,
             self.has_leader,
+            !self.has_commands,
+            self.is_seated,
+            self.history.is_tentative,
         ]
     }
 
@@ -99,7 +119,8 @@ impl Standing {
         let bits = self.flags().into_iter().enumerate();
         let flags: u16 = bits.map(|(at, is_set)| u16::from(is_set) << at).sum();
         let mut out = Vec::with_capacity(FIXED + PLACE * places.len());
-        for value in [self.founding, self.incarnation, self.created_us] {
+        // The release f7023cfe reads the third as a time of creation, and yields only to an older node.
+        for value in [self.history.number, self.incarnation, u64::MAX] {
             out.extend_from_slice(&value.to_le_bytes());
         }
         out.extend_from_slice(&self.own_address.to_le_bytes());
@@ -108,7 +129,7 @@ impl Standing {
         for place in places {
             out.extend_from_slice(&place.id.to_le_bytes());
             out.extend_from_slice(&place.address.to_le_bytes());
-            out.push(place.is_member.into());
+            out.push(code_in(&HAS, place.has).unwrap_or(0));
         }
         out
     }
@@ -116,24 +137,31 @@ impl Standing {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = self.encode_note();
         let list = self.list.as_ref().map_or(Vec::new(), |list| list.encode());
-        let founders = self.founders.iter().flat_map(|(id, address)| [id, address]);
-        let founders: Vec<u8> = founders.flat_map(|it| it.to_le_bytes()).collect();
-        for part in [self.address.as_bytes(), &list, &founders] {
+        let stop = self.stop.and_then(|(cause, rival)| {
+            Some([&rival.to_le_bytes()[..], &[code_in(&CAUSES, cause)?]].concat())
+        });
+        // The release f7023cfe has its founders in the third part.
+        for part in [
+            self.address.as_bytes(),
+            &list,
+            &[],
+            &stop.unwrap_or_default(),
+        ] {
             out.extend_from_slice(&(part.len() as u16).to_le_bytes());
             out.extend_from_slice(part);
         }
         out
     }
 
-    /// Reads a head or a note. Unknown flags, and bytes after the founders, are those of a later version.
+    /// Reads a head or a note. Unknown flags, and bytes after the last part, are those of a later version.
     pub(crate) fn decode(head: &[u8]) -> Result<Self, HeadError> {
         Self::read(&mut Bytes(head)).ok_or(HeadError::Value { kind: STANDING })
     }
 
     fn read(bytes: &mut Bytes<'_>) -> Option<Self> {
-        let founding = u64::from_le_bytes(bytes.take()?);
+        let number = u64::from_le_bytes(bytes.take()?);
         let incarnation = u64::from_le_bytes(bytes.take()?);
-        let created_us = u64::from_le_bytes(bytes.take()?);
+        bytes.take::<8>()?;
         let own_address = u32::from_le_bytes(bytes.take()?);
         let flags = u16::from_le_bytes(bytes.take()?);
         let count = usize::from(u16::from_le_bytes(bytes.take()?));
@@ -141,53 +169,57 @@ impl Standing {
             Some(Place {
                 id: u32::from_le_bytes(bytes.take()?),
                 address: u32::from_le_bytes(bytes.take()?),
-                is_member: bytes.take()? != [0],
+                has: *HAS
+                    .get(usize::from(bytes.take::<1>()?[0]))
+                    .unwrap_or(&Has::Member),
             })
         };
         let places =
             (count <= MAX_PLACES).then(|| (0..count).map(place).collect::<Option<_>>())??;
-        let (address, list) = match bytes.0.is_empty() {
-            true => (&[][..], &[][..]),
-            false => (bytes.take_part()?, bytes.take_part()?),
+        // A note has none of the parts, and an earlier release only the first ones.
+        let mut part = || match bytes.0 {
+            [] => Some(&[][..]),
+            _ => bytes.take_part(),
         };
+        let (address, list, _, stop) = (part()?, part()?, part()?, part()?);
         let list = match list {
             [] => None,
             list => Some(Membership::decode(list).ok().filter(is_list)?),
         };
-        let founders = match bytes.0.is_empty() {
-            true => Box::default(),
-            false => read_founders(bytes.take_part()?)?,
-        };
+        let stop = stop.split_first_chunk().and_then(|(rival, cause)| {
+            Some((
+                *CAUSES.get(usize::from(*cause.first()?))?,
+                u32::from_le_bytes(*rival),
+            ))
+        });
         let is_set = |at: u16| flags >> at & 1 != 0;
         Some(Self {
-            founding,
+            history: History {
+                number,
+                is_tentative: is_set(11),
+            },
             incarnation,
-            created_us,
             has_joined: is_set(0),
             has_history: is_set(1),
-            is_founded_over: is_set(2),
+            has_commands: !is_set(9),
+            is_seated: is_set(10),
+            stop,
             is_named: is_set(3),
             replaces: is_set(4),
             replaces_anywhere: is_set(5),
             is_pending: is_set(6),
-            is_restored: is_set(7),
             has_leader: is_set(8),
             own_address,
             places,
             address: String::from_utf8(address.to_vec()).ok()?,
             list: list.map(Arc::new),
-            founders,
+            since_us: 0,
         })
     }
 }
 
-fn read_founders(part: &[u8]) -> Option<Box<[(u32, u32)]>> {
-    let founder = |chunk| {
-        let mut bytes = Bytes(chunk);
-        let id = u32::from_le_bytes(bytes.take()?);
-        Some((id, u32::from_le_bytes(bytes.take()?)))
-    };
-    part.chunks(8).take(MAX_PLACES).map(founder).collect()
+fn code_in<T: PartialEq>(all: &[T], one: T) -> Option<u8> {
+    all.iter().position(|it| *it == one).map(|at| at as u8)
 }
 
 /// Whether an operator can have written these members: each is a node, and votes or learns.
@@ -227,12 +259,15 @@ mod tests {
         let place = |id| Place {
             id,
             address: !id,
-            is_member: id % 2 == 0,
+            has: HAS[(id as usize + 1) % 4],
         };
         Standing {
-            founding: 7,
+            history: History {
+                number: 7,
+                is_tentative: false,
+            },
             incarnation: 8,
-            created_us: 9,
+            has_commands: true,
             has_history: true,
             replaces: true,
             is_pending: true,
@@ -240,7 +275,7 @@ mod tests {
             places: (0..places).map(place).collect(),
             address: "n1:1".into(),
             list: list.ok().map(Arc::new),
-            founders: [(1, 11), (2, 12)].into(),
+            stop: Some((Cause::SeatTaken, 2)),
             ..Standing::default()
         }
     }
@@ -252,8 +287,9 @@ mod tests {
         assert_eq!(Standing::decode(&head).as_ref(), Ok(&standing));
         let longer = [&head[..], b"new part"].concat();
         assert_eq!(Standing::decode(&longer).as_ref(), Ok(&standing));
-        // A note ends before the address, and the head of an earlier version before the founders.
-        let ends = [standing.encode_note().len(), head.len() - 18];
+        // A head may end before any part.
+        let note = standing.encode_note().len();
+        let ends = [note, note + 6, head.len() - 9, head.len() - 7];
         for len in (0..head.len()).filter(|len| !ends.contains(len)) {
             assert!(Standing::decode(&head[..len]).is_err(), "{len} bytes");
         }
@@ -261,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_note_keeps_its_bytes() {
-        let fixed = [7_u64, 8, 9].map(u64::to_le_bytes).concat();
+        let fixed = [7, 8, u64::MAX].map(u64::to_le_bytes).concat();
         let rest = [
             10, 0, 0, 0, 0x52, 0, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 1,
         ];

@@ -112,7 +112,7 @@ pub use medium::low_priority::at_low_priority;
 pub use medium::memory::Memory;
 pub use medium::probe::flush_floor;
 pub use medium::{Dir, FileId, FlushBackend, OnComplete};
-pub use membership::{Member, Membership, MembershipError};
+pub use membership::{Author, Member, Membership, MembershipError};
 pub use options::Options;
 pub use recovery::recovered::Recovered;
 pub use recovery::skip_command::SkipCommand;

@@ -37,6 +37,20 @@ const LEARNER: u8 = 4;
 const HAS_PRIORITY: u8 = 8;
 /// In the first of the later fields.
 const RETURNING_VOTER: u8 = 1;
+/// The first of two bits in the same field for the [`Author`]. All members have the same.
+const AUTHOR_AT: u8 = 1;
+
+/// Who has chosen the members of a group whose log has seats.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Author {
+    /// They are as founded or restored.
+    Founders = 1,
+    /// They have followed the lists of the nodes, or a lost directory was replaced.
+    Lists = 2,
+    /// A caller has changed or reset them.
+    Administrator = 3,
+}
 
 /// A member of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,8 +76,8 @@ pub struct Member {
 /// The members of a group as of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// A hash of the ids of the members that founded the group, and of the backup that it began with, if there was one; a
-    /// random number once its members were reset ([`reduced_to`](Self::reduced_to)). It tells apart groups that had the same number one after the other.
+    /// Identifies the group's history. At first a hash of the founders, and of the backup that the group began with, if there was one.
+    /// The first leader of a new group draws the high half. A reset of the members changes the low one ([`reduced_to`](Self::reduced_to)).
     pub founding: u64,
     /// Index of the entry that the membership is from; 0: as founded.
     pub index: u64,
@@ -138,9 +152,29 @@ impl Member {
 
     /// Sets [`is_returning_voter`](Self::is_returning_voter).
     pub fn set_returning_voter(&mut self, is_returning: bool) {
+        self.set_flags(RETURNING_VOTER, is_returning.into());
+    }
+
+    /// `None`: the log has no seats yet.
+    #[doc(hidden)]
+    pub fn author(&self) -> Option<Author> {
+        match self.later.first()? >> AUTHOR_AT & 3 {
+            1 => Some(Author::Founders),
+            2 => Some(Author::Lists),
+            3 => Some(Author::Administrator),
+            _ => None,
+        }
+    }
+
+    /// Sets [`author`](Self::author).
+    #[doc(hidden)]
+    pub fn set_author(&mut self, author: Option<Author>) {
+        self.set_flags(3 << AUTHOR_AT, author.map_or(0, |it| it as u8) << AUTHOR_AT);
+    }
+
+    fn set_flags(&mut self, mask: u8, flags: u8) {
         self.later.resize(self.later.len().max(1), 0);
-        self.later[0] &= !RETURNING_VOTER;
-        self.later[0] |= if is_returning { RETURNING_VOTER } else { 0 };
+        self.later[0] = self.later[0] & !mask | flags;
         if self.later == [0] {
             self.later.clear();
         }
@@ -187,6 +221,7 @@ impl Membership {
         mut members: Vec<Member>,
     ) -> Result<Self, MembershipError> {
         let invalid = |why| Err(MembershipError::Invalid(why));
+        members.shrink_to_fit();
         members.sort_unstable_by_key(|member| member.id);
         if let Some(pair) = members.windows(2).find(|pair| pair[0].id == pair[1].id) {
             return invalid(format!("node {} is listed twice", pair[0].id));
@@ -224,13 +259,14 @@ impl Membership {
         index: u64,
     ) -> Option<Self> {
         let member = self.members.iter().find(|member| member.id == node)?;
-        let sole = Member {
+        let mut sole = Member {
             incarnation,
             voter: true,
             outgoing: false,
             learner: false,
             ..member.clone()
         };
+        sole.set_author(self.author().map(|_| Author::Administrator));
         Some(Self {
             founding,
             index,
@@ -238,6 +274,20 @@ impl Membership {
             forced: true,
             members: vec![sole],
         })
+    }
+
+    /// The number of a group after a reset of its members. The former members can tell that it follows from theirs: the high half
+    /// stays, and the low one rises by 2^24 and a little.
+    #[doc(hidden)]
+    pub fn founding_after_reset(founding: u64, random: u64) -> u64 {
+        let low = (founding as u32).wrapping_add(1 << 24 | (random >> 42) as u32);
+        (founding >> 32 << 32 | u64::from(low)).max(1)
+    }
+
+    /// `None`: the log has no seats yet.
+    #[doc(hidden)]
+    pub fn author(&self) -> Option<Author> {
+        self.members.iter().find_map(Member::author)
     }
 
     /// The members, sorted by id.

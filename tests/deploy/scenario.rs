@@ -153,7 +153,7 @@ fn outage(pods: &mut Pods<'_>) {
     pods.create(3..5);
 }
 
-/// A pod keeps the list of its start, and asks for it until it is deleted.
+/// A pod takes its list back when the count does, without a restart.
 fn restart_with_passing_count(pods: &mut Pods<'_>) {
     let peer = format!("127.0.0.1:{}", pods.manifest.raft_port());
     let status =
@@ -164,13 +164,6 @@ fn restart_with_passing_count(pods: &mut Pods<'_>) {
     pods.until_ready();
     pods.api.set(Some(3));
     pods.until_members_are_replicas();
-    let mut before = status(pods);
-    pods.site.until("the status names the list", |_| {
-        let output = before.output().expect("it runs").stdout;
-        String::from_utf8_lossy(&output).contains("the list has changed on 1 of")
-    });
-    pods.delete([2], Signal::TERM);
-    pods.create([2]);
     let mut after = status(pods);
     let is_sound = |_: &Site<'_>| after.output().expect("it runs").status.success();
     pods.site.until("the status is sound", is_sound);

@@ -22,7 +22,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "src",
         order: &[
-            "entry raft types",
+            "advice entry life_cycle raft types",
             "error",
             "util",
             "config status",

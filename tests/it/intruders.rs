@@ -224,7 +224,7 @@ fn a_node_whose_directory_was_wiped_is_refused() {
     cluster.start_node(others[0]);
     cluster.start_node(wiped);
     until("the wiped node is refused", || {
-        cluster.log(wiped).contains("was wiped or replaced")
+        cluster.log(wiped).contains("has another directory")
     });
     let info = cluster.info(others[0]).expect("the server answers");
     assert_eq!(info.number("leader"), 0);

@@ -1,6 +1,6 @@
 //! A server that lost its directory rejoins under its own id, but only with its operator's consent.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Info};
 use crate::load::Load;
 use crate::{until, until_some};
 
@@ -15,7 +15,14 @@ fn until_it_has_everything(cluster: &Cluster, id: usize) {
 
 /// Waits until the server is a full voter again.
 fn until_healed(cluster: &Cluster, id: usize) {
-    cluster.until_logs(id, "recovery from data loss complete");
+    until("the server votes again", || {
+        let log = cluster.log(id);
+        let members = log.lines().rfind(|line| line.contains(" members: "));
+        let is_final =
+            members.is_some_and(|it| !it.contains("learner") && !it.contains("outgoing"));
+        let votes = |info: Info| info.number("applied") > 0 && info.text("role") != "learner";
+        is_final && cluster.info(id).is_some_and(votes)
+    });
 }
 
 #[test]
@@ -123,7 +130,7 @@ fn the_old_directory_is_refused_after_a_rejoin() {
 }
 
 #[test]
-fn it_waits_until_every_other_member_has_answered() {
+fn it_waits_until_the_other_voters_are_a_majority() {
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.incr(1, "a"), 1);
     cluster.kill(2);
@@ -131,7 +138,7 @@ fn it_waits_until_every_other_member_has_answered() {
     cluster.remove_data(3);
     cluster.start_with_more(3, &["--rejoin"]);
     cluster.until_logs(1, "peer has lost its directory");
-    assert!(!cluster.log(3).contains("recovery from data loss complete"));
+    cluster.until_logs(3, "waiting to join");
     let info = until_some("the server answers", || cluster.info(3));
     assert_eq!(info.number("term"), 0, "a healing server must not campaign");
     // A restart without the flag changes nothing.

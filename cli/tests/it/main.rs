@@ -502,6 +502,28 @@ fn repair_can_forget_a_data_loss() {
 }
 
 #[test]
+fn repair_ends_an_exclusion_unless_the_node_has_diverged() {
+    use storage::ExclusionCause::{Diverged, SeatTaken};
+    for (cause, stays) in [(SeatTaken, false), (Diverged, true)] {
+        let node = Node::new();
+        let (log, recovered) = node.open(options()).expect("it opens");
+        let exclusion = storage::Exclusion {
+            by: 2,
+            known: 5,
+            incarnation: recovered.identity.incarnation,
+        };
+        log.origin_files()
+            .exclude(&exclusion, cause)
+            .expect("written");
+        log.close().expect("closed");
+        node.text(&["repair", "--resume"], 0);
+        let (_, after) = node.open(options()).expect("it opens");
+        assert_eq!(after.excluded.is_some(), stays, "{cause:?}");
+        assert_eq!(after.last_index, recovered.last_index);
+    }
+}
+
+#[test]
 fn repair_can_forget_the_peers() {
     let node = Node::new();
     node.flip("peers", 20);

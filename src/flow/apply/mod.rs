@@ -443,7 +443,10 @@ impl Apply {
         } = record.header;
         let membership =
             Membership::of_record(record).map_err(|_| Fault::UnknownEntry { index, kind })?;
-        let before = std::mem::replace(&mut self.membership, Arc::new(membership));
+        // Mostly these are the members in force, and one copy serves both stages.
+        let in_force = Some(self.shared.report.members.get()).filter(|it| **it == membership);
+        let membership = in_force.unwrap_or_else(|| Arc::new(membership));
+        let before = std::mem::replace(&mut self.membership, membership);
         (self.applied, self.term, self.time_us) = (index, term, time_us);
         if origin == self.shared.origin && token != 0 {
             let outcome = match is_taken_back(&before, &self.membership) {

@@ -3,7 +3,7 @@
 //! Invariant: events come in pairs. Every `Leads` is followed by `StoppedLeading`, and every `Follows` by `StoppedFollowing`, also
 //! when the stage has panicked: dropping the recorder ends the pair.
 
-use crate::event::{EventWriter, Record};
+use crate::event::{EventWriter, Record, public_index};
 use crate::flow::consensus::Engine;
 use crate::types::NodeId;
 
@@ -38,6 +38,11 @@ struct Peer {
 }
 
 impl EventRecorder {
+    /// The entry of the last committed members that were recorded.
+    pub(super) fn members(&self) -> u64 {
+        self.members
+    }
+
     /// `commit`: members up to there are known already. `is_member`: whether the last of them include this node.
     pub(super) fn new(writer: EventWriter, commit: u64, is_member: bool) -> Self {
         Self {
@@ -139,7 +144,8 @@ impl Engine {
             self.events.transfer = transfer;
             if let Some(to) = transfer {
                 let (term, to) = (self.core.term(), to.map(|to| NodeId(to as u32)));
-                let record = Record::TransfersLeadership { term, to };
+                let (is_named, to) = (to.is_some(), to.unwrap_or(self.shared.id));
+                let record = Record::TransfersLeadership { term, to, is_named };
                 self.events.record(record);
             }
         }
@@ -162,9 +168,9 @@ impl Engine {
         let is_member = membership.members().iter().any(|member| member.id == own);
         self.events.members = membership.index;
         self.list.is_due = true;
-        self.events
-            .writer
-            .publish(Record::MembersCommitted(membership));
+        if public_index(&membership) > 0 {
+            self.events.record(Record::MembersCommitted(membership));
+        }
         match is_member {
             false => self.record_removal(),
             true if !self.events.is_member => {

@@ -4,15 +4,21 @@
 //! It looks when a peer, the leader or the members have changed, and by the clock only while something is under way.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use storage::{Member, Membership};
+use storage::{Author, Member, Membership};
 
+use crate::advice::Deployment;
+use crate::error::ChangeError;
+use crate::event::public_index;
 use crate::flow::consensus::Engine;
 use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::life_cycle::dialed::Dialed;
-use crate::flow::life_cycle::reconcile::{Group, Step, lost_quorum};
+use crate::flow::life_cycle::reconcile::{FOLLOWS_LIST, Group, Step, lost_quorum};
 use crate::flow::life_cycle::wish::{Wish, is_as_listed};
+use crate::flow::rings::Proposal;
 use crate::flow::shared::Stop;
+use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::wire::standing::Standing;
 
@@ -29,6 +35,7 @@ pub(crate) struct Follower {
     pub(crate) standing: Standing,
     /// The directory of the group, for the operator.
     pub(crate) dir: String,
+    pub(crate) deployment: Deployment,
     pub(crate) files: Arc<UpdateRequest>,
 }
 
@@ -46,7 +53,7 @@ pub(super) struct MemberList {
 
 /// What the operator has to know.
 enum Problem {
-    /// It is to be expected while nodes are restarted in turn.
+    /// It is to be expected while nodes are started or restarted in turn.
     Note(String),
     Warning(String),
     Error(String),
@@ -84,6 +91,32 @@ impl Engine {
         self.list.is_due = true;
     }
 
+    /// Takes the request to run with another list.
+    pub(super) fn replace_list(&mut self, slot: &Proposal) {
+        let list = self.with_payload(slot, Membership::decode);
+        let list = Arc::new(list.expect("this process has encoded it"));
+        let outcome = match self.list.follower.as_deref_mut() {
+            Some(Follower {
+                wish: Some(wish),
+                standing,
+                ..
+            }) => {
+                wish.replace(list.clone());
+                standing.list = Some(list.clone());
+                *self.shared.life_cycle.new_list.lock() = Some(list);
+                // The network stage takes the list with the members.
+                self.shared.report.members.publish(self.membership());
+                self.network.wake();
+                self.list.is_due = true;
+                Ok(0)
+            }
+            _ => Err(Failure::NotChanged(ChangeError::Invalid(
+                "this node was started without a list to follow (StartOptions::follow_list)".into(),
+            ))),
+        };
+        self.shared.table.complete(Token(slot.token), outcome, &[]);
+    }
+
     /// Publishes the node's place in its group.
     pub(super) fn publish_standing(&mut self) {
         let life = &self.shared.life_cycle;
@@ -111,6 +144,8 @@ impl Engine {
         if !self.list.is_due || !self.has_bulk_room() {
             return 0;
         }
+        self.follow_seats();
+        let is_seating = self.write_seats(now_us);
         let members = self.membership();
         let is_settled = !members.joint && members.index <= self.core.commit();
         if let Some(wish) = self.list.wish().filter(|_| is_settled) {
@@ -125,11 +160,15 @@ impl Engine {
         let is_own = |id| id == self.own.id;
         let group = Group {
             members: &members,
+            number: self.shared.life_cycle.number.load(Ordering::Acquire),
+            has_waited: &|theirs| {
+                now_us >= theirs.since_us.saturating_add(self.limits.succession_us)
+            },
             standings: &standings,
             is_up: &|id| is_own(id) || self.events.is_up(id),
             has_caught_up: &|id| is_own(id) || self.core.has_caught_up(id),
         };
-        let step = if members.joint {
+        let step = if members.joint || is_seating {
             Step::CatchUp
         } else {
             group.next_step()
@@ -149,8 +188,8 @@ impl Engine {
             self.core.leader().is_some() && !self.shared.life_cycle.has_history.get();
         let awaits_commit =
             !is_settled && self.list.follower.is_some() && self.core.leader().is_some();
-        let is_under_way =
-            acts && (next_leader.is_some() || matches!(step, Step::CatchUp | Step::Change(..)));
+        let is_under_way = is_seating
+            || acts && (next_leader.is_some() || matches!(step, Step::CatchUp | Step::Change(..)));
         self.list.is_due = false;
         self.list.due_us = match is_under_way || awaits_entry || awaits_commit {
             true => now_us + self.limits.heartbeat_us,
@@ -195,9 +234,17 @@ impl Engine {
 
     fn change_by_itself(&mut self, now_us: u64, next: Vec<Member>, reason: &str) {
         let (node, group) = self.shared.ids();
-        let target = Membership::new(0, self.core.membership().0, next);
+        let before = self.membership();
+        // A new directory undoes nothing that an administrator has done.
+        let is_kept = reason != FOLLOWS_LIST && before.author() == Some(Author::Administrator);
+        let author = if is_kept {
+            Author::Administrator
+        } else {
+            Author::Lists
+        };
+        let target = Membership::new(0, public_index(&before), next);
         self.batch.clear();
-        match target.map(|target| (self.begin_change(now_us, Token(0), &target), target)) {
+        match target.map(|target| (self.begin_change(now_us, Token(0), &target, author), target)) {
             Ok((Ok(()), target)) => tracing::info!(
                 node,
                 group,
@@ -233,13 +280,12 @@ impl Engine {
         }
         let wish = follower.wish.as_ref().filter(|wish| wish.is_pending());
         let problem = match (step, wish) {
-            (Step::Absent(line), _) => Some(Problem::Warning(self.absent(line))),
+            (Step::Absent(line), _) => Some(Problem::Note(self.absent(line, follower.deployment))),
             (Step::None, Some(wish)) if !is_as_listed(group.members, wish.list()) => {
                 let (count, enough) = group.support(wish.list());
-                Some(Problem::Note(format!(
-                    "the list has changed on {count} of the connected voters, and the members follow it once it has on {enough}: \
-                     restart the others with the same list"
-                )))
+                Some(Problem::Note(
+                    follower.deployment.too_few_lists(count, enough),
+                ))
             }
             _ => None,
         };
@@ -247,41 +293,35 @@ impl Engine {
         (problem.filter(|_| has_group), due_us)
     }
 
-    fn absent(&self, line: &Member) -> String {
-        let Member { id, address, .. } = line;
+    fn absent(&self, line: &Member, deployment: Deployment) -> String {
         let refusals = self.shared.report.refusals();
-        let refusal = refusals.iter().find(|one| u64::from(one.peer.0) == *id);
-        let why = match refusal {
-            Some(refusal) => format!("is refused ({})", refusal.reason),
-            None if self.events.is_up(*id) => "runs with another list or address".into(),
-            None => "does not answer".into(),
+        let why = match refusals.iter().any(|one| u64::from(one.peer.0) == line.id) {
+            true => "is refused",
+            false if self.events.is_up(line.id) => "runs with another list or address",
+            false => "does not answer",
         };
-        format!(
-            "the members do not follow the list yet, because node {id} at {address} {why}. Start that node with the same list, or \
-             correct its line in the lists"
-        )
+        deployment.absent(line.id, &line.address, why)
     }
 
-    /// The voters that are left cannot be a majority: the others are not on the changed list, or are back without their directories.
+    /// The voters that are left cannot be a majority: the others are not on the changed list, are back without their directories, or
+    /// have open seats.
     fn lost_majority(&self, follower: &Follower, group: &Group<'_>) -> Option<String> {
         let wish = follower.wish.as_ref().filter(|wish| wish.is_pending());
         let is_dropped =
             |id| wish.is_some_and(|wish| wish.list().member(id).is_none()) && !(group.is_up)(id);
-        let is_gone = |one: &Member| is_dropped(one.id) || group.has_lost_directory(one);
+        let is_gone = |one: &Member| {
+            is_dropped(one.id) || group.has_lost_directory(one) || self.seats.open.contains(&one.id)
+        };
         let lost = lost_quorum(group.members.members(), is_gone);
         let is_member = group.members.member(self.own.id).is_some();
         // A learner has the last copy of the log when no voter is left.
         let advises =
             |(voters, gone): &(Vec<_>, Vec<_>)| self.core.votes() || is_member && voters == gone;
         lost.filter(advises).map(|(voters, gone)| {
-            format!(
-                "no change of the members is possible, and this node does not serve: the voters are {}, and a majority of them needs \
-                 the directories of {}. Start these nodes as they were. If they are gone for good, stop the node with the most recent \
-                 log, and run `ringraft repair --unsafe-reset-members --yes {}` there: what only the others had is lost",
-                voters.join(", "),
-                gone.join(", "),
-                follower.dir
-            )
+            let (voters, gone) = (voters.join(", "), gone.join(", "));
+            follower
+                .deployment
+                .lost_majority(&voters, &gone, &follower.dir)
         })
     }
 

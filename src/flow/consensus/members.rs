@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use ringbuf::Take;
-use storage::Membership;
 use storage::record::{self, Header};
+use storage::{Author, Membership};
 
 use crate::entry::KIND_MEMBERSHIP;
 use crate::error::ChangeError;
+use crate::event::public_index;
 use crate::flow::consensus::Engine;
 use crate::flow::rings::{ApplyEvent, Proposal};
 use crate::flow::shared::members::{ids_of, with_roles};
@@ -62,6 +63,18 @@ impl KnownMembers {
         self.has_changed = true;
     }
 
+    /// Forgets the memberships before the last committed one, which can never be in force again.
+    pub(super) fn commit(&mut self, index: u64) {
+        let committed = self.count_upto(index);
+        self.list.drain(..committed.saturating_sub(1));
+    }
+
+    /// `reported`: the entry of the last committed members that the events have told.
+    pub(super) fn release_memory(&mut self, reported: u64) {
+        self.commit(reported);
+        self.list.shrink_to_fit();
+    }
+
     /// The log was truncated after this entry.
     pub(super) fn truncate(&mut self, after: u64) {
         self.list.retain(|known| known.index <= after);
@@ -94,10 +107,7 @@ impl Engine {
         let (node, group) = self.shared.ids();
         let Membership { index, joint, .. } = *current;
         tracing::info!(node, group, index, joint, "members: {current}");
-        // Anything before the last committed one can never be in force again.
-        let commit = self.core.commit();
-        let committed = self.members.count_upto(commit);
-        self.members.list.drain(..committed.saturating_sub(1));
+        self.members.commit(self.core.commit());
         self.follow_members(&current);
         self.shared.report.members.publish(current);
         self.network.wake(); // It tells the connections whom to dial.
@@ -111,21 +121,27 @@ impl Engine {
         let token = Token(slot.token);
         let target = self.with_payload(slot, Membership::decode);
         let target = target.expect("this process has encoded it");
-        if let Err(refused) = self.begin_change(now_us, token, &target) {
+        if let Err(refused) = self.begin_change(now_us, token, &target, Author::Administrator) {
             let failure = Failure::NotChanged(refused);
             self.shared.table.complete(token, Err(failure), &[]);
         }
         Take::Taken
     }
 
-    /// `target` names the entry of the membership that the caller has changed. `token`: 0 if nobody waits for the change.
+    /// `target` has the public index of the members that the caller has changed. `token`: 0 if nobody waits for the change.
     pub(super) fn begin_change(
         &mut self,
         now_us: u64,
         token: Token,
         target: &Membership,
+        author: Author,
     ) -> Result<(), ChangeError> {
-        let planned = self.core.plan_change(now_us, &ids_of(target), target.index);
+        let before = self.membership();
+        let expected = match target.index == public_index(&before) {
+            true => before.index,
+            false => u64::MAX,
+        };
+        let planned = self.core.plan_change(now_us, &ids_of(target), expected);
         let next = planned.map_err(|refused| self.refusal(refused))?;
         // The log has to tell which directory votes.
         if let Some(&id) = next.voters.iter().find(|id| self.met.get(**id).is_none()) {
@@ -136,7 +152,8 @@ impl Engine {
             }
         }
         let index = self.core.last_index() + 1;
-        let membership = with_roles(&next, index, (target, &self.membership()), &self.met)
+        let author = before.author().and(Some(author));
+        let membership = with_roles(&next, index, (target, &before), &self.met, author)
             .map_err(|error| ChangeError::Invalid(error.to_string()))?;
         let term = self.core.term();
         if token != Token(0) {
@@ -155,7 +172,9 @@ impl Engine {
                 leader: self.core.leader().map(|leader| NodeId(leader as u32)),
             },
             ChangeRefused::InProgress => ChangeError::InProgress,
-            ChangeRefused::Unexpected { index } => ChangeError::Outdated { current: index },
+            ChangeRefused::Unexpected { .. } => ChangeError::Outdated {
+                current: public_index(&self.membership()),
+            },
             ChangeRefused::NoVoter => ChangeError::Invalid("no member would vote".into()),
             ChangeRefused::NotCaughtUp { id } => ChangeError::NotCaughtUp {
                 node: NodeId(id as u32),
@@ -200,7 +219,7 @@ impl Engine {
     /// Appends the membership with which a change of the voters ends.
     fn end_change(&mut self, now_us: u64, next: raft::Membership) {
         let (before, index) = (self.membership(), self.core.last_index() + 1);
-        let membership = with_roles(&next, index, (&before, &before), &self.met);
+        let membership = with_roles(&next, index, (&before, &before), &self.met, before.author());
         let membership = membership.expect("it has no more members than the one before");
         let term = self.core.term();
         let request = self.members.request.take();
@@ -211,7 +230,12 @@ impl Engine {
     }
 
     /// Appends a membership; the request `answered`, if it is not 0, gets its answer when that is applied.
-    fn append_membership(&mut self, now_us: u64, membership: Membership, answered: Token) {
+    pub(super) fn append_membership(
+        &mut self,
+        now_us: u64,
+        membership: Membership,
+        answered: Token,
+    ) {
         let (index, ids) = (membership.index, ids_of(&membership));
         let bytes = self.encode_membership(now_us, membership, answered);
         let placed = self.core.append_membership(now_us, ids, bytes, &self.sizes);

@@ -9,7 +9,7 @@
 //! messages and reads still find room on ring 3 when entries and proposals do not: a slow disk holds up no read.
 //!
 //! This file has the inputs and [`act`](Engine::act); `proposals.rs` makes batches, `reads.rs` finds the index of each read,
-//! `members.rs` changes the members, `member_list.rs` does so by itself, `reset_members.rs` makes this node leave its group,
+//! `members.rs` changes the members, `seats.rs` and `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
 //! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened.
 
@@ -26,6 +26,7 @@ mod publish;
 mod reads;
 mod reset_members;
 mod retention;
+mod seats;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use storage::record::{self, Header};
 use crate::config::Config;
 use crate::entry::KIND_TERM_START;
 use crate::event::EventWriter;
+use crate::event::public_index;
 use crate::flow::consensus::events::EventRecorder;
 use crate::flow::consensus::held::HeldWrites;
 use crate::flow::consensus::leadership::LeadershipTransfer;
@@ -50,6 +52,7 @@ use crate::flow::consensus::publish::Publisher;
 use crate::flow::consensus::reads::Unconfirmed;
 use crate::flow::consensus::reset_members::Reset;
 use crate::flow::consensus::retention::Retention;
+use crate::flow::consensus::seats::Seats;
 use crate::flow::rings::trim::{self, Trim};
 use crate::flow::rings::{
     ApplyEvent, BulkMessage, InBulk, InBulkMessage, InSmall, LogOperation, LogWrite, Order,
@@ -138,8 +141,9 @@ struct Engine {
     own: Own,
     met: MetNodes,
     list: MemberList,
+    seats: Seats,
     /// This node is about to go on alone, or to wait to join.
-    reset: Option<Reset>,
+    reset: Option<Box<Reset>>,
     sizes: LogSizes,
     outputs: Outputs,
     publisher: Publisher,
@@ -183,6 +187,8 @@ struct Limits {
     max_reads: usize,
     election_timeout_us: u64,
     heartbeat_us: u64,
+    /// How long a new directory waits for the seat of another one.
+    succession_us: u64,
     forward: bool,
 }
 
@@ -209,12 +215,14 @@ impl Consensus {
             max_reads: config.group.max_pending,
             election_timeout_us: micros(config.group.election_timeout),
             heartbeat_us: micros(config.group.heartbeat_interval()),
+            succession_us: micros(config.host.redial_time()),
             forward: config.group.forward,
         };
         let mut committed = start.memberships[0].members().iter();
         let is_member = committed.any(|member| member.id == u64::from(shared.id.0));
         let mut met = start.met;
         met.insert(start.own.id, start.own.incarnation);
+        let had_entries = start.core.last_index() > 0;
         let mut engine = Engine {
             events: EventRecorder::new(start.events, start.core.commit(), is_member),
             publisher: Publisher::new(
@@ -230,6 +238,12 @@ impl Consensus {
             own: start.own,
             met,
             list: MemberList::new(start.follower),
+            seats: Seats {
+                is_tentative: shared.life_cycle.is_tentative.get(),
+                has_commands: shared.life_cycle.has_commands.get(),
+                had_entries,
+                ..Seats::default()
+            },
             reset: None,
             sizes: start.sizes,
             shared,
@@ -258,6 +272,7 @@ impl Consensus {
         engine.publish_last();
         engine.publish_role();
         engine.publish_commit();
+        engine.follow_seats();
         engine.publish_standing();
         Self { inputs, engine }
     }
@@ -343,6 +358,7 @@ impl Consensus {
                     || engine.can_trim()
                     || (engine.has_bulk_room()
                         && (rings.has_slots(bit::IN_BULK, &inputs.bulk)
+                            && !engine.seats.holds_proposals
                             || engine.core.due_membership().is_some()
                             || engine.is_reset_due()
                             || engine.list.is_due
@@ -430,6 +446,7 @@ impl Engine {
         }
         self.core.release_memory();
         self.sizes.release_memory();
+        self.members.release_memory(self.events.members());
         self.held.release_memory();
         self.unconfirmed.shrink_to_fit();
         self.timed.shrink_to_fit();
@@ -487,8 +504,16 @@ impl Engine {
             return Take::Taken;
         }
         match slot.event {
-            PeerEvent::Message(message) => {
+            PeerEvent::Message(message)
+                if self.seats.open.contains(&slot.from) && message.is_promise() => {}
+            PeerEvent::Message(mut message) => {
                 self.ask_for_unknown_time(now_us, slot.from, false);
+                // The entries that name the founders' directories change no voter, so the peer asks the right ones.
+                if let Message::HealRequest { membership, .. } = &mut message
+                    && public_index(&self.membership()) == 0
+                {
+                    *membership = self.core.membership().0.max(*membership);
+                }
                 if let Message::LeaseRequest { .. } = message {
                     self.core.observe_clock(self.shared.clock.now_us());
                 }
@@ -580,7 +605,8 @@ impl Engine {
     }
 
     fn bulk(&mut self, now_us: u64, slot: &InBulk) -> Take {
-        if !self.has_bulk_room() {
+        // Forwarded proposals wait like this node's own. A later leader's heartbeats end that.
+        if !self.has_bulk_room() || self.seats.holds_proposals {
             return Take::Stop;
         }
         if let Some(reset) = &mut self.reset {
@@ -729,6 +755,7 @@ impl Engine {
                 }
                 Output::Install { write, index, term } => {
                     self.sizes.reset(index);
+                    self.note_commands();
                     self.members.reset(self.core.membership().0);
                     self.write(write, LogOperation::Install { index, term });
                     self.publish_install(write, index);
@@ -790,6 +817,7 @@ impl Engine {
                 Output::Send { to, message } => self.send(to, message),
                 Output::Commit { index } => {
                     self.publisher.committed = index;
+                    self.list.is_due |= self.seats.awaits_commit;
                     self.publish_commit();
                 }
                 Output::ReadReady { request_id, index } => self.reads_ready(request_id, index),
@@ -801,6 +829,9 @@ impl Engine {
         self.record_transfer();
         self.record_members();
         self.publish_members();
+        if self.list.is_due {
+            self.follow_seats();
+        }
     }
 
     /// Appends records of a leader, verbatim. Those before `first` are in the log already.
@@ -825,6 +856,9 @@ impl Engine {
             self.members.learn(membership.clone());
         }
         self.observe_stamp(now_us, records.time_us);
+        if !self.seats.has_commands {
+            self.look_for_commands(body);
+        }
         let known_bytes: usize = known.iter().map(|size| *size as usize).sum();
         self.send_write(seq, LogOperation::Append { first, last }, |bytes| {
             bytes.extend_from_slice(&body[known_bytes..]);

@@ -27,11 +27,13 @@ struct Batch {
 }
 
 impl Engine {
-    /// Whether a proposal of this node may be taken now: none while another node is about to lead. A leader that has removed itself
+    /// Whether a proposal of this node may be taken now: none while another node is about to lead, or the seats are being written. A leader that has removed itself
     /// takes none either: it would not learn what becomes of them. Those of the others are answered there.
     pub(super) fn takes_proposals(&self) -> bool {
         let is_leader = self.core.is_leader();
-        !self.core.is_paused() && (!is_leader || self.has_room_for_proposals() && self.core.votes())
+        let may_append =
+            || self.has_room_for_proposals() && self.core.votes() && !self.seats.holds_proposals;
+        !self.core.is_paused() && (!is_leader || may_append())
     }
 
     /// Whether a leader may append more: not while too much is uncommitted.
@@ -112,8 +114,12 @@ impl Engine {
             batch.is_over = true;
             return self.take_back_change(now_us, Token(slot.token));
         }
-        if let ProposalKind::Reset { founding } = slot.kind {
-            self.begin_reset(now_us, Token(slot.token), founding);
+        if slot.kind == ProposalKind::Reset {
+            self.begin_reset(now_us, Token(slot.token));
+            return Take::Taken;
+        }
+        if slot.kind == ProposalKind::List {
+            self.replace_list(slot);
             return Take::Taken;
         }
         if let ProposalKind::Leadership { by_request } = slot.kind {
@@ -220,6 +226,9 @@ impl Engine {
             "the batch was encoded for this index"
         );
         self.write_batch(proposed.write, proposed.first, proposed.last);
+        if !self.seats.has_commands {
+            self.note_commands();
+        }
         self.act(now_us, None);
     }
 

@@ -125,6 +125,9 @@ impl Engine {
     /// truncation out, the log holds the old entries. So no index after a truncation is published until the truncation is
     /// durable.
     pub(super) fn publish_commit(&mut self) {
+        if self.seats.holds_commit {
+            return;
+        }
         let publisher = &mut self.publisher;
         let committed = publisher.committed;
         if let Some(gap) = publisher.gap.take_if(|gap| gap.last <= committed)

@@ -19,6 +19,9 @@
 //! to be repeated.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use storage::Membership;
 
 use crate::error::ResetError;
 use crate::flow::consensus::Engine;
@@ -38,8 +41,8 @@ pub(super) struct Reset {
 }
 
 impl Engine {
-    /// Takes the request to go on alone as the group `founding`.
-    pub(super) fn begin_reset(&mut self, now_us: u64, token: Token, founding: u64) {
+    /// Takes the request to go on alone.
+    pub(super) fn begin_reset(&mut self, now_us: u64, token: Token) {
         let checked = match self.reset {
             Some(_) => Err(ResetError::InProgress),
             None => self.check_reset(now_us),
@@ -58,11 +61,15 @@ impl Engine {
             "members are being reset: this node goes on alone, and refuses the others from now on; before: {members}"
         );
         self.shared.table.sent(token, self.core.term());
-        self.reset = Some(Reset {
+        let before = self.shared.life_cycle.number.load(Ordering::Acquire);
+        // The origin has the random number of this process in its low half.
+        let founding =
+            Membership::founding_after_reset(before, self.shared.origin << 32 ^ now_us << 42);
+        self.reset = Some(Box::new(Reset {
             alone: Some((founding, token)),
             has_small: false,
             has_bulk: false,
-        });
+        }));
         self.send_bulk(0, BulkMessage::Order(Order::Reset { founding }), |_| {});
     }
 
@@ -71,11 +78,11 @@ impl Engine {
         let is_empty = self.core.last_index() == 0 && self.reset.is_none();
         self.core.exclude(now_us);
         if is_empty {
-            self.reset = Some(Reset {
+            self.reset = Some(Box::new(Reset {
                 alone: None,
                 has_small: false,
                 has_bulk: false,
-            });
+            }));
         }
         self.send_bulk(0, BulkMessage::Order(Order::Yield { is_empty }), |_| {});
     }
@@ -88,7 +95,7 @@ impl Engine {
 
     /// Forgets the members, once nothing of them is left.
     fn wait_to_join(&mut self, now_us: u64) {
-        self.shared.life_cycle.has_given_up.set(true);
+        self.shared.life_cycle.has_later_members.set(true);
         self.own.has_joined = true;
         self.events.forget_membership();
         self.publisher.end_healing();

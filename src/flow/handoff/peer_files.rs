@@ -12,12 +12,11 @@
 //!    │  reports the peer to consensus     │
 //! ```
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use ringbuf::Waker;
 use storage::{
-    Dir, Exclusion, ExclusionCause, Founders, KnownPeers, Log, OriginFiles, StartList, StorageError,
+    Dir, Exclusion, ExclusionCause, KnownPeers, Log, OriginFiles, StartList, StorageError,
 };
 
 use crate::flow::handoff::slot::Slot;
@@ -30,8 +29,16 @@ pub(crate) enum NewGroup {
     /// The node goes on alone, and forgets its peers.
     Reset(u64),
     /// The node founds none, forgets its peers, and waits to join a group of this cluster. `list` stands for its list of members.
-    GivenUp { cluster: u64, list: u32 },
+    /// `generation`: that of the group, if it is a later one than the host's.
+    GivenUp {
+        cluster: u64,
+        list: u32,
+        generation: Option<u16>,
+    },
 }
+
+/// Records a generation of the group in the directory of its host.
+pub(crate) type SetGeneration = Box<dyn Fn(u16) -> Result<(), StorageError> + Send>;
 
 /// What must be on disk before it counts.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,10 +48,6 @@ pub(crate) struct Update {
     pub(crate) incarnations: Vec<(u64, u64)>,
     /// This node takes no part any more.
     pub(crate) exclusion: Option<(Exclusion, ExclusionCause)>,
-    /// The directory counts as created at this time, like the group that it has joined.
-    pub(crate) created_us: Option<NonZeroU64>,
-    /// Those of the group that it has joined.
-    pub(crate) founders: Option<Box<Founders>>,
 }
 
 pub(crate) struct UpdateRequest {
@@ -99,17 +102,24 @@ pub(crate) struct PeerFiles<D: Dir> {
     origin: OriginFiles<D>,
     known: KnownPeers<D>,
     request: Arc<UpdateRequest>,
+    set_generation: Option<SetGeneration>,
     has_reset: bool,
 }
 
 /// For the transfer stage.
 impl<D: Dir> PeerFiles<D> {
-    pub(crate) fn new(log: &Log<D>, ids: (u32, u32), request: Arc<UpdateRequest>) -> Self {
+    pub(crate) fn new(
+        log: &Log<D>,
+        ids: (u32, u32),
+        request: Arc<UpdateRequest>,
+        set_generation: Option<SetGeneration>,
+    ) -> Self {
         Self {
             ids,
             origin: log.origin_files(),
             known: log.known_peers(),
             request,
+            set_generation,
             has_reset: false,
         }
     }
@@ -157,20 +167,21 @@ impl<D: Dir> PeerFiles<D> {
                 self.has_reset = true;
                 self.known.reset(group)?;
             }
-            Some(NewGroup::GivenUp { cluster, list }) => {
+            Some(NewGroup::GivenUp {
+                cluster,
+                list,
+                generation,
+            }) => {
                 self.has_reset = true;
                 self.known.reset(0)?;
                 self.origin.give_up_founding(cluster, list)?;
+                if let (Some(generation), Some(set)) = (generation, &self.set_generation) {
+                    set(generation)?;
+                }
             }
             None => {}
         }
         self.known.record(&update.incarnations)?;
-        if let Some(created_us) = update.created_us {
-            self.origin.backdate(created_us.get())?;
-        }
-        if let Some(founders) = &update.founders {
-            self.origin.save_founders(founders)?;
-        }
         match &update.exclusion {
             Some((exclusion, cause)) => self.origin.exclude(exclusion, *cause),
             None => Ok(()),

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use storage::{Member, Membership};
 
+use crate::flow::shared::members::seat_of;
+use crate::life_cycle::{Has, Seat};
 use crate::wire::standing::{Place, address_number};
 
 #[derive(Clone, Debug)]
@@ -68,21 +70,24 @@ impl Dialed {
     }
 
     pub(crate) fn places(&self) -> Vec<Place> {
-        let members = self.members.members().iter().map(place_of);
-        let listed = self.listed.iter().map(|(id, address)| Place {
-            id: *id as u32,
-            address: address_number(address),
-            is_member: false,
+        let members = self.members.members().iter().map(|member| {
+            let has = match seat_of(&self.members, member.id) {
+                Seat::None | Seat::Founder => Has::Member,
+                Seat::Open => Has::OpenSeat,
+                Seat::Held(_) => Has::Seat,
+            };
+            (member.id, &member.address, has)
         });
-        members.chain(listed).collect()
-    }
-}
-
-pub(crate) fn place_of(member: &Member) -> Place {
-    Place {
-        id: member.id as u32,
-        address: address_number(&member.address),
-        is_member: true,
+        let listed = self
+            .listed
+            .iter()
+            .map(|(id, address)| (*id, address, Has::Listed));
+        let place = |(id, address, has): (u64, &String, Has)| Place {
+            id: id as u32,
+            address: address_number(address),
+            has,
+        };
+        members.chain(listed).map(place).collect()
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! | file | rule | carried out by |
 //! |---|---|---|
-//! | `evidence.rs` | a node with history outranks an empty or a younger one | `network/standings.rs`, `consensus/reset_members.rs` |
+//! | `src/life_cycle.rs` | whose votes count, and which of two groups stops | `network/peers.rs`, `network/standings.rs`, `consensus/seats.rs` |
 //! | `wish.rs` | when this node's list asks for a change | `consensus/member_list.rs` |
 //! | `reconcile.rs` | which change the leader makes, for lists and for lost directories | `consensus/member_list.rs` |
 //! | `dialed.rs` | which addresses the node dials | `network/standings.rs` |
@@ -12,7 +12,6 @@
 //! `published.rs` is what the stages tell each other about it.
 
 pub(crate) mod dialed;
-pub(crate) mod evidence;
 pub(crate) mod published;
 pub(crate) mod reconcile;
 pub(crate) mod wish;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use storage::Membership;
+
 use crate::types::{Member, NodeId};
 use crate::util::sparse::Sparse;
 use crate::wire::standing::Standing;
@@ -29,12 +31,22 @@ impl Flag {
 pub(crate) struct LifeCycle {
     /// consensus → network: the log has entries of a leader of this group.
     pub(crate) has_history: Flag,
+    /// consensus → network: the log has other entries than those that begin a term or name the members.
+    pub(crate) has_commands: Flag,
+    /// consensus → network: `History::is_tentative`. When it ends, the members in force have the number.
+    pub(crate) is_tentative: Flag,
+    /// network → consensus: a known peer has the founders' number for good, as one of an earlier release does. So none is drawn.
+    pub(crate) keeps_number: Flag,
+    /// network → consensus: the number of the history; 0 until the node has joined.
+    pub(crate) number: AtomicU64,
+    /// consensus → network: a list that replaces that of the start.
+    pub(crate) new_list: Sparse<Option<Arc<Membership>>>,
     /// consensus → network: the node's list asks for a change of the members.
     pub(crate) is_pending: Flag,
     /// consensus → network: the node leads, or is connected to its leader.
     pub(crate) has_leader: Flag,
-    /// consensus → apply: the node has given up founding since its start. The members with which it started are not the group's.
-    pub(crate) has_given_up: Flag,
+    /// consensus → apply: the members with which the node started are not the group's. It has given up founding, or a number was drawn.
+    pub(crate) has_later_members: Flag,
     /// consensus → handles: the members in force include the node, and it is neither removed nor excluded.
     pub(crate) is_member: Flag,
     /// network → consensus: what the connected peers have said last.

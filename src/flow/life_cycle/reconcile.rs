@@ -4,39 +4,48 @@
 //!
 //! | the first of these that holds | step |
 //! |---|---|
-//! | a voter is back with another directory, and asks for its place | it becomes a learner, marked as a returning voter |
+//! | a voter is back with another directory that asks for its seat, and the holder has had time to connect again | it becomes a learner, marked as a returning voter |
 //! | a learner is back in the same way | the log names its new directory |
 //! | a returning voter has caught up | it votes |
 //! | no list is pending on a majority of the voters (`wish.rs`) | none |
 //! | a node that the list adds or moves has not connected with that list | none, so a wrong line changes no member. A leader that is not on the list lets a listed voter lead, because that node dials only listed ones |
+//! | the same, and the listed voters bear as many failures without the absent new nodes | the list counts without their lines |
 //! | the list has new nodes | they become learners |
 //! | the new voters, and a majority of the listed ones, have caught up | the members become the listed ones |
 //!
-//! Until the first change, each founder takes the members from the list with which it was created, and one may have had a wrong address.
-//! So the founders that were created with a list count for it once it is pending on any voter, and the members are then written to the log.
+//! Unless an administrator has made the last change, a voter counts for its list also if that is unchanged, once it is pending on
+//! any voter. So a rollout that is taken back half way takes its change back.
 
 use std::sync::Arc;
 
-use storage::{Member, Membership};
+use storage::{Author, Member, Membership};
 
 use crate::flow::life_cycle::wish::is_as_listed;
-use crate::flow::shared::members::may_have;
+use crate::flow::shared::members::seat_of;
+use crate::life_cycle::Seat;
 use crate::wire::standing::{Standing, address_number};
+
+/// The reason for each step towards a list.
+pub(crate) const FOLLOWS_LIST: &str = "a majority of the voters has a new list";
 
 /// The members in force, which are not joint, and the nodes that are connected.
 pub(crate) struct Group<'a> {
     pub(crate) members: &'a Membership,
+    /// Of the history. After a skipped command it is not that of the members.
+    pub(crate) number: u64,
     /// Those that have said something, this node among them.
     pub(crate) standings: &'a [(u64, Arc<Standing>)],
     /// Whether a node is connected, and counts.
     pub(crate) is_up: &'a dyn Fn(u64) -> bool,
     pub(crate) has_caught_up: &'a dyn Fn(u64) -> bool,
+    /// Whether a node has been connected for so long that an earlier process with its id, which it has displaced, would be back.
+    pub(crate) has_waited: &'a dyn Fn(&Standing) -> bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     None,
-    /// The next step is due when nodes have caught up.
+    /// The next step is due when nodes have caught up, or waited.
     CatchUp,
     /// A majority has a list in which this line names no node that can be added or moved.
     Absent(Member),
@@ -56,7 +65,9 @@ impl Group<'_> {
             (returned.voter, returned.learner) = (true, false);
             return Step::Change(next, "a member with a new directory has caught up");
         }
-        let is_returning = |one: &Member| one.is_returning_voter() && (self.is_up)(one.id);
+        let is_returning = |one: &Member| {
+            one.is_returning_voter() && (self.is_up)(one.id) || self.successor(one).is_some()
+        };
         match self.agreed_list().map(|list| self.towards(list)) {
             None | Some(Step::None | Step::Absent(_)) if next.iter().any(is_returning) => {
                 Step::CatchUp
@@ -72,11 +83,16 @@ impl Group<'_> {
 
     /// Whether the member is back with another directory.
     pub(crate) fn has_lost_directory(&self, member: &Member) -> bool {
-        let theirs = self.standing(member.id);
-        theirs.is_some_and(|theirs| {
-            let is_of_group = theirs.founding == 0 || theirs.founding == self.members.founding;
-            theirs.has_joined && is_of_group && !may_have(member, theirs.incarnation, true)
-        })
+        let Some(theirs) = self.standing(member.id).filter(|it| it.has_joined) else {
+            return false;
+        };
+        let is_lost = match seat_of(self.members, member.id) {
+            Seat::Held(holder) => holder != theirs.incarnation,
+            Seat::Founder => !(self.is_up)(member.id),
+            Seat::None | Seat::Open => false,
+        };
+        let number = theirs.history.number;
+        is_lost && [0, self.number].contains(&number)
     }
 
     /// The node that takes the member's place. One at another address may be a second machine with the same id, by mistake: so that
@@ -101,7 +117,7 @@ impl Group<'_> {
     fn replace_lost(&self) -> Option<Vec<Member>> {
         let mut next = self.members.members().to_vec();
         for member in &mut next {
-            let Some(successor) = self.successor(member) else {
+            let Some(successor) = self.successor(member).filter(|it| (self.has_waited)(it)) else {
                 continue;
             };
             if member.voter {
@@ -123,13 +139,15 @@ impl Group<'_> {
 
     /// How many of the voters ask for this list, and how many are enough.
     pub(crate) fn support(&self, list: &Membership) -> (usize, usize) {
+        let author = self.members.author();
+        let follows_lists = author.map_or(self.members.index == 0, |it| it < Author::Administrator);
         let asks = |(id, theirs): &&(u64, Arc<Standing>)| {
             let is_counted = self.is_voter(*id) && (self.is_up)(*id);
-            let agrees = theirs.is_pending || self.members.index == 0 && has_members(theirs, list);
+            let agrees = theirs.is_pending || follows_lists;
             is_counted && agrees && theirs.list.as_deref() == Some(list)
         };
         let count = self.standings.iter().filter(asks).count();
-        (count, majority_of(self.members))
+        (count, majority_of(self.members.members()))
     }
 
     /// Of the voters whose list asks for a change.
@@ -174,25 +192,24 @@ impl Group<'_> {
     }
 
     fn towards(&self, list: &Membership) -> Step {
-        const REASON: &str = "a majority of the voters has a new list";
         if is_as_listed(self.members, list) {
-            let differs =
-                |it: &Standing| it.list.as_deref() == Some(list) && !has_members(it, list);
-            return match self.members.index == 0 && self.pending().any(differs) {
-                true => Step::Change(
-                    self.members.members().to_vec(),
-                    "a founder has corrected its list",
-                ),
-                false => Step::None,
-            };
+            return Step::None;
         }
-        let (lines, member) = (list.members(), |line: &Member| self.members.member(line.id));
-        let needs_node = |line: &&Member| {
-            member(line).is_none_or(|one| one.address != line.address || line.voter && !one.voter)
+        let member = |line: &Member| self.members.member(line.id);
+        let is_absent = |line: &&Member| {
+            let differs = |one: &Member| one.address != line.address || line.voter && !one.voter;
+            member(line).is_none_or(differs) && !self.is_confirmed(line, list)
         };
-        let mut needed = lines.iter().filter(needs_node);
-        if let Some(line) = needed.find(|line| !self.is_confirmed(line, list)) {
-            return Step::Absent(line.clone());
+        let (absent, lines): (Vec<&Member>, Vec<&Member>) =
+            list.members().iter().partition(is_absent);
+        let lines: Vec<Member> = lines.into_iter().cloned().collect();
+        if let Some(&line) = absent.first() {
+            let is_dropped = |one: &Member| list.member(one.id).is_none();
+            let removes = self.members.members().iter().any(is_dropped);
+            let are_new = absent.iter().all(|line| member(line).is_none());
+            if !(removes && are_new && reserve_of(&lines) == reserve_of(list.members())) {
+                return Step::Absent(line.clone());
+            }
         }
         let new = lines.iter().filter(|line| member(line).is_none());
         let learners = new.map(|line| Member {
@@ -208,19 +225,19 @@ impl Group<'_> {
             .chain(learners)
             .collect();
         if with_learners.len() > self.members.members().len() {
-            return Step::Change(with_learners, REASON);
+            return Step::Change(with_learners, FOLLOWS_LIST);
         }
         let voters = || lines.iter().filter(|line| line.voter);
         let is_ready = |line: &&Member| (self.has_caught_up)(line.id);
         let has_learner = voters().any(|line| !self.is_voter(line.id) && !is_ready(&line));
-        if has_learner || voters().filter(is_ready).count() < majority_of(list) {
+        if has_learner || voters().filter(is_ready).count() < majority_of(&lines) {
             return Step::CatchUp;
         }
         let listed = lines.iter().map(|line| Member {
             priority: line.priority.or(member(line).and_then(|one| one.priority)),
             ..line.clone()
         });
-        Step::Change(listed.collect(), REASON)
+        Step::Change(listed.collect(), FOLLOWS_LIST)
     }
 }
 
@@ -240,22 +257,19 @@ pub(crate) fn lost_quorum(
     })
 }
 
-/// Whether a node's members have the ids and the addresses of a list.
-fn has_members(theirs: &Standing, list: &Membership) -> bool {
-    let members = theirs.places.iter().filter(|place| place.is_member);
-    let lines = list.members().iter();
-    let lines = lines.map(|line| (line.id, address_number(&line.address)));
-    lines.eq(members.map(|place| (place.id.into(), place.address)))
+fn majority_of(members: &[Member]) -> usize {
+    members.iter().filter(|one| one.voter).count() / 2 + 1
 }
 
-fn majority_of(members: &Membership) -> usize {
-    members.members().iter().filter(|one| one.voter).count() / 2 + 1
+/// How many voters may fail; `None` if there is none.
+fn reserve_of(members: &[Member]) -> Option<usize> {
+    let voters = members.iter().filter(|one| one.voter).count();
+    voters.checked_sub(majority_of(members))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flow::life_cycle::dialed::Dialed;
     use crate::flow::life_cycle::wish::tests::members;
 
     /// A node that runs with this list.
@@ -306,7 +320,9 @@ mod tests {
         let is_up = |id| standings.iter().any(|node| node.0 == id);
         let group = Group {
             members,
+            number: 0,
             standings,
+            has_waited: &|theirs| theirs.since_us == 0,
             is_up: &is_up,
             has_caught_up: &|id| is_up(id) && id != behind,
         };
@@ -315,7 +331,21 @@ mod tests {
 
     /// The members after each step, and then why there is no further one.
     fn steps(from: &str, standings: &[(u64, Arc<Standing>)]) -> Vec<String> {
-        let (mut current, mut steps) = (members(0, from), Vec::new());
+        steps_of(Author::Administrator, from, standings)
+    }
+
+    /// Members with seats, each held by the directory of `node`.
+    fn seated(author: Author, text: &str) -> Arc<Membership> {
+        let mut all = members(0, text).members().to_vec();
+        for member in &mut all {
+            member.incarnation = member.id;
+            member.set_author(Some(author));
+        }
+        Arc::new(Membership::new(0, 1, all).unwrap())
+    }
+
+    fn steps_of(author: Author, from: &str, standings: &[(u64, Arc<Standing>)]) -> Vec<String> {
+        let (mut current, mut steps) = (seated(author, from), Vec::new());
         while steps.len() < 9 {
             let mut next = match step(&current, standings, 0) {
                 Step::Change(next, _) => next,
@@ -439,6 +469,8 @@ mod tests {
         ];
         let group = Group {
             members: &old,
+            number: 0,
+            has_waited: &|_| true,
             standings: &standings,
             is_up: &|id| id != 4,
             has_caught_up: &|_| false, // It was just elected.
@@ -451,28 +483,41 @@ mod tests {
     }
 
     #[test]
-    fn the_corrected_list_of_one_founder_puts_the_members_into_the_log() {
-        let (right, wrong) = ("1 2 3", "1 2@x 3");
-        let founder = |id, created_with, is_pending| {
-            let (created_with, own) = (members(0, created_with), node(id, right, is_pending).1);
-            let places = Dialed::new(created_with, &members(0, right)).places();
-            let own = (*own).clone();
-            (id, Arc::new(Standing { places, ..own }))
-        };
-        let with = |is_pending| {
-            let first = founder(1, wrong, is_pending);
-            [first, founder(2, right, false), founder(3, right, false)]
-        };
-        for of_leader in [right, wrong] {
-            let next = step(&members(0, of_leader), &with(true), 0);
-            let is_right = |next: &[Member]| next == members(0, right).members();
-            assert!(
-                matches!(&next, Step::Change(next, _) if is_right(next)),
-                "{next:?}"
-            );
-            assert_eq!(step(&members(0, of_leader), &with(false), 0), Step::None);
-            assert_eq!(step(&members(7, of_leader), &with(true), 0), Step::None);
+    fn an_unchanged_list_counts_unless_an_administrator_has_made_the_last_change() {
+        let (three, five) = ("1 2 3", "1 2 3 4 5");
+        let back = [
+            node(1, three, true),
+            node(2, three, true),
+            node(3, three, false),
+        ];
+        assert_eq!(steps_of(Author::Lists, five, &back), [three]);
+        assert_eq!(steps_of(Author::Administrator, five, &back), [""; 0]);
+        let unchanged = [1, 2, 3].map(|id| node(id, three, false));
+        assert_eq!(steps_of(Author::Lists, five, &unchanged), [""; 0]);
+        // The first leader had a wrong address.
+        let corrected = [1, 2, 3].map(|id| node(id, three, id == 1));
+        assert_eq!(steps_of(Author::Founders, "1 2@x 3", &corrected), [three]);
+    }
+
+    #[test]
+    fn a_removal_waits_for_an_absent_node_only_if_it_needs_that_one() {
+        for (from, list, expected) in [
+            ("1 2 3 4 5", "1 2 3 6?", &["1 2 3", "6 is absent"][..]),
+            ("1 2 3 4 5", "1 2 3 6", &["1 2 3", "6 is absent"]),
+            ("1 2 3 4 5", "1 2 3 4 6", &["6 is absent"]),
+            ("1 2 3 4 5", "1 2 3 4@x", &["4 is absent"]),
+        ] {
+            let nodes = [1, 2, 3].map(|id| node(id, list, true));
+            assert_eq!(steps(from, &nodes), expected, "{list}");
         }
+    }
+
+    #[test]
+    fn a_new_directory_waits_until_the_holder_could_be_back() {
+        let mut new = (*empty(3, "1 2 3").1).clone();
+        new.since_us = 1;
+        let nodes = [node(1, "1 2 3", false), (3, Arc::new(new))];
+        assert_eq!(steps("1 2 3", &nodes), ["behind"]);
     }
 
     #[test]

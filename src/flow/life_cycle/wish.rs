@@ -3,7 +3,7 @@
 //!
 //! | event | the list asks for a change |
 //! |---|---|
-//! | a start with another list than the last one | from now on |
+//! | a start with another list than the last one, or `Node::set_list` | from now on |
 //! | a start with the same list | if it did before |
 //! | a start without a last list: a new directory, or the first start after an upgrade | no |
 //! | the committed members are as listed | no longer |
@@ -45,6 +45,18 @@ impl Wish {
         // The node may have stopped before it saved what a change meant.
         wish.follow(members, true);
         wish
+    }
+
+    /// The running node has got this list.
+    pub(crate) fn replace(&mut self, list: Arc<Membership>) {
+        if list != self.list {
+            (self.list, self.is_pending, self.is_unsaved) = (list, true, true);
+        }
+    }
+
+    /// The directory has not saved the last list.
+    pub(crate) fn mark_unsaved(&mut self) {
+        self.is_unsaved = true;
     }
 
     pub(crate) fn list(&self) -> &Arc<Membership> {

@@ -16,23 +16,28 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use net::Refusal;
 use storage::{Exclusion, ExclusionCause, Membership};
 
+use crate::advice;
 use crate::error::Fault;
 use crate::flow::handoff::peer_files::NewGroup;
 use crate::flow::network::link::Link;
-use crate::flow::network::peers::{Admission, Directory, Recorded};
+use crate::flow::network::peers::{Admission, Recorded};
 use crate::flow::network::presence::GroupEvent;
-use crate::flow::network::receive::Inbound;
+use crate::flow::network::receive::{Inbound, LastRefusal};
 use crate::flow::network::standings::{ContactState, Outranked};
 use crate::flow::rings::{InBulkMessage, Order, PeerEvent};
-use crate::wire::presence::GroupRefusal;
+use crate::life_cycle::{Directory, History};
+use crate::wire::presence::{self, GroupRefusal};
 use crate::wire::standing::Standing;
 
 /// Maximum refusals that are shown.
 const MAX_REFUSALS: usize = 64;
+/// A refusal for the cluster is a warning when it has come so often. A new node without a cluster name is refused at first.
+const ROUTINE_REFUSALS: u8 = 4;
 
 /// The peers.
 impl Inbound {
@@ -41,28 +46,26 @@ impl Inbound {
         match event {
             GroupEvent::Up {
                 peer,
-                incarnation,
-                founding,
-                replaces,
-                has_joined,
+                directory,
                 level,
             } => {
+                let incarnation = directory.incarnation;
                 tracing::debug!(node, group, peer, incarnation = %format_args!("{incarnation:#x}"), "peer up");
                 self.shared.levels.set(peer, level);
-                self.standings.up(peer, level, has_joined);
+                self.standings.up(peer, level, directory.has_joined);
                 let said = self.shared.life_cycle.standing(peer);
                 if said.is_some_and(|said| said.incarnation != incarnation) {
                     self.set_standing(peer, None);
                 }
-                let directory = Directory {
-                    incarnation,
-                    founding,
-                    replaces,
-                    has_joined,
-                };
                 // Otherwise this node is about to announce another group, and would remember a peer of the former one.
                 if !self.peers.is_giving_up() {
                     self.admit(peer, directory);
+                }
+            }
+            GroupEvent::Amended { peer, history } => {
+                self.peers.amend(peer, history);
+                if self.peers.is_up(peer) && self.keeps_number(history) {
+                    self.backlog.small(peer, PeerEvent::Standing, &[]);
                 }
             }
             GroupEvent::Down { peer } => {
@@ -75,18 +78,33 @@ impl Inbound {
                 peer,
                 by_peer,
                 refusal,
+                is_routine,
             } => {
                 self.standings.meet(peer, ContactState::Refused);
-                if by_peer && let GroupRefusal::Incarnation { ours, theirs } = refusal {
-                    let exclusion = Exclusion {
-                        by: peer,
-                        known: ours,
-                        incarnation: theirs,
-                    };
-                    let outranked = self.standings.refused(exclusion, &self.own, &self.peers);
-                    self.yield_to(outranked);
-                }
-                self.report_refusal(peer, by_peer, &refusal);
+                let outranked = match refusal {
+                    GroupRefusal::Incarnation { ours, theirs }
+                        if by_peer && theirs == self.own.incarnation =>
+                    {
+                        self.standings.refused(peer, ours, &self.own, &self.peers)
+                    }
+                    GroupRefusal::Kind { ours, theirs } => {
+                        let (own, other) = if by_peer {
+                            (theirs, ours)
+                        } else {
+                            (ours, theirs)
+                        };
+                        let later = presence::later_generation(own, other);
+                        later.and_then(|later| self.standings.outdated(peer, later, &self.own))
+                    }
+                    _ => None,
+                };
+                self.yield_to(outranked);
+                self.report_refusal(
+                    peer,
+                    by_peer,
+                    &refusal,
+                    if is_routine { u8::MAX } else { 0 },
+                );
                 self.judge_again();
             }
         }
@@ -95,11 +113,17 @@ impl Inbound {
 
     /// One process refuses the other's connection.
     pub(super) fn on_host_refusal(&mut self, peer: u64, by_peer: bool, refusal: Refusal) {
-        if by_peer && matches!(refusal, Refusal::Cluster { .. }) {
+        let is_foreign = matches!(refusal, Refusal::Cluster { .. });
+        if by_peer && is_foreign {
             self.standings.foreign(peer, false);
             self.report_undecided();
         }
-        self.report_refusal(peer, by_peer, &refusal);
+        self.report_refusal(
+            peer,
+            by_peer,
+            &refusal,
+            if is_foreign { ROUTINE_REFUSALS } else { 0 },
+        );
     }
 
     pub(super) fn on_connected(&mut self, peer: u64) {
@@ -116,42 +140,61 @@ impl Inbound {
         self.judge_again();
     }
 
-    /// A peer has disconnected, or has left this group. It may have been what kept a node without entries in the group.
+    /// This node has changed, or a peer has gone that may have kept a node without entries in its group.
     fn judge_again(&mut self) {
-        if self.own.has_joined && self.shared.watermarks.last.get() == 0 {
-            for (other, theirs) in self.shared.life_cycle.standings() {
-                self.judge((other, self.shared.cluster(), false), &theirs);
-            }
+        for (other, theirs) in self.shared.life_cycle.standings() {
+            self.judge((other, self.shared.cluster(), false), &theirs);
         }
     }
 
-    /// One side refuses the other. Logged once, however often it is tried again; the status shows it until the peer is up.
-    fn report_refusal(&mut self, peer: u64, by_peer: bool, refusal: &dyn fmt::Display) {
-        let latest = (peer, by_peer, refusal.to_string());
-        match self.refusals.iter_mut().find(|known| known.0 == peer) {
-            Some(known) if *known == latest => return,
-            Some(known) => *known = latest,
-            None => {
-                if self.refusals.len() >= MAX_REFUSALS {
-                    let (oldest, ..) = self.refusals[0];
-                    self.clear_refusal(oldest);
-                }
-                self.refusals.push(latest);
-            }
+    /// One side refuses the other. That is a warning once, when it has been repeated `patience` times; the status shows it until the peer is up.
+    fn report_refusal(
+        &mut self,
+        peer: u64,
+        by_peer: bool,
+        refusal: &dyn fmt::Display,
+        patience: u8,
+    ) {
+        let mut latest = LastRefusal {
+            peer,
+            by_peer,
+            text: refusal.to_string(),
+            patience: Some(patience),
+        };
+        let at = self.refusals.iter().position(|known| known.peer == peer);
+        let known = at.map(|at| self.refusals.remove(at));
+        let is_new = known
+            .as_ref()
+            .is_none_or(|it| (it.by_peer, &it.text) != (by_peer, &latest.text));
+        // Both sides of two clusters dial, so their refusals come in turns.
+        if let Some(known) = known.filter(|_| !is_new || patience == ROUTINE_REFUSALS) {
+            latest.patience = known.patience.map(|left| left.min(patience));
+        }
+        let warns = latest.patience == Some(0);
+        latest.patience = latest.patience.and_then(|left| left.checked_sub(1));
+        if self.refusals.len() >= MAX_REFUSALS {
+            self.clear_refusal(self.refusals[0].peer);
+        }
+        self.refusals.push(latest);
+        if !is_new && !warns {
+            return;
         }
         self.shared.report.set_refusal(peer, by_peer, refusal);
         let (node, group) = self.shared.ids();
         // A wrong line of the list may be the cause.
         let nodes = self.dialed();
         let addr = nodes.member(peer).map(|member| member.address.as_str());
-        match by_peer {
-            true => tracing::warn!(node, group, peer, addr, "peer refuses this node: {refusal}"),
-            false => tracing::warn!(node, group, peer, addr, "peer refused: {refusal}"),
+        match (warns, by_peer) {
+            (true, true) => {
+                tracing::warn!(node, group, peer, addr, "peer refuses this node: {refusal}")
+            }
+            (true, false) => tracing::warn!(node, group, peer, addr, "peer refused: {refusal}"),
+            (false, _) => tracing::debug!(node, group, peer, addr, by_peer, "refusal: {refusal}"),
         }
     }
 
     fn clear_refusal(&mut self, peer: u64) {
-        self.refusals.retain(|refusal| refusal.0 != peer);
+        self.refusals.retain(|refusal| refusal.peer != peer);
         self.shared.report.clear_refusal(peer);
     }
 
@@ -159,7 +202,7 @@ impl Inbound {
     fn admit(&mut self, peer: u64, directory: Directory) {
         let (node, group) = self.shared.ids();
         let incarnation = directory.incarnation;
-        if directory.replaces {
+        if directory.replaces && !directory.has_joined {
             tracing::warn!(
                 node,
                 group,
@@ -174,7 +217,10 @@ impl Inbound {
             self.clear_refusal(peer); // Of its last connection.
         }
         match admission {
-            Admission::Up => self.report_up(peer),
+            Admission::Up => {
+                self.keeps_number(directory.history);
+                self.report_up(peer);
+            }
             Admission::Later | Admission::Heard => {}
             Admission::TooMany => tracing::warn!(
                 node,
@@ -190,6 +236,23 @@ impl Inbound {
         }
     }
 
+    /// Tells consensus if a known peer has settled on this node's number, and the log has no seats. Returns whether it has.
+    fn keeps_number(&self, theirs: History) -> bool {
+        let (own, shared) = (self.peers.history(), &self.shared);
+        let is_kept = own.is_tentative
+            && theirs
+                == History {
+                    is_tentative: false,
+                    ..own
+                }
+            && shared.watermarks.last.get() > 0
+            && shared.report.members.get().author().is_none();
+        if is_kept {
+            shared.life_cycle.keeps_number.set(true);
+        }
+        is_kept
+    }
+
     fn report_up(&mut self, peer: u64) {
         self.digests.peer_up(peer);
         self.term_check.peer_up(peer);
@@ -202,13 +265,41 @@ impl Inbound {
         self.peers.contradict(&self.shared.report.members.get())
     }
 
-    /// The cluster and the group that this directory belongs to, which is 0 until it has joined one; and whether it joins.
-    pub(super) fn group(&self) -> (u64, u64, bool) {
+    /// The cluster and the history that this directory belongs to, and whether it joins.
+    pub(super) fn group(&self) -> (u64, History, bool) {
         (
             self.shared.cluster(),
-            self.peers.group(),
+            self.peers.history(),
             self.own.has_joined,
         )
+    }
+
+    /// Whether consensus has found the history settled since the last call of [`follow_history`](Self::follow_history).
+    pub(super) fn is_settling(&self) -> bool {
+        self.peers.history().is_tentative && !self.shared.life_cycle.is_tentative.get()
+    }
+
+    /// A tentative history has the number of the members in force. Returns whether it has changed.
+    pub(super) fn follow_history(&mut self) -> bool {
+        let is_tentative = self.shared.life_cycle.is_tentative.get();
+        let number = self.shared.report.members.get().founding;
+        let has_changed = self.peers.follow(History {
+            number,
+            is_tentative,
+        });
+        if has_changed {
+            self.group_changed();
+        }
+        has_changed
+    }
+
+    fn group_changed(&mut self) {
+        let number = self.peers.history().number;
+        self.shared
+            .life_cycle
+            .number
+            .store(number, Ordering::Release);
+        self.standings.group_changed();
     }
 
     /// The group is announced anew: all peers that still fit will be up again.
@@ -222,8 +313,8 @@ impl Inbound {
     fn reset(&mut self, founding: u64) {
         self.disconnect_all();
         self.peers.reset(founding);
-        self.standings.group_changed();
-        for (peer, ..) in std::mem::take(&mut self.refusals) {
+        self.group_changed();
+        for LastRefusal { peer, .. } in std::mem::take(&mut self.refusals) {
             self.shared.report.clear_refusal(peer);
         }
     }
@@ -236,13 +327,18 @@ impl Inbound {
             exclusion,
             group,
         } = recorded;
-        if let Some(NewGroup::GivenUp { cluster, .. }) = group {
+        if let Some(NewGroup::GivenUp {
+            cluster,
+            generation,
+            ..
+        }) = group
+        {
             self.shared.set_cluster(cluster);
-            self.standings.forget_founders();
+            self.generation = generation.unwrap_or(self.generation);
             (self.own.has_joined, self.outranked) = (true, None);
         }
         if group.is_some() {
-            self.standings.group_changed();
+            self.group_changed();
         }
         if let Some(NewGroup::Reset(_) | NewGroup::GivenUp { .. }) = group {
             // Whatever has arrived from the former peers is before these two.
@@ -273,30 +369,23 @@ impl Inbound {
 
     pub(super) fn tell_standing(&mut self, link: &mut impl Link) {
         if self.standings.has_work() {
-            self.inherit();
+            self.judge_again();
             self.standings.tell(link, &self.own, &self.peers);
         }
     }
 
-    /// A node that has joined takes the age and the founders of its group from its peers.
-    fn inherit(&mut self) {
-        let (created_us, founders) = self.standings.inherit(&self.own, &self.peers);
-        if let Some(created_us) = created_us {
-            self.peers.backdate(created_us);
-        }
-        if let Some(founders) = founders {
-            self.peers.record_founders(founders);
-        }
-    }
-
     pub(super) fn on_standing(&mut self, peer: u64, head: &[u8]) {
-        let theirs = match Standing::decode(head) {
-            Ok(theirs) => Arc::new(theirs),
+        let mut theirs = match Standing::decode(head) {
+            Ok(theirs) => theirs,
             Err(error) => return self.reject(peer, &error),
         };
+        let said = self.shared.life_cycle.standing(peer);
+        let said = said.filter(|said| said.incarnation == theirs.incarnation);
+        theirs.since_us = said.map_or_else(|| self.shared.clock.now_us(), |said| said.since_us);
+        let theirs = Arc::new(theirs);
         self.set_standing(peer, Some(theirs.clone()));
         self.judge((peer, self.shared.cluster(), false), &theirs);
-        self.inherit();
+        self.report_undecided();
     }
 
     /// A node of another cluster has shown its standing. `from`: its id, its cluster, and whether this node has dialed it.
@@ -348,6 +437,7 @@ impl Inbound {
     pub(super) fn diverge(&mut self, leader: u64, index: u64) {
         self.yield_to(Some(Outranked {
             joins: None,
+            generation: None,
             exclusion: self.divergence(leader, index),
             cause: ExclusionCause::Diverged,
         }));
@@ -363,7 +453,7 @@ impl Inbound {
 
     /// The status shows the exclusion once it also holds after a restart.
     fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
-        if self.standings.exclude(cause) {
+        if self.standings.exclude(&exclusion, cause) {
             self.peers.exclude(exclusion, cause);
         }
     }
@@ -379,32 +469,27 @@ impl Inbound {
                 // The state was taken on trust for the group of the list, and this is another one.
                 Some(_)
                     if is_empty
-                        && outranked.cause == ExclusionCause::FoundedOver
+                        && outranked.cause == ExclusionCause::NoCommands
                         && self.shared.unproven_state > 0 =>
                 {
                     let applied = self.shared.unproven_state;
                     self.shared.fail(Fault::ForeignState { applied });
                 }
-                Some(cluster) if is_empty => self.give_up_founding(cluster, outranked.exclusion.by),
+                Some(cluster) if is_empty => self.give_up_founding(cluster, &outranked),
                 _ => self.exclude(outranked.exclusion, outranked.cause),
             },
             (Order::Yield { .. }, None) => unreachable!("only this stage asks for it"),
         }
     }
 
-    fn give_up_founding(&mut self, cluster: u64, peer: u64) {
+    fn give_up_founding(&mut self, cluster: u64, outranked: &Outranked) {
+        let peer = outranked.exclusion.by;
         let (node, group) = self.shared.ids();
         let nodes = self.dialed();
         let addr = nodes.member(peer).map(|member| member.address.as_str());
-        tracing::warn!(
-            node,
-            group,
-            peer,
-            addr,
-            "waiting to join: this directory is empty, and the peer belongs to a group that exists. Its leader has to add this node. \
-             If that group is another one than was meant, correct the peer's line in the list of members"
-        );
+        tracing::info!(node, group, peer, addr, "{}", advice::waiting_to_join());
         self.disconnect_all();
-        self.peers.give_up(cluster, self.standings.list_number());
+        self.peers
+            .give_up(cluster, self.standings.list_number(), outranked.generation);
     }
 }

@@ -84,4 +84,9 @@ pub(crate) trait Link {
     /// The group appears to the peers as if it had been closed and opened. No `Down` is reported; each peer that still fits is up
     /// again later.
     fn announce_anew(&mut self, announcement: Announcement);
+    /// The group's tentative history has got another number, or is settled. The peers that still fit stay up.
+    fn amend(&mut self, announcement: Announcement);
+    /// The process that is connected as this peer is refused, so it keeps no earlier one with its id out. Nothing to do for a link with
+    /// one process for each id.
+    fn contest(&mut self, _peer: u64) {}
 }

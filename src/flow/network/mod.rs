@@ -31,7 +31,8 @@ use crate::flow::network::receive::Inbound;
 use crate::flow::network::send::Outbound;
 use crate::flow::rings::{InBulk, InSmall, InTransfer, SendBulk, SendSmall, SendTransfer};
 use crate::flow::shared::Shared;
-use crate::wire::presence::{Announcement, GroupRefusal};
+use crate::life_cycle::History;
+use crate::wire::presence::{Announcement, GroupRefusal, with_generation};
 
 /// The rings that the stage reads: what it sends.
 pub(crate) struct Inputs {
@@ -53,6 +54,8 @@ pub(crate) struct Profile {
     pub(crate) announcement: Announcement,
     /// Set while the directory replaces a lost one.
     pub(crate) replaces: Arc<AtomicBool>,
+    /// `GroupConfig::rejoin_with_empty_dir`
+    pub(crate) rejoins: bool,
     pub(crate) election_timeout_us: u64,
 }
 
@@ -65,7 +68,7 @@ pub(crate) struct Network {
     /// `PublishedMembers::version` as last passed to the link.
     members_version: u64,
     /// `Inbound::group` as last passed to the link.
-    announced: (u64, u64, bool),
+    announced: ((u64, History, bool), u16),
 }
 
 impl Network {
@@ -78,7 +81,7 @@ impl Network {
     ) -> Self {
         Self {
             outbound: Outbound::new(profile.announcement.group, inputs, reader, shared.clone()),
-            announced: inbound.group(),
+            announced: (inbound.group(), inbound.generation),
             inbound,
             profile,
             members_version: 0,
@@ -88,11 +91,13 @@ impl Network {
 
     /// What the peers are told of the group when they connect.
     pub(crate) fn announcement(&self) -> Announcement {
-        let (_, founding, has_joined) = self.inbound.group();
+        let (_, history, has_joined) = self.inbound.group();
         Announcement {
-            founding,
+            history,
             has_joined,
-            replaces: self.profile.replaces.load(Ordering::Acquire),
+            kind: with_generation(self.profile.announcement.kind, self.inbound.generation),
+            replaces: self.profile.replaces.load(Ordering::Acquire)
+                || has_joined && self.profile.rejoins,
             ..self.profile.announcement
         }
     }
@@ -113,6 +118,13 @@ impl Network {
 
     /// Queues the messages that wait in the rings. First the link learns of new members, to which some may go.
     pub(crate) fn send(&mut self, link: &mut impl Link) -> usize {
+        if self.inbound.is_settling() || self.has_new_members() {
+            let was_current = !self.is_announcement_outdated();
+            if self.inbound.follow_history() && was_current {
+                self.announced.0 = self.inbound.group();
+                link.amend(self.announcement());
+            }
+        }
         if self.has_new_members() {
             self.members_version = self.shared.report.members.version();
             self.inbound.follow_members();
@@ -151,14 +163,14 @@ impl Network {
 
     /// Disconnects the group from all peers, and connects it again.
     fn announce_anew(&mut self, link: &mut impl Link) {
-        self.announced = self.inbound.group();
+        self.announced = (self.inbound.group(), self.inbound.generation);
         self.inbound.disconnect_all();
         link.announce_anew(self.announcement());
     }
 
     /// Whether the directory has joined a group, or belongs to a new one, since the peers were told.
     fn is_announcement_outdated(&self) -> bool {
-        self.inbound.group() != self.announced
+        (self.inbound.group(), self.inbound.generation) != self.announced
     }
 
     /// Takes a frame of the group, or a change of a connection.

@@ -56,6 +56,11 @@ impl Multiplexer {
         self.presence.open(announcement);
     }
 
+    /// See `Link::amend`.
+    pub(crate) fn amend(&mut self, announcement: Announcement) {
+        self.presence.amend(announcement);
+    }
+
     /// Whether a frame of the group may pass to and from the peer. A standing also passes between members that refuse each other.
     pub(crate) fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
         self.presence.is_up(peer, group)

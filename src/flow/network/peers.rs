@@ -1,30 +1,24 @@
-//! Which peers the consensus stage hears: those that have the directory by which this node knows them, once that is on disk here.
-//! The log tells the directories of voters, from the first change of the members on. Before that, or for others, it is the one with
-//! which the peer connected first.
+//! Which peers the consensus stage hears, by `life_cycle::admit`. The log names the directories of the voters. Until it does, and for
+//! other nodes, the directory counts with which the peer has connected first.
 //!
 //! ```text
-//!            ┌─ known ──────────────────────▶ up
-//!  connected ┼─ new ─▶ being recorded ──────▶ up, when its incarnation is durable
-//!            └─ known with another directory ▶ refused, unless it has declared that one lost,
-//!                                              or heard, if it has joined the group with the new one,
-//!                                              or if this node has no log yet
+//!            ┌─ admitted, and met before ───────▶ up
+//!  connected ┼─ admitted ─▶ being recorded ─────▶ up, when its incarnation is durable
+//!            ├─ heard: it may lead by entries that this node lacks, and its promises are dropped
+//!            └─ refused
 //! ```
-//!
-//! A peer that was removed, and added again with a new directory, may lead. Then a node that is behind, or new, gets the log from it.
-//! That log names the peer with its earlier directory at first. So the peer is heard; but what it promises counts only once the log
-//! names it with the new one. A node without a log gives no vote either; and the log that it gets may name the new directory, which
-//! replaced the other one while this node was down. A refusal would exclude that peer for good (`raft/exclusion.rs`).
 //!
 //! Invariant: nothing that a peer says counts before a restart of this node would remember who said it. Otherwise a peer that loses
 //! its directory could promise the opposite, and this node would not notice. The transfer stage writes the files (`handoff/peer_files.rs`).
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use storage::{Exclusion, ExclusionCause, Founders, Membership, StorageError};
+use storage::{Exclusion, ExclusionCause, Membership, StorageError};
 
+use crate::config::group::is_restored;
 use crate::flow::handoff::peer_files::{NewGroup, Update, UpdateRequest};
-use crate::flow::shared::members::may_have;
+use crate::flow::shared::members::seat_of;
+use crate::life_cycle::{self, Directory, History, Known, Seat};
 
 /// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room for a few more than these.
 const MAX_PEERS: usize = 128;
@@ -40,18 +34,6 @@ enum State {
     Refused,
 }
 
-/// A peer's directory, as it announces it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Directory {
-    pub(super) incarnation: u64,
-    /// The group that it belongs to; 0 if the peer has not joined one yet.
-    pub(super) founding: u64,
-    /// It replaces one that the peer has lost.
-    pub(super) replaces: bool,
-    /// The peer did not found the group.
-    pub(super) has_joined: bool,
-}
-
 #[derive(Debug)]
 struct Peer {
     id: u64,
@@ -64,36 +46,30 @@ struct Peer {
 }
 
 impl Peer {
-    /// The directory that this node expects of the peer, if it has connected with another one.
-    fn expected(&self, members: &Membership) -> Option<u64> {
-        let Directory {
-            incarnation,
-            replaces,
-            has_joined,
-            ..
-        } = self.directory;
-        let member = members.members().iter().find(|one| one.id == self.id);
-        match member {
-            Some(member) if !may_have(member, incarnation, has_joined) => Some(member.incarnation),
-            Some(member) if member.incarnation != 0 => None,
-            // Not a voter: it may have been removed, and have come back without its directory in order to be added again.
-            _ if has_joined || replaces => None,
-            _ => Some(self.incarnation).filter(|known| ![0, incarnation].contains(known)),
-        }
-    }
-
-    /// Whether a leader has added the peer with its present directory, to this group.
-    fn has_joined(&self) -> bool {
-        self.directory.has_joined && self.directory.founding != 0
+    /// `own`: this node.
+    fn admission(&self, members: &Membership, own: u64) -> life_cycle::Admission {
+        let voters = members.members().iter();
+        let mut voters = voters.filter(|one| one.voter || one.outgoing);
+        let seat = seat_of(members, self.id);
+        let known = Known {
+            seat,
+            met: self.incarnation,
+            has_members: !members.members().is_empty(),
+            is_restored: seat == Seat::Founder && is_restored(members),
+            is_pair: members.member(own).is_some_and(|it| it.voter)
+                && voters.clone().count() == 2
+                && voters.any(|one| one.id == self.id),
+        };
+        life_cycle::admit(&known, &self.directory)
     }
 
     /// Whether the members in force ask for another treatment of the connected peer.
-    fn contradicts(&self, members: &Membership) -> bool {
-        let is_expected = self.expected(members).is_none();
+    fn contradicts(&self, members: &Membership, own: u64) -> bool {
+        let is_admitted = || self.admission(members, own) == life_cycle::Admission::Admitted;
         match self.state {
             State::Down => false,
-            State::Recording | State::Up => !is_expected,
-            State::Heard | State::Refused => is_expected,
+            State::Recording | State::Up => !is_admitted(),
+            State::Heard | State::Refused => is_admitted(),
         }
     }
 }
@@ -124,26 +100,28 @@ pub(super) struct Recorded {
 }
 
 pub(crate) struct Peers {
+    /// This node.
+    own: u32,
     peers: Vec<Peer>,
     /// An exclusion of this node that is not on disk yet.
-    exclusion: Option<(Exclusion, ExclusionCause)>,
-    /// The group that this directory belongs to (`storage::Membership::founding`); 0 until it has joined one.
-    group: u64,
-    /// The same, if it is not on disk yet.
+    exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
+    /// The one that this directory belongs to.
+    history: History,
+    /// Another one that is not on disk yet.
     new_group: Option<NewGroup>,
-    /// An earlier time of creation that is not on disk yet.
-    created_us: Option<NonZeroU64>,
-    /// The founders of the group, if they are not on disk yet.
-    founders: Option<Box<Founders>>,
     request: Arc<UpdateRequest>,
     /// An update has been requested and not answered.
     is_updating: bool,
 }
 
 impl Peers {
-    /// `known`: the peers on disk, each with the incarnation of its directory. `group`: the one that this directory belongs to; 0
-    /// if it has not joined one yet.
-    pub(crate) fn new(known: Vec<(u64, u64)>, group: u64, request: Arc<UpdateRequest>) -> Self {
+    /// `known`: the peers on disk, each with the incarnation of its directory.
+    pub(crate) fn new(
+        own: u32,
+        known: Vec<(u64, u64)>,
+        history: History,
+        request: Arc<UpdateRequest>,
+    ) -> Self {
         let peer = |(id, incarnation)| Peer {
             id,
             incarnation,
@@ -154,10 +132,9 @@ impl Peers {
         Self {
             peers: known.into_iter().map(peer).collect(),
             exclusion: None,
-            group,
+            own,
+            history,
             new_group: None,
-            created_us: None,
-            founders: None,
             request,
             is_updating: false,
         }
@@ -187,13 +164,16 @@ impl Peers {
         });
         let peer = &mut self.peers[at];
         peer.directory = directory;
-        if let Some(known) = peer.expected(members) {
-            if peer.has_joined() || members.members().is_empty() {
+        match peer.admission(members, self.own.into()) {
+            life_cycle::Admission::Admitted => {}
+            life_cycle::Admission::Heard => {
                 peer.state = State::Heard;
                 return Admission::Heard;
             }
-            peer.state = State::Refused;
-            return Admission::Refused { known };
+            life_cycle::Admission::Refused { known } => {
+                peer.state = State::Refused;
+                return Admission::Refused { known };
+            }
         }
         if peer.incarnation != directory.incarnation {
             (peer.incarnation, peer.is_recorded) = (directory.incarnation, false);
@@ -207,15 +187,42 @@ impl Peers {
         Admission::Later
     }
 
-    pub(super) fn group(&self) -> u64 {
-        self.group
+    pub(super) fn history(&self) -> History {
+        self.history
+    }
+
+    /// Replaces a tentative history. Returns whether that is a change.
+    pub(super) fn follow(&mut self, history: History) -> bool {
+        self.history.is_tentative && std::mem::replace(&mut self.history, history) != history
+    }
+
+    /// This node's history has this number for good.
+    fn settle(&mut self, number: u64) {
+        self.history = History {
+            number,
+            is_tentative: false,
+        };
+    }
+
+    /// As the peer has announced it last.
+    pub(super) fn history_of(&self, id: u64) -> History {
+        let peer = self.peers.iter().find(|peer| peer.id == id);
+        peer.map_or(History::default(), |peer| peer.directory.history)
+    }
+
+    pub(super) fn amend(&mut self, id: u64, history: History) {
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
+            peer.directory.history = history;
+        }
     }
 
     /// This directory joins the group of a peer, unless it is about to join one already.
     pub(super) fn join(&mut self, id: u64) {
-        let peer = self.peers.iter().find(|peer| peer.id == id);
-        let group = peer.map_or(0, |peer| peer.directory.founding);
-        if group != 0 && self.new_group.is_none() {
+        let History {
+            number: group,
+            is_tentative,
+        } = self.history_of(id);
+        if group != 0 && !is_tentative && self.new_group.is_none() {
             self.new_group = Some(NewGroup::Joined(group));
             self.update();
         }
@@ -224,15 +231,19 @@ impl Peers {
     /// This node goes on alone, as a new group: it forgets its peers.
     pub(super) fn reset(&mut self, group: u64) {
         self.peers.clear();
-        self.group = group;
+        self.settle(group);
         self.new_group = Some(NewGroup::Reset(group));
         self.update();
     }
 
     /// This node gives up founding, and waits to join a group of this cluster: it forgets its peers. `list` stands for its list.
-    pub(super) fn give_up(&mut self, cluster: u64, list: u32) {
+    pub(super) fn give_up(&mut self, cluster: u64, list: u32, generation: Option<u16>) {
         self.peers.clear();
-        self.new_group = Some(NewGroup::GivenUp { cluster, list });
+        self.new_group = Some(NewGroup::GivenUp {
+            cluster,
+            list,
+            generation,
+        });
         self.update();
     }
 
@@ -243,7 +254,9 @@ impl Peers {
 
     /// Whether a connected peer is up that these members exclude, or the other way round.
     pub(super) fn contradict(&self, members: &Membership) -> bool {
-        self.peers.iter().any(|peer| peer.contradicts(members))
+        self.peers
+            .iter()
+            .any(|peer| peer.contradicts(members, self.own.into()))
     }
 
     /// Takes all peers as disconnected. Returns those that were up.
@@ -288,19 +301,7 @@ impl Peers {
 
     /// Records that this node is excluded.
     pub(super) fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
-        self.exclusion = Some((exclusion, cause));
-        self.update();
-    }
-
-    /// Records that this directory counts as created at this time.
-    pub(super) fn backdate(&mut self, created_us: u64) {
-        self.created_us = NonZeroU64::new(created_us);
-        self.update();
-    }
-
-    /// Records who has founded the group that this node has joined.
-    pub(super) fn record_founders(&mut self, founders: Founders) {
-        self.founders = Some(Box::new(founders));
+        self.exclusion = Some(Box::new((exclusion, cause)));
         self.update();
     }
 
@@ -309,13 +310,11 @@ impl Peers {
         let new = self.peers.iter().filter(|peer| !peer.is_recorded);
         let update = Update {
             incarnations: new.map(|peer| (peer.id, peer.incarnation)).collect(),
-            exclusion: self.exclusion,
+            exclusion: self.exclusion.as_deref().copied(),
             group: self.new_group,
-            created_us: self.created_us,
-            founders: self.founders.clone(),
         };
         if !self.is_updating && update != Update::default() {
-            (self.is_updating, self.created_us, self.founders) = (true, None, None);
+            self.is_updating = true;
             self.request.send(update);
         }
     }
@@ -339,8 +338,8 @@ impl Peers {
         if update.group.is_some() && update.group == self.new_group {
             recorded.group = self.new_group.take();
             match recorded.group {
-                Some(NewGroup::Joined(group)) => self.group = group,
-                Some(NewGroup::GivenUp { .. }) => self.group = 0,
+                Some(NewGroup::Joined(group)) => self.settle(group),
+                Some(NewGroup::GivenUp { .. }) => self.settle(0),
                 _ => {}
             }
         }
@@ -371,14 +370,21 @@ mod tests {
     /// The founders 1 to 3.
     fn members() -> Membership {
         let members = (1..=3).map(|id| Member::voter(id, ""));
-        Membership::new(7, 0, members.collect()).expect("three members")
+        Membership::new(7, 1, members.collect()).expect("three members")
+    }
+
+    fn history(number: u64) -> History {
+        History {
+            number,
+            is_tentative: false,
+        }
     }
 
     /// The directory of a founder.
     fn founder(incarnation: u64) -> Directory {
         Directory {
             incarnation,
-            founding: 7,
+            history: history(7),
             ..Directory::default()
         }
     }
@@ -401,7 +407,7 @@ mod tests {
     /// The node waits to be added.
     fn waiting(incarnation: u64) -> Directory {
         Directory {
-            founding: 0,
+            history: history(0),
             ..joined(incarnation)
         }
     }
@@ -413,8 +419,8 @@ mod tests {
         let opened = Log::open(memory.clone(), Options::default(), 1, 1, 1);
         let log = opened.expect("an empty directory").0;
         let known = log.known_peers();
-        let peers = Peers::new(known.list(), known.founding(), request.clone());
-        (peers, PeerFiles::new(&log, (1, 1), request))
+        let peers = Peers::new(1, known.list(), history(known.founding()), request.clone());
+        (peers, PeerFiles::new(&log, (1, 1), request, None))
     }
 
     fn up(peers: &mut Peers) -> Vec<u64> {
@@ -492,7 +498,7 @@ mod tests {
         let (mut peers, mut files) = start(&memory);
         let nobody = Membership::default();
         let unknown = Directory {
-            founding: 0,
+            history: history(0),
             ..joined(40)
         };
         for (id, directory) in [(4, unknown), (2, founder(20)), (3, founder(30))] {
@@ -505,7 +511,7 @@ mod tests {
         assert_eq!(files.poll(), 0, "it waits to join as well");
         peers.join(2);
         peers.join(3);
-        assert_eq!(peers.group(), 0, "not before it is on disk");
+        assert_eq!({ peers.history().number }, 0, "not before it is on disk");
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
         assert_eq!(recorded.group, Some(NewGroup::Joined(7)));
@@ -514,17 +520,17 @@ mod tests {
 
         // A reset replaces the group, and forgets the peers.
         let (mut peers, mut files) = start(&memory);
-        assert_eq!(peers.group(), 7);
+        assert_eq!({ peers.history().number }, 7);
         assert_eq!(peers.connected(2, founder(20), &members()), Admission::Up);
         peers.reset(9);
-        assert!(peers.group() == 9 && !peers.is_up(2));
+        assert!(peers.history().number == 9 && !peers.is_up(2));
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
         assert_eq!(recorded.group, Some(NewGroup::Reset(9)));
         assert!(files.take_reset() && !files.take_reset());
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
-        assert_eq!(peers.group(), 9);
+        assert_eq!({ peers.history().number }, 9);
         let directory = founder(21);
         assert_eq!(peers.connected(2, directory, &members()), Admission::Later);
     }

@@ -12,6 +12,8 @@
 //! Invariants: a group is up with a peer only after the announcement was sent, so the peer gets it before any frame of the group.
 //! While both sides have a group open, each reports one `Up` per connection, whatever the order of the openings.
 //!
+//! A founder amends its announcement once, when its history is no longer tentative. The group stays up with the peers that still fit.
+//!
 //! A group that is closed and opened again on the same connection may still receive frames that the peer sent before it knew, like
 //! messages that were delayed. Frames of an earlier connection never arrive.
 //!
@@ -21,6 +23,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
+use crate::life_cycle::{Directory, History};
 use crate::wire::HeadError;
 use crate::wire::level::Level;
 use crate::wire::presence::{
@@ -37,16 +40,14 @@ pub(crate) enum GroupEvent {
     /// The peer has the group open: frames may pass until `Down`.
     Up {
         peer: u64,
-        /// Identifies the directory of the peer's member.
-        incarnation: u64,
-        /// The group that the directory belongs to; 0 if it has not joined one yet.
-        founding: u64,
-        /// The directory replaces a lost one.
-        replaces: bool,
-        /// The peer did not found the group.
-        has_joined: bool,
+        directory: Directory,
         /// What the peer can read.
         level: Level,
+    },
+    /// The tentative history of a peer that is up has got another number, or is settled.
+    Amended {
+        peer: u64,
+        history: History,
     },
     Down {
         peer: u64,
@@ -56,6 +57,8 @@ pub(crate) enum GroupEvent {
         peer: u64,
         by_peer: bool,
         refusal: GroupRefusal,
+        /// One side is a new founder, and the other is not: as when a group grows.
+        is_routine: bool,
     },
 }
 
@@ -158,6 +161,15 @@ impl Presence {
         }
     }
 
+    /// The history of an open group is no longer tentative.
+    pub(crate) fn amend(&mut self, announcement: Announcement) {
+        self.open(announcement);
+        for (&id, peer) in &mut self.peers {
+            peer.untold.insert(announcement.group);
+            peer.check(id, announcement.group, &self.open, &mut self.events);
+        }
+    }
+
     /// Closes a group. It gets no further events, not even `Down`.
     pub(crate) fn close(&mut self, group: u32) {
         if self.open.remove(&group).is_none() {
@@ -224,14 +236,14 @@ impl Presence {
                 number,
                 refusal,
             } => {
-                let is_current = |open: &Opening| open.number == number;
+                let is_current = |open: &&Opening| open.number == number;
                 // A difference that both sides find is reported once.
                 let is_mutual = !matches!(refusal, GroupRefusal::Incarnation { .. });
-                if self.open.get(&group).is_some_and(is_current)
+                if let Some(ours) = self.open.get(&group).filter(is_current)
                     && let Some(known) = state.groups.get_mut(&group)
                     && !(known.is_refused && is_mutual)
                 {
-                    known.refuse(peer, group, true, refusal, &mut self.events);
+                    known.refuse(peer, ours, true, refusal, &mut self.events);
                 }
             }
         }
@@ -248,10 +260,19 @@ impl Presence {
                 continue;
             }
             let known = peer.groups.entry(group).or_default();
-            // If the peer has opened the group before, its member has restarted.
-            known.theirs = None;
-            known.update(id, group, &mut self.events);
-            (known.theirs, known.is_refused) = (Some(theirs), false);
+            let history = theirs.announcement.history;
+            let is_amended = |before: Opening| {
+                before.number == theirs.number && before.announcement.history.is_tentative
+            };
+            if !known.theirs.take().is_some_and(is_amended) {
+                // If the peer has opened the group before, its member has restarted.
+                known.update(id, group, &mut self.events);
+                known.is_refused = false;
+            } else if known.is_up {
+                let amended = GroupEvent::Amended { peer: id, history };
+                self.events.push_back((group, amended));
+            }
+            known.theirs = Some(theirs);
             peer.check(id, group, &self.open, &mut self.events);
         }
         if !peer.has_told && rows.len() < MAX_ROWS {
@@ -281,10 +302,10 @@ impl Presence {
             return;
         };
         if let Some(known) = state.groups.get_mut(&group)
-            && let Some(theirs) = known.theirs
+            && let (Some(ours), Some(theirs)) = (self.open.get(&group), known.theirs)
         {
             known.is_up = false;
-            known.refuse(peer, group, false, refusal, &mut self.events);
+            known.refuse(peer, ours, false, refusal, &mut self.events);
             state.refusals.insert(group, (theirs.number, refusal));
         }
     }
@@ -363,7 +384,7 @@ impl Peer {
         let Some(theirs) = known.theirs else { return };
         match difference(&ours.announcement, &theirs.announcement) {
             Some(refusal) => {
-                known.refuse(id, group, false, refusal, events);
+                known.refuse(id, ours, false, refusal, events);
                 self.refusals.insert(group, (theirs.number, refusal));
             }
             None => known.update(id, group, events),
@@ -415,17 +436,22 @@ impl Group {
     fn refuse(
         &mut self,
         peer: u64,
-        group: u32,
+        ours: &Opening,
         by_peer: bool,
         refusal: GroupRefusal,
         events: &mut Events,
     ) {
+        let group = ours.announcement.group;
+        let is_new = |opening: &Opening| opening.announcement.history.is_tentative;
+        let is_routine = matches!(refusal, GroupRefusal::Founding { .. })
+            && self.theirs.is_some_and(|it| is_new(&it) != is_new(ours));
         self.is_refused = true;
         self.update(peer, group, events);
         let refused = GroupEvent::Refused {
             peer,
             by_peer,
             refusal,
+            is_routine,
         };
         events.push_back((group, refused));
     }
@@ -443,10 +469,12 @@ impl Group {
         let event = match theirs {
             Some(theirs) => GroupEvent::Up {
                 peer,
-                incarnation: theirs.incarnation,
-                founding: theirs.founding,
-                replaces: theirs.replaces,
-                has_joined: theirs.has_joined,
+                directory: Directory {
+                    incarnation: theirs.incarnation,
+                    history: theirs.history,
+                    replaces: theirs.replaces,
+                    has_joined: theirs.has_joined,
+                },
                 level: theirs.level,
             },
             None => GroupEvent::Down { peer },
@@ -459,7 +487,7 @@ impl Group {
 fn difference(ours: &Announcement, theirs: &Announcement) -> Option<GroupRefusal> {
     let differ = |ours: u64, theirs: u64| ours != theirs && ours != 0 && theirs != 0;
     let kinds = (ours.kind.into(), theirs.kind.into());
-    let foundings = (ours.founding, theirs.founding);
+    let histories = (ours.history, theirs.history);
     if differ(kinds.0, kinds.1) {
         let (ours, theirs) = kinds;
         return Some(GroupRefusal::Kind { ours, theirs });
@@ -468,8 +496,8 @@ fn difference(ours: &Announcement, theirs: &Announcement) -> Option<GroupRefusal
     if differ(ours, theirs) {
         return Some(GroupRefusal::Service { ours, theirs });
     }
-    let (ours, theirs) = foundings;
-    differ(ours, theirs).then_some(GroupRefusal::Founding { ours, theirs })
+    let (ours, theirs) = (histories.0.number, histories.1.number);
+    (!histories.0.fits(histories.1)).then_some(GroupRefusal::Founding { ours, theirs })
 }
 
 #[cfg(test)]

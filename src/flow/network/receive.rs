@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ringbuf::Sender;
 use storage::{Membership, Reader, record};
 
-use crate::config::group::GroupConfig;
+use crate::config::group::{GroupConfig, drawn_number};
 use crate::entry::KIND_MEMBERSHIP;
 use crate::error::Fault;
 use crate::flow::network::Outputs;
@@ -23,6 +23,7 @@ use crate::flow::network::term_check::TermCheck;
 use crate::flow::rings::{InBulkMessage, InTransfer, PeerEvent, RecordSummary};
 use crate::flow::shared::Shared;
 use crate::flow::shared::members::Own;
+use crate::life_cycle::History;
 use crate::raft::{Append, MAX_RUNS, Message};
 use crate::util::log_limiter::LogLimiter;
 use crate::wire;
@@ -55,8 +56,9 @@ pub(crate) struct Inbound {
     pub(super) is_undecided: bool,
     /// Peers that do not know yet that they are refused.
     pub(super) refused: Vec<(u64, GroupRefusal)>,
-    /// The last refusal between this node and each peer, in either direction, until the peer is up.
-    pub(super) refusals: Vec<(u64, bool, String)>,
+    /// For each peer, until it is up.
+    pub(super) refusals: Vec<LastRefusal>,
+    pub(super) generation: u16,
     /// Of invalid frames: a broken peer can send any number.
     invalid: LogLimiter,
     refused_forwards: Vec<RefusedForward>,
@@ -68,12 +70,22 @@ pub(crate) struct Inbound {
     pub(super) term_check: TermCheck,
 }
 
+/// The last refusal between this node and a peer, in either direction.
+pub(super) struct LastRefusal {
+    pub(super) peer: u64,
+    pub(super) by_peer: bool,
+    pub(super) text: String,
+    /// How often it has to come again before it is a warning; `None`: it has been one.
+    pub(super) patience: Option<u8>,
+}
+
 impl Inbound {
     pub(crate) fn new(
         outputs: Outputs,
         shared: Arc<Shared>,
         config: &GroupConfig,
         (own, peers, standings): (Own, Peers, Standings),
+        generation: u16,
     ) -> Self {
         let Outputs {
             small,
@@ -92,6 +104,7 @@ impl Inbound {
             is_undecided: false,
             refused: Vec::new(),
             refusals: Vec::new(),
+            generation,
             refused_forwards: Vec::new(),
             invalid: LogLimiter::default(),
             is_losing: false,
@@ -103,6 +116,7 @@ impl Inbound {
 
     pub(super) fn has_work(&mut self) -> bool {
         self.peers.has_recorded()
+            || self.is_settling()
             || self.standings.has_work()
             || self.term_check.has_work()
             || self.backlog.can_advance()
@@ -180,7 +194,7 @@ impl Inbound {
                 if !counts && !self.peers.is_only_heard(peer) {
                     return;
                 }
-                if self.peers.group() == 0 {
+                if self.peers.history().number == 0 {
                     // Lost, until that is on disk. Digests and the time go to any peer, and everything else only to a member.
                     if !matches!(kind, wire::digest::DIGEST | wire::time::TIME) {
                         self.peers.join(peer);
@@ -194,6 +208,10 @@ impl Inbound {
 
     fn frame(&mut self, peer: u64, (kind, head): (u8, &[u8]), body: &[u8], log: &Reader) {
         match wire::decode(kind, head) {
+            Ok(wire::Frame::Message {
+                message: Message::Append(_) | Message::Heartbeat { .. },
+                ..
+            }) if !self.may_follow(peer) => {}
             Ok(wire::Frame::Message {
                 message: message @ Message::Append(append),
                 attached,
@@ -248,6 +266,18 @@ impl Inbound {
             }
             Err(error) => self.reject(peer, &error),
         }
+    }
+
+    fn may_follow(&self, leader: u64) -> bool {
+        let has_commands = self.shared.life_cycle.has_commands.get();
+        let theirs = self.peers.history_of(leader);
+        let members =
+            (has_commands && theirs.is_tentative).then(|| self.shared.report.members.get());
+        History::may_follow(
+            has_commands,
+            members.and_then(|it| drawn_number(&it)),
+            theirs,
+        )
     }
 
     fn append(&mut self, peer: u64, mut append: Append, body: &[u8]) {

@@ -1,22 +1,32 @@
-//! The network stage's part in the life cycle of a group: it tells the peers this node's standing, takes theirs, and finds out whether
-//! one of them outranks this node (`life_cycle/evidence.rs`).
+//! The network stage's part in the life cycle of a group: it tells the peers this node's standing, takes theirs, and finds out what
+//! each meeting means for this node (`src/life_cycle.rs`).
 //!
 //! A standing goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, or if
-//! they have joined the group and take its age and its founders from it. So a host with many groups sends the other founders none when it connects.
+//! they have joined the group. So a host with many groups sends the other founders none when it connects.
 
 use std::sync::Arc;
 
 use net::{Lane, SendError};
-use storage::{Exclusion, ExclusionCause, Founders, Membership};
+use storage::{Exclusion, ExclusionCause, Membership};
 
+use crate::config::group::is_restored;
 use crate::flow::life_cycle::dialed::Dialed;
-use crate::flow::life_cycle::evidence::{self, Other, Verdict};
 use crate::flow::network::link::{Link, Outgoing};
 use crate::flow::network::peers::Peers;
 use crate::flow::shared::Shared;
-use crate::flow::shared::members::Own;
+use crate::flow::shared::members::{Own, seat_of};
+use crate::life_cycle::{self, Cause, Has, Meeting, Seat, Side, Verdict};
 use crate::wire::level::Level;
-use crate::wire::standing::{STANDING, Standing, address_number};
+use crate::wire::standing::{STANDING, Standing};
+
+/// How the file `excluded` records each cause.
+const CAUSES: [(Cause, ExclusionCause); 5] = [
+    (Cause::Replaced, ExclusionCause::OtherDirectory),
+    (Cause::NoCommands, ExclusionCause::NoCommands),
+    (Cause::FoundedOver, ExclusionCause::FoundedOver),
+    (Cause::SeatTaken, ExclusionCause::SeatTaken),
+    (Cause::Reset, ExclusionCause::Reset),
+];
 
 /// What the start has found out about the node.
 #[derive(Clone, Debug)]
@@ -27,8 +37,8 @@ pub(crate) struct Setup {
     pub(crate) list: Membership,
     /// Stands for that list (`storage::Origin::gave_up_with`).
     pub(crate) list_number: u32,
-    /// Of the group that its directory was created to found, or has joined. None if it has not learned them.
-    pub(crate) founders: Founders,
+    /// With an empty log, it takes a later generation from its peers.
+    pub(crate) takes_generation: bool,
     /// It runs the only group of its host, and so decides which cluster that is.
     pub(crate) has_own_host: bool,
 }
@@ -38,8 +48,16 @@ pub(crate) struct Setup {
 pub(super) struct Outranked {
     /// If its log is empty, it waits to join a group of this cluster. `None`: it is excluded in any case.
     pub(super) joins: Option<u64>,
+    /// The generation that it takes then.
+    pub(super) generation: Option<u16>,
     pub(super) exclusion: Exclusion,
     pub(super) cause: ExclusionCause,
+}
+
+/// What the other members are told of an exclusion.
+pub(crate) fn stop_of(exclusion: &Exclusion, cause: ExclusionCause) -> Option<(Cause, u32)> {
+    let found = CAUSES[1..].iter().find(|pair| pair.1 == cause);
+    found.map(|pair| (pair.0, exclusion.by as u32))
 }
 
 /// A peer whose host is connected, or has refused this one.
@@ -52,8 +70,8 @@ struct Contact {
     /// It did not found the group.
     has_joined: bool,
     is_untold: bool,
-    /// It knows this node with another directory, and its standing will show whether that counts.
-    refusal: Option<Box<Exclusion>>,
+    /// It refuses this node's directory, and expects this one.
+    expects: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +88,7 @@ pub(super) enum ContactState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Version {
     has_history: bool,
+    has_commands: bool,
     is_pending: bool,
     has_leader: bool,
 }
@@ -78,7 +97,7 @@ pub(crate) struct Standings {
     shared: Arc<Shared>,
     own: Standing,
     list_number: u32,
-    founders: Founders,
+    takes_generation: bool,
     has_own_host: bool,
     dialed: Dialed,
     contacts: Vec<Contact>,
@@ -98,7 +117,7 @@ impl Standings {
             shared,
             own: setup.standing,
             list_number: setup.list_number,
-            founders: setup.founders,
+            takes_generation: setup.takes_generation,
             has_own_host: setup.has_own_host,
             contacts: Vec::new(),
             told: None,
@@ -120,7 +139,11 @@ impl Standings {
 
     pub(super) fn follow_members(&mut self) {
         let members = self.shared.report.members.get();
-        self.dialed.follow(members, self.shared.id.0.into());
+        self.dialed.follow(members.clone(), self.shared.id.0.into());
+        if let Some(list) = self.shared.life_cycle.new_list.lock().take() {
+            self.dialed = Dialed::new(members, &list);
+            self.own.list = Some(list);
+        }
         self.shared.life_cycle.set_listed(self.dialed.listed());
         self.told = None;
     }
@@ -130,81 +153,38 @@ impl Standings {
         self.told = None;
     }
 
-    /// The directory has given up founding, and no longer has them on disk.
-    pub(super) fn forget_founders(&mut self) {
-        self.founders = Founders::default();
-    }
-
     /// Returns false if the node is excluded already.
-    pub(super) fn exclude(&mut self, cause: ExclusionCause) -> bool {
+    pub(super) fn exclude(&mut self, exclusion: &Exclusion, cause: ExclusionCause) -> bool {
         if std::mem::replace(&mut self.is_excluded, true) {
             return false;
         }
-        (self.own.is_founded_over, self.told) = (cause == ExclusionCause::FoundedOver, None);
+        (self.own.stop, self.told) = (stop_of(exclusion, cause), None);
         true
     }
 
     fn version(&self) -> Version {
         let life = &self.shared.life_cycle;
         Version {
-            has_history: life.has_history.get(),
+            has_history: life.has_history.get() || life.has_commands.get(),
+            has_commands: life.has_commands.get(),
             is_pending: life.is_pending.get(),
             has_leader: life.has_leader.get(),
         }
     }
 
-    /// A node that has joined takes the age of the oldest peer of its group, and learns who has founded the group. So both outlast
-    /// the founders. Returns what is new. Only with history: until then the directory may still found another group.
-    pub(super) fn inherit(&mut self, own: &Own, peers: &Peers) -> (Option<u64>, Option<Founders>) {
-        let (mut created_us, mut founders) = (None, None);
-        if !own.has_joined || !self.version().has_history || self.is_excluded {
-            return (created_us, founders);
-        }
-        let founding = peers.group();
-        for (id, theirs) in self.shared.life_cycle.standings() {
-            let is_of_group = theirs.has_history && theirs.founding == founding;
-            if !is_of_group || !peers.counts(id, theirs.incarnation) {
-                continue;
-            }
-            // 0 would also say that an earlier version has created this directory.
-            let age = theirs.created_us.max(1);
-            if age < self.own.created_us {
-                (self.own.created_us, created_us, self.told) = (age, Some(age), None);
-            }
-            if self
-                .founders_of(founding)
-                .is_none_or(|known| known.places.is_empty())
-                && !theirs.founders.is_empty()
-            {
-                self.founders = Founders {
-                    founding,
-                    is_restored: theirs.is_restored,
-                    places: theirs.founders.clone(),
-                };
-                (founders, self.told) = (Some(self.founders.clone()), None);
-            }
-        }
-        (created_us, founders)
-    }
-
-    /// Empty for a group that began with a reset of the members.
-    fn founders_of(&self, founding: u64) -> Option<&Founders> {
-        Some(&self.founders).filter(|founders| founders.founding == founding)
-    }
-
     /// This node's standing.
     pub(super) fn own(&self, own: &Own, peers: &Peers) -> Standing {
-        let (version, founders) = (self.version(), self.founders_of(peers.group()));
+        let version = self.version();
         Standing {
-            founding: peers.group(),
+            history: peers.history(),
             has_joined: own.has_joined,
             has_history: version.has_history && !self.is_excluded,
+            has_commands: version.has_commands,
+            is_seated: self.shared.report.members.get().author().is_some(),
             is_pending: version.is_pending && !self.is_excluded,
-            is_restored: founders.is_some_and(|founders| founders.is_restored),
             has_leader: version.has_leader,
             replaces: self.own.replaces && !self.is_excluded,
             places: self.dialed.places(),
-            founders: founders.map_or(&[][..], |founders| &founders.places).into(),
             ..self.own.clone()
         }
     }
@@ -226,7 +206,7 @@ impl Standings {
                 is_earlier_version: false,
                 has_joined: false,
                 is_untold: false,
-                refusal: None,
+                expects: None,
             });
         }
         let is_heard = matches!(state, ContactState::Up | ContactState::Refused);
@@ -239,7 +219,7 @@ impl Standings {
     pub(super) fn up(&mut self, id: u64, level: Level, has_joined: bool) {
         self.meet(id, ContactState::Up);
         let contact = self.contact(id).expect("it was just met");
-        (contact.is_earlier_version, contact.refusal) = (level < Level::LIFE_CYCLE, None);
+        (contact.is_earlier_version, contact.expects) = (level < Level::LIFE_CYCLE, None);
         contact.has_joined = has_joined;
     }
 
@@ -266,8 +246,13 @@ impl Standings {
 
     /// Whether a listed node has answered without showing whether it has history. It may have the group's.
     pub(super) fn is_any_undecided(&self) -> bool {
-        let is_undecided =
-            |one: &Contact| one.state == ContactState::Undecided && self.is_dialed(one.id);
+        // The release 531ac4f refuses another group without a standing.
+        let has_standing = |id| self.shared.life_cycle.standing(id).is_some();
+        let is_undecided = |one: &Contact| match one.state {
+            ContactState::Undecided => self.is_dialed(one.id),
+            ContactState::Refused => self.is_dialed(one.id) && !has_standing(one.id),
+            ContactState::Foreign | ContactState::Up => false,
+        };
         self.has_own_host && !self.version().has_history && self.contacts.iter().any(is_undecided)
     }
 
@@ -283,7 +268,7 @@ impl Standings {
         // An election is no news within the group.
         let has_leader = version.has_leader;
         let has_news = told.map(|told| Version { has_leader, ..told }) != Some(version);
-        let asks = self.own.replaces || self.own.is_founded_over;
+        let asks = self.own.replaces || self.own.stop.is_some();
         let listens = |contact: &Contact| match contact.state {
             ContactState::Up => (asks || contact.has_joined) && !contact.is_earlier_version,
             ContactState::Refused => !contact.is_earlier_version,
@@ -291,7 +276,11 @@ impl Standings {
         };
         self.has_untold = false;
         for contact in &mut self.contacts {
-            let is_due = has_news || has_changed && contact.state == ContactState::Refused;
+            let is_refused = contact.state == ContactState::Refused;
+            if is_refused && contact.is_untold {
+                link.contest(contact.id);
+            }
+            let is_due = has_news || has_changed && is_refused;
             contact.is_untold = (contact.is_untold || is_due) && listens(contact);
         }
         let needs_note = has_changed && self.has_own_host;
@@ -320,110 +309,127 @@ impl Standings {
 
 /// Judging.
 impl Standings {
-    fn judged<'a>(&self, standing: &'a Standing, own: &Own) -> evidence::Own<'a> {
-        let is_founder = !own.has_joined && standing.founding == self.founders.founding;
-        evidence::Own {
-            id: own.id,
-            cluster: self.shared.cluster(),
-            standing,
-            has_entries: self.shared.watermarks.last.get() > 0,
-            is_founder,
-            is_sole_founder: is_founder && standing.founders.len() == 1,
-        }
-    }
-
-    /// A peer knows this node with another directory. A node that has joined need not be excluded: the log tells all others which
-    /// directory votes, and they refuse this one until it is added again.
+    /// A peer knows this node with another directory.
     pub(super) fn refused(
         &mut self,
-        exclusion: Exclusion,
+        by: u64,
+        expects: u64,
         own: &Own,
         peers: &Peers,
     ) -> Option<Outranked> {
-        if exclusion.incarnation != own.incarnation || own.has_joined {
-            return None;
+        let contact = self.contact(by)?;
+        contact.expects = Some(expects);
+        let is_silent = contact.is_earlier_version;
+        let theirs = self.shared.life_cycle.standing(by);
+        if theirs.is_none() && !is_silent && self.shared.watermarks.last.get() > 0 {
+            return None; // Its standing follows.
         }
-        let standing = self.own(own, peers);
-        let judged = self.judged(&standing, own);
-        let is_member = self
-            .shared
-            .report
-            .members
-            .get()
-            .member(exclusion.by)
-            .is_some();
-        let theirs = self.shared.life_cycle.standing(exclusion.by);
-        // A younger peer may belong to a group that was founded over this node. One of the same age has it from this directory.
-        let is_younger = theirs
-            .as_ref()
-            .is_some_and(|it| it.created_us >= standing.created_us);
-        let contact = self.contact(exclusion.by);
-        let counts = match (contact.filter(|one| !one.is_earlier_version), theirs) {
-            _ if !judged.has_entries => is_member || judged.is_sole_founder || standing.replaces,
-            (None, _) => is_member || judged.is_sole_founder,
-            // The peer has to stop.
-            (Some(_), Some(theirs)) if evidence::precedes(own.id, &standing, &theirs) => false,
-            (Some(_), Some(theirs)) => evidence::is_same_group(&judged, exclusion.by, &theirs),
-            (Some(contact), None) => {
-                contact.refusal = Some(Box::new(exclusion));
-                false
-            }
-        };
-        counts.then(|| Outranked {
-            joins: standing.replaces.then_some(judged.cluster),
-            exclusion,
-            cause: match judged.is_sole_founder && !is_younger {
-                true => ExclusionCause::FoundedOver,
-                false => ExclusionCause::OtherDirectory,
+        let theirs = theirs.unwrap_or_else(|| {
+            // Taken for a node of this group, at the address that this node has for it.
+            let places = self.dialed.places();
+            let place = places.iter().find(|place| u64::from(place.id) == by);
+            let own_address = place.map_or(0, |place| place.address);
+            Arc::new(Standing {
+                own_address,
+                ..Standing::default()
+            })
+        });
+        self.judge((by, self.shared.cluster(), false), &theirs, own, peers)
+    }
+
+    /// A peer has a later generation of the group. A node that has lost its directory has lost the record of that too.
+    pub(super) fn outdated(&self, by: u64, generation: u16, own: &Own) -> Option<Outranked> {
+        let is_empty = self.shared.watermarks.last.get() == 0;
+        (self.takes_generation && is_empty && self.is_dialed(by)).then(|| Outranked {
+            joins: Some(self.shared.cluster()),
+            generation: Some(generation),
+            exclusion: Exclusion {
+                by,
+                known: 0,
+                incarnation: own.incarnation,
             },
+            cause: ExclusionCause::NoCommands,
         })
     }
 
     /// A peer has shown its standing. `from`: its id and its cluster, and whether this node is known to have dialed it.
     pub(super) fn judge(
-        &mut self,
+        &self,
         (id, cluster, was_dialed): (u64, u64, bool),
         theirs: &Standing,
         own: &Own,
         peers: &Peers,
     ) -> Option<Outranked> {
+        let (members, ours) = (self.shared.report.members.get(), self.own(own, peers));
         let is_same_cluster = cluster == self.shared.cluster();
-        let contact = self.contact(id).filter(|_| is_same_cluster);
-        if let Some(exclusion) = contact.and_then(|contact| contact.refusal.take()) {
-            return self.refused(*exclusion, own, peers);
-        }
-        let (members, standing) = (self.shared.report.members.get(), self.own(own, peers));
-        let member = members.member(id);
-        let place = member.map(|it| (it.id as u32, address_number(&it.address)));
-        let other = Other {
-            id,
-            cluster,
-            standing: theirs,
+        let contact = self
+            .contacts
+            .iter()
+            .find(|it| it.id == id && is_same_cluster);
+        // The log tells all others whether a node that has joined votes, and they refuse it until it is added again.
+        let expects = contact
+            .and_then(|it| it.expects)
+            .filter(|_| !own.has_joined);
+        let mut meeting = Meeting {
+            own: side(&ours, ours.has(id, theirs)),
+            other: side(theirs, theirs.has(own.id, &ours)),
+            is_same_cluster,
             was_dialed,
-            was_met: peers.incarnation(id) == theirs.incarnation,
-            is_founder: place.is_some_and(|it| standing.founders.contains(&it)),
+            is_holder: seat_of(&members, id) == Seat::Held(theirs.incarnation),
+            is_refused: expects.is_some(),
+            is_restored: is_restored(&members),
+            replaces: ours.replaces,
         };
-        let is_named = member.is_some_and(|one| evidence::speaks_for_group(one, theirs));
-        let is_own_side = is_same_cluster && is_named && peers.counts(id, theirs.incarnation);
-        let verdict = match theirs.is_founded_over && is_own_side {
-            true => Verdict::FoundedOver,
-            false => evidence::judge(&self.judged(&standing, own), &other)?,
+        meeting.own.has_entries = self.shared.watermarks.last.get() > 0;
+        // One address may be written in two ways. Then only this node's own dial, by the log, shows that it is the same.
+        if let [place] = Vec::from_iter(ours.places_of(id))[..]
+            && was_dialed
+            && place.has > Has::Listed
+        {
+            meeting.own.has_other = place.has;
+        }
+        let is_own_side =
+            is_same_cluster && meeting.is_holder && peers.counts(id, theirs.incarnation);
+        let passed_on = theirs.stop.filter(|(cause, rival)| {
+            let rival = seat_of(&members, u64::from(*rival));
+            is_own_side
+                && meeting.own.has_entries
+                && life_cycle::follows_stop(*cause, ours.has_commands, rival)
+        });
+        let (verdict, by) = match passed_on {
+            Some((cause, rival)) => (Verdict::Stop(cause), rival.into()),
+            None => (life_cycle::judge(&meeting)?, id),
         };
-        let joins = match verdict {
-            Verdict::Wait { cluster } if own.has_joined && !self.may_change_to(cluster, peers) => {
-                return None;
+        let (joins, cause) = match verdict {
+            Verdict::Stop(cause) => (None, cause),
+            Verdict::Wait if is_same_cluster && ours.history.fits(theirs.history) => {
+                (Some(cluster), Cause::Replaced)
             }
-            Verdict::Wait { cluster } => cluster,
-            Verdict::FoundedOver => self.shared.cluster(),
+            Verdict::Wait => {
+                // In a cluster that has this node's id on another machine, it would displace that machine's connections.
+                let is_welcome =
+                    meeting.other.has_other != Has::Elsewhere || ours.replaces_anywhere;
+                let cluster = if is_welcome && !ours.is_named {
+                    cluster
+                } else {
+                    self.shared.cluster()
+                };
+                if own.has_joined && !self.may_change_to(cluster, peers) {
+                    return None;
+                }
+                (Some(cluster), Cause::NoCommands)
+            }
         };
+        let stored = CAUSES.iter().find(|pair| pair.0 == cause);
         Some(Outranked {
-            joins: Some(joins),
+            joins,
+            generation: None,
             exclusion: Exclusion {
-                by: id,
-                known: 0,
+                by,
+                known: expects.unwrap_or(0),
                 incarnation: own.incarnation,
             },
-            cause: ExclusionCause::FoundedOver,
+            cause: stored.expect("each cause is there").1,
         })
     }
 
@@ -441,6 +447,18 @@ impl Standings {
             one.state == ContactState::Up || is_foreign && one.state == ContactState::Refused
         };
         let mut connected = self.contacts.iter().filter(is_connected);
-        (is_foreign || peers.group() != 0) && connected.all(|one| lacks_history(one.id))
+        (is_foreign || peers.history().number != 0) && connected.all(|one| lacks_history(one.id))
+    }
+}
+
+fn side(standing: &Standing, has_other: Has) -> Side {
+    Side {
+        history: standing.history,
+        has_other,
+        is_named: standing.is_named,
+        has_entries: standing.has_history,
+        has_commands: standing.has_commands,
+        is_seated: standing.is_seated,
+        has_leader: standing.has_leader,
     }
 }

@@ -75,8 +75,10 @@ pub(crate) enum ProposalKind {
     Members,
     /// This leader is to take back the change of the voters that it has begun.
     TakeBack,
-    /// This node is to go on alone, as the group `founding`.
-    Reset { founding: u64 },
+    /// This node is to go on alone.
+    Reset,
+    /// A `storage::Membership`: this node's new list.
+    List,
 }
 
 /// Ring 1, `propose`.

@@ -5,8 +5,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use storage::{Member, Membership, MembershipError};
+use storage::{Author, Member, Membership, MembershipError};
 
+use crate::life_cycle::Seat;
 use crate::raft;
 
 /// The membership in force, for other threads than the consensus stage's.
@@ -53,23 +54,30 @@ impl Own {
     /// The ids and roles for this node's core. A member of the same id with another directory gets another name.
     pub(crate) fn ids_of(&self, membership: &Membership) -> raft::Membership {
         let ids = ids_of(membership);
-        let mut members = membership.members().iter();
-        match members.find(|member| member.id == self.id) {
-            Some(member) if !may_have(member, self.incarnation, self.has_joined) => {
-                ids.with_namesake(self.id)
-            }
-            _ => ids,
+        match seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
+            true => ids,
+            false => ids.with_namesake(self.id),
         }
     }
 }
 
-/// Whether the member may be the node with this directory. A leader writes down the directory of each member that it has met
-/// ([`with_roles`]). It has met every voter that joined, so one whose directory is not known has founded the group.
-pub(crate) fn may_have(member: &Member, incarnation: u64, has_joined: bool) -> bool {
-    match member.incarnation {
-        0 => !(member.voter || member.outgoing) || !has_joined,
-        known => known == incarnation,
+/// A leader names the directory of each voter that it has met ([`with_roles`]). It has met every voter that joined, so one without a
+/// name is a founder.
+pub(crate) fn seat_of(members: &Membership, id: u64) -> Seat {
+    match members.member(id) {
+        Some(member) if member.incarnation != 0 => Seat::Held(member.incarnation),
+        Some(member) if member.voter || member.outgoing => match members.author() {
+            Some(_) => Seat::Open,
+            None => Seat::Founder,
+        },
+        _ => Seat::None,
     }
+}
+
+/// The ids of the members whose votes do not count yet.
+pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = u64> {
+    let ids = members.members().iter().map(|member| member.id);
+    ids.filter(|id| !seat_of(members, *id).counts())
 }
 
 /// The ids, roles and priorities for the core.
@@ -129,6 +137,7 @@ pub(crate) fn with_roles(
     index: u64,
     (target, before): (&Membership, &Membership),
     met: &MetNodes,
+    author: Option<Author>,
 ) -> Result<Membership, MembershipError> {
     let known = || target.members().iter().chain(before.members());
     let members = ids.members().map(|id| {
@@ -148,6 +157,7 @@ pub(crate) fn with_roles(
         // A promotion may be taken back until its joint membership has ended.
         let may_learn = member.learner || ids.is_joint() && !member.outgoing;
         member.set_returning_voter(may_learn && versions().any(Member::is_returning_voter));
+        member.set_author(author);
         member
     });
     let mut membership = Membership::new(before.founding, index, members.collect())?;
@@ -173,7 +183,7 @@ mod tests {
             priorities: vec![(2, 7)],
         };
         let met = MetNodes::new(vec![(2, 20), (4, 40), (5, 50)]);
-        let joint = with_roles(&ids, 9, (&target, &before), &met).expect("they fit");
+        let joint = with_roles(&ids, 9, (&target, &before), &met, None).expect("they fit");
         assert_eq!(ids_of(&joint), ids);
         let directories: Vec<u64> = joint.members().iter().map(|m| m.incarnation).collect();
         assert_eq!(directories, [0, 20, 40], "this node has not met 1");
@@ -199,7 +209,7 @@ mod tests {
                 ..raft::Membership::default()
             };
             let met = MetNodes::new(vec![(1, 10), (3, met)]);
-            with_roles(&ids, before.index + 1, (before, before), &met).expect("they fit")
+            with_roles(&ids, before.index + 1, (before, before), &met, None).expect("they fit")
         };
         let incarnation_of_3 = |membership: &Membership| membership.members()[1].incarnation;
         // Its predecessor has the directory 30.
@@ -226,7 +236,7 @@ mod tests {
                 ..raft::Membership::default()
             };
             let met = MetNodes::new(vec![(1, 10), (3, 30)]);
-            with_roles(&ids, before.index + 1, (before, before), &met).expect("they fit")
+            with_roles(&ids, before.index + 1, (before, before), &met, None).expect("they fit")
         };
         let joint = with([&[1, 3], &[1], &[]], &first.expect("two members"));
         let returns = |roles| with(roles, &joint).members()[1].is_returning_voter();

@@ -49,11 +49,11 @@ impl PeerLevels {
 
     /// A member that may not read the kinds of `level`, if there is one. `own`: this node.
     pub(crate) fn holds_back(&self, level: Level, members: &Membership, own: u64) -> Option<u64> {
-        let levels = self.locked();
+        let (levels, assumed) = (self.locked(), Level::ASSUMED.max(of_seats(members)));
         let mut others = members.members().iter().filter(|member| member.id != own);
         let behind = others.find(|member| {
             let announced = levels.iter().find(|known| known.0 == member.id);
-            announced.map_or(Level::ASSUMED, |known| known.1) < level
+            announced.map_or(assumed, |known| known.1) < level
         });
         behind.map(|member| member.id)
     }
@@ -61,7 +61,15 @@ impl PeerLevels {
     /// The highest level that all of these members read, learners included. `own`: this node.
     pub(crate) fn common(&self, members: &Membership, own: u64) -> Level {
         let others = members.members().iter().filter(|member| member.id != own);
-        others.fold(Level::OWN, |level, member| level.min(self.of(member.id)))
+        let levels = self.locked();
+        let of = |id| {
+            levels
+                .iter()
+                .find(|known| known.0 == id)
+                .map(|known| known.1)
+        };
+        let each = others.map(|member| of(member.id).unwrap_or(of_seats(members)));
+        each.fold(Level::OWN, Level::min)
     }
 
     /// Like [`common`](Self::common), without the members that have not connected.
@@ -76,6 +84,11 @@ impl PeerLevels {
     fn locked(&self) -> MutexGuard<'_, Vec<(u64, Level)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// What a member reads that has not connected: a group has seats only if it was founded by this level, or all members have announced it.
+fn of_seats(members: &Membership) -> Level {
+    members.author().map_or(Level::BASE, |_| Level::SEATS)
 }
 
 #[cfg(test)]

@@ -4,8 +4,10 @@ use std::sync::atomic::Ordering;
 
 use crate::event::members_of;
 use crate::flow::shared::Shared;
+use crate::flow::shared::members::open_seats;
 use crate::flow::shared::peer_levels::HeldBack;
 use crate::status::{ChangeStatus, RingStatus, Role, SnapshotStatus, Status};
+use crate::types::NodeId;
 use crate::wire::level::Level;
 
 impl Shared {
@@ -81,6 +83,9 @@ impl Shared {
             common_format_level: self.common_level().bits() as u32,
             lowest_format_level: self.levels.lowest(&self.report.members.get()).bits() as u32,
             founding: self.report.members.get().founding,
+            open_seats: open_seats(&self.report.members.get())
+                .map(|id| NodeId(id as u32))
+                .collect(),
             members,
             change,
             peers,

@@ -1,9 +1,12 @@
 //! The generation with which a group opens (`StartOptions::generation`).
 
+use std::sync::Arc;
+
 use storage::{Generation, HostDirectory};
 
 use crate::config::start::StartOptions;
 use crate::error::StartError;
+use crate::flow::handoff::peer_files::SetGeneration;
 use crate::wire::presence::MAX_GENERATION;
 
 /// Checks the generation against the host's record, and records a new one. `founds`: without a directory, the group begins here.
@@ -44,4 +47,13 @@ pub(crate) fn begin(
         host.set_generation(group, Generation::new(wanted))?;
     }
     Ok(wanted)
+}
+
+/// Records a generation that an empty directory takes from its peers. It does not keep the host's directory locked.
+pub(crate) fn setter(host: &Arc<HostDirectory>, group: u32) -> SetGeneration {
+    let host = Arc::downgrade(host);
+    Box::new(move |number| match host.upgrade() {
+        Some(host) => host.set_generation(group, Generation::new(number)),
+        None => Ok(()), // The host has ended, and the next start takes the generation again.
+    })
 }

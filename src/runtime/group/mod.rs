@@ -12,13 +12,12 @@ pub(crate) mod stored;
 pub(crate) mod wakers;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ringbuf::{ManySender, Receiver, Waker};
 use storage::{
-    Dir, KnownPeers, Log, MachineFormat, Membership, Options, Reader, Recovered, SharedDisk,
-    SnapshotMeta,
+    Dir, Log, MachineFormat, Membership, Options, Reader, Recovered, SharedDisk, SnapshotMeta,
 };
 
 use crate::config::Config;
@@ -38,7 +37,7 @@ use crate::flow::consensus::log_sizes::LogSizes;
 use crate::flow::consensus::member_list::Follower;
 use crate::flow::consensus::{self, Consensus};
 use crate::flow::handoff::Handoff;
-use crate::flow::handoff::peer_files::{PeerFiles, UpdateRequest};
+use crate::flow::handoff::peer_files::{PeerFiles, SetGeneration, UpdateRequest};
 use crate::flow::handoff::repair_request::RepairRequest;
 use crate::flow::network::peers::Peers;
 use crate::flow::network::receive::Inbound;
@@ -205,7 +204,11 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         wakers.transfer.clone(),
     ));
     let known = log.known_peers();
-    let peers = Peers::new(known.list(), builder.founding(&known), peer_files.clone());
+    let (history, life) = (beginning.setup.standing.history, &shared.life_cycle);
+    life.has_commands.set(beginning.setup.standing.has_commands);
+    life.is_tentative.set(history.is_tentative);
+    life.number.store(history.number, Ordering::Release);
+    let peers = Peers::new(config.host.id.0, known.list(), history, peer_files.clone());
     let follower = beginning.asks.then(|| {
         let dir = config
             .host
@@ -215,6 +218,7 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
             wish: beginning.wish,
             standing: beginning.setup.standing.clone(),
             dir: dir.display().to_string(),
+            deployment: beginning.deployment,
             files: peer_files.clone(),
         })
     });
@@ -242,7 +246,12 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         (propose.clone(), ends.apply),
         writers.apply,
     );
-    let background = builder.background(&log, peer_files, ends.transfer, writers.background);
+    let background = builder.background(
+        &log,
+        (peer_files, beginning.set_generation),
+        ends.transfer,
+        writers.background,
+    );
     let append = Append::new(
         log,
         ends.append,
@@ -315,15 +324,6 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// The number of the group that this directory belongs to. The log of a node that joined may begin with members from before a
-    /// reset, so what it has recorded counts first.
-    fn founding<D: Dir>(&self, known: &KnownPeers<D>) -> u64 {
-        match known.founding() {
-            0 => self.memberships.last().expect("one is in force").founding,
-            recorded => recorded,
-        }
-    }
-
     fn consensus(
         &self,
         reader: Reader,
@@ -380,23 +380,31 @@ impl Builder<'_> {
         (inputs, outputs): (network::Inputs, network::Outputs),
     ) -> Network {
         let (identity, machine) = (&self.recovered.identity, &self.shared.machine);
+        let rejoins = setup.standing.replaces_anywhere;
         let standings = Standings::new(setup, self.shared.clone());
         let peers = (own_directory(self.recovered), peers, standings);
-        let inbound = Inbound::new(outputs, self.shared.clone(), &self.config.group, peers);
+        let inbound = Inbound::new(
+            outputs,
+            self.shared.clone(),
+            &self.config.group,
+            peers,
+            self.generation,
+        );
         let profile = Profile {
             announcement: Announcement {
                 group: self.config.group.id,
                 incarnation: identity.incarnation,
-                kind: presence::with_generation(machine.kind, self.generation),
+                kind: machine.kind,
                 version: machine.version,
                 service: presence::service_number(machine.service.as_str()),
                 level: Level::OWN,
                 // These may change while the node runs, and are filled in when the peers are told.
-                founding: 0,
+                history: Default::default(),
                 has_joined: false,
                 replaces: false,
             },
             replaces,
+            rejoins,
             election_timeout_us: micros(self.config.group.election_timeout),
         };
         Network::new(profile, log.reader(), inputs, inbound, self.shared.clone())
@@ -454,7 +462,7 @@ impl Builder<'_> {
     fn background<D: Dir>(
         &self,
         log: &Log<D>,
-        peer_files: Arc<UpdateRequest>,
+        (peer_files, set_generation): (Arc<UpdateRequest>, Option<SetGeneration>),
         transfer_ends: (transfer::Inputs, transfer::Outputs),
         watermarks: BackgroundWatermarks,
     ) -> BackgroundStages<D> {
@@ -482,7 +490,7 @@ impl Builder<'_> {
             transfer: Transfer::new(
                 (log.snapshots(), log.record_source()),
                 repair_request,
-                PeerFiles::new(log, shared.ids(), peer_files),
+                PeerFiles::new(log, shared.ids(), peer_files, set_generation),
                 transfer_ends,
                 shared.clone(),
                 config,
@@ -491,13 +499,11 @@ impl Builder<'_> {
     }
 }
 
-/// How long a new cluster waits for all of its members before a majority elects a leader. A listed node with history has to get a word in:
-/// either side dials the other within half of the connection timeout.
+/// How long a new cluster waits for all of its members before a majority elects a leader. A listed node with history has to get a word in.
 fn founding_wait(config: &Config) -> Duration {
-    let for_dials = config.host.connection_timeout * 2 / 3;
     FOUNDING_WAIT
         .max(config.group.election_timeout * 3)
-        .max(for_dials)
+        .max(config.host.redial_time())
 }
 
 /// How long a new commit index may wait for an append that carries it. A shorter time would not be kept: the poll of the
@@ -621,7 +627,7 @@ fn report_recovery(config: &Config, recovered: &Recovered) {
             node,
             group,
             is_new = recovered.is_new,
-            "directory replaces a lost one: this member takes no part before it has heard from all other members"
+            "directory replaces a lost one: this member takes no part before its group has taken it back"
         );
     } else if config.group.rejoin_with_empty_dir {
         tracing::warn!(

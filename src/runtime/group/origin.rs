@@ -3,13 +3,16 @@
 
 use std::sync::Arc;
 
-use storage::{Dir, ExclusionCause, Founders, Log, Membership, Recovered, StartList, StorageError};
+use storage::{Author, Dir, ExclusionCause, Log, Membership, Recovered, StartList, StorageError};
 
+use crate::advice::{self, Deployment};
 use crate::config::Config;
-use crate::config::group::founding_number;
 use crate::config::start::StartOptions;
+use crate::entry::is_command;
+use crate::flow::handoff::peer_files::SetGeneration;
 use crate::flow::life_cycle::wish::{Wish, is_as_listed};
-use crate::flow::network::standings::Setup;
+use crate::flow::network::standings::{Setup, stop_of};
+use crate::life_cycle::History;
 use crate::wire::standing::{Standing, address_number};
 
 /// The node's place in the life cycle of its group, as the stages begin with it.
@@ -23,6 +26,8 @@ pub(crate) struct Beginning {
     pub(crate) catch_up_bytes: u64,
     /// [`StartOptions::generation`]
     pub(crate) generation: u16,
+    pub(crate) set_generation: Option<SetGeneration>,
+    pub(crate) deployment: Deployment,
     pub(crate) wish: Option<Wish>,
     pub(crate) exclusion_cause: ExclusionCause,
 }
@@ -72,13 +77,32 @@ pub(crate) fn open_log<D: Dir>(
     open(cluster_id)
 }
 
-fn founders_in(founded: &Membership) -> Founders {
-    let place = |one: &storage::Member| (one.id as u32, address_number(&one.address));
-    let ids = founded.members().iter().map(|one| one.id);
-    Founders {
-        founding: founded.founding,
-        is_restored: founded.founding != founding_number(ids),
-        places: founded.members().iter().map(place).collect(),
+/// A node takes a snapshot only when its history is no longer tentative, and a snapshot does not show what it replaces.
+fn has_commands<D: Dir>(log: &Log<D>, recovered: &Recovered) -> bool {
+    let reader = log.reader();
+    let has_command = |index| {
+        let slice = reader.slice(index, index, 0);
+        slice.is_none_or(|it| it.records().any(|record| is_command(record.header.kind)))
+    };
+    recovered.snapshot.is_some() || (1..=recovered.last_index).any(has_command)
+}
+
+/// The log of a node that has joined may begin with members from before a reset, so what it has recorded counts first.
+fn history_of<D: Dir>(log: &Log<D>, recovered: &Recovered, has_commands: bool) -> History {
+    let (recorded, members) = (log.known_peers().founding(), recovered.memberships().last());
+    match members.filter(|_| recorded == 0) {
+        None => History {
+            number: recorded,
+            is_tentative: false,
+        },
+        Some(members) => {
+            let is_as_founded = members.index == 0 || members.author() == Some(Author::Founders);
+            let is_founder = recovered.founding.is_some();
+            History {
+                number: members.founding,
+                is_tentative: is_founder && is_as_founded && !has_commands,
+            }
+        }
     }
 }
 
@@ -95,7 +119,8 @@ impl Beginning {
         recovered: &Recovered,
     ) -> Result<Self, StorageError> {
         let files = log.origin_files();
-        let created_us = files.origin()?.created_us;
+        let origin = files.origin()?;
+        let created_us = origin.created_us;
         let list = config.group.founding_membership();
         let follows = options.follow_list && !list.members().is_empty();
         let settled = recovered.memberships().filter(|one| !one.joint);
@@ -114,19 +139,32 @@ impl Beginning {
             // A directory whose members were never changed shows the list with which it was created or restored.
             let has_created =
                 created_us != 0 && members.index == 0 && !members.members().is_empty();
+            let is_saved = last.is_some();
             let last = last.or_else(|| has_created.then(|| as_last_list(&members)));
-            let started = Wish::at_start(Arc::new(as_list(&list)), last, Arc::new(members.clone()));
+            let mut started =
+                Wish::at_start(Arc::new(as_list(&list)), last, Arc::new(members.clone()));
+            if !is_saved {
+                started.mark_unsaved();
+            }
             wish = Some(started);
         }
         if !wish.as_ref().is_some_and(Wish::is_pending) {
             warn_if_ignored(config, follows, &list, &members);
         }
         let exclusion_cause = recovered.excluded.map(|_| files.exclusion_cause());
-        let rejoins = config.group.rejoin_with_empty_dir;
+        // The operator's consent holds until a leader has named the directory.
+        let loss = recovered.data_loss.as_ref();
+        let has_consent = origin.replaces || loss.is_some_and(|loss| loss.replaces);
+        let rejoins =
+            config.group.rejoin_with_empty_dir || has_consent && recovered.last_index == 0;
+        let has_commands = has_commands(log, recovered);
         let standing = Standing {
             incarnation: recovered.identity.incarnation,
-            created_us,
-            is_founded_over: exclusion_cause == Some(ExclusionCause::FoundedOver),
+            history: history_of(log, recovered, has_commands),
+            has_commands,
+            stop: recovered
+                .excluded
+                .and_then(|it| stop_of(&it, exclusion_cause?)),
             is_named: cluster.is_named,
             replaces: options.follow_list || rejoins,
             replaces_anywhere: rejoins,
@@ -135,8 +173,6 @@ impl Beginning {
             list: wish.as_ref().map(|wish| wish.list().clone()),
             ..Standing::default()
         };
-        let founders = recovered.founding.as_ref().map(founders_in);
-        let founders = founders.or_else(|| files.founders());
         Ok(Self {
             asks: standing.replaces,
             founds_with_all: options.found_with_all,
@@ -144,16 +180,23 @@ impl Beginning {
                 .catch_up_bytes
                 .unwrap_or(StartOptions::CATCH_UP_BYTES),
             generation: options.generation.unwrap_or(0),
+            set_generation: None,
+            deployment: options.deployment,
             setup: Setup {
                 standing,
                 list_number: list_number(&list),
                 list,
-                founders: founders.unwrap_or_default(),
+                takes_generation: false,
                 has_own_host: cluster.is_own,
             },
             wish,
             exclusion_cause: exclusion_cause.unwrap_or_default(),
         })
+    }
+
+    /// Lets the node, while its log is empty, take a later generation from its peers.
+    pub(crate) fn take_generation(&mut self, set: SetGeneration) {
+        (self.setup.takes_generation, self.set_generation) = (true, Some(set));
     }
 }
 
@@ -178,19 +221,7 @@ fn warn_if_ignored(config: &Config, follows: bool, list: &Membership, members: &
     let (node, group) = (config.host.id.0, config.group.id);
     let lines = list.members().iter();
     let lines = lines.map(|line| format!("{}={}", line.id, line.address));
-    let (why, remedy) = match follows {
-        true => (
-            ", and only a list that has changed since the last start of this version asks for a change",
-            "restart a majority of the nodes with the members as their list, and then with this one; or run",
-        ),
-        false => ("", "run"),
-    };
-    tracing::warn!(
-        node,
-        group,
-        members = %members,
-        "list of members ignored: the group has others{why}. Correct the list. If it is right, {remedy} `ringraft admin --peers {} set {}`",
-        config.host.addr,
-        lines.collect::<Vec<_>>().join(" ")
-    );
+    let lines = Vec::from_iter(lines).join(" ");
+    let set = format!("ringraft admin --peers {} set {lines}", config.host.addr);
+    tracing::warn!(node, group, members = %members, "list of members ignored: {}", advice::list_ignored(follows, &set));
 }

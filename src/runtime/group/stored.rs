@@ -177,7 +177,7 @@ fn restore(config: &Config, host: &HostDirectory, former: &Path) -> Result<(), S
     let mut group = config.group.clone();
     group.members = vec![Member::voter(config.host.id, &config.host.addr)];
     let mut options = storage::Options::default();
-    // The history keeps its age, by which it outranks a younger one. 0 would say that no list is known.
+    // 0 would say that no list is known.
     options.created_us = Origin::of_group(former)?.created_us.max(1);
     options.segment_bytes = group.segment_bytes;
     options.max_record_bytes = group.max_entry_bytes;

@@ -1,6 +1,7 @@
 //! Events: a subscriber that reads all of them knows whom the node follows, and its committed members.
 
-use crate::event::{EventKind, EventLog};
+use crate::event::{EventKind, public_index};
+use crate::flow::shared::Shared;
 use crate::raft::Core;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::types::NodeId;
@@ -26,8 +27,8 @@ impl Subscriber {
     }
 
     /// Reads the events since the last call, and compares what they say with the core of node `id`.
-    pub(crate) fn check(&mut self, id: u64, events: &EventLog, core: &Core) -> CheckResult {
-        let own = NodeId(id as u32);
+    pub(crate) fn check(&mut self, id: u64, shared: &Shared, core: &Core) -> CheckResult {
+        let (own, events) = (NodeId(id as u32), &shared.events);
         while let Some(kind) = events.read(&mut self.next) {
             let (begins, ends) = match kind {
                 EventKind::Leads { term } => (Some((own, term)), None),
@@ -67,7 +68,8 @@ impl Subscriber {
             return violation("events tell the leader", facts);
         }
         let (index, members) = core.membership();
-        if index > self.members && index <= core.commit() && !members.is_joint() {
+        let is_change = || public_index(&shared.report.members.get()) > 0;
+        if index > self.members && index <= core.commit() && !members.is_joint() && is_change() {
             let facts = format!("node {id}: {index}, not {}", self.members);
             return violation("committed members are reported", facts);
         }

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::flow::shared::members::ids_of;
+use crate::event::public_index;
+use crate::flow::shared::members::{ids_of, open_seats};
 use crate::raft::Membership;
 use crate::sim::invariants::Violation;
 use crate::sim::invariants::leadership::Leadership;
@@ -61,7 +62,9 @@ impl KnownMembers {
 
     /// No entry has ever changed the members.
     pub(crate) fn is_as_founded(&self) -> bool {
-        self.by_entry.is_empty()
+        self.by_entry
+            .values()
+            .all(|(_, stored)| public_index(stored) == 0)
     }
 
     /// A leader of `term` has written members to its log.
@@ -112,6 +115,13 @@ impl KnownMembers {
         std::iter::once(committed).chain(later)
     }
 
+    /// Whether the committed members, or later ones, have this voter without a directory. Its votes do not count then.
+    pub(crate) fn has_open_seat(&self, leadership: &Leadership, id: u64) -> bool {
+        let (committed, _) = self.committed(leadership);
+        let mut later = self.by_entry.range((committed, 0)..);
+        later.any(|(_, (_, stored))| open_seats(stored).any(|open| open == id))
+    }
+
     /// The members of a committed entry, with their addresses.
     pub(crate) fn of_committed(
         &self,
@@ -127,13 +137,15 @@ impl KnownMembers {
         known.map(|(_, stored)| stored)
     }
 
-    /// The entry of the members that a finished change has replaced.
+    /// The public index of the members that a finished change has replaced.
     pub(crate) fn replaced_by(&self, leadership: &Leadership, index: u64) -> u64 {
         let (before, members) = self.committed_at(leadership, index - 1);
-        match members.is_joint() {
+        let replaced = match members.is_joint() {
             true => self.committed_at(leadership, before - 1).0,
             false => before,
-        }
+        };
+        self.of_committed(leadership, replaced)
+            .map_or(replaced, public_index)
     }
 
     /// Checks the members that a leader has written to its log.

@@ -5,22 +5,24 @@
 //! | *nodes agree*: all nodes of a history have the same states | a history that is rolled back (`histories.rs`): Raft cannot prevent that |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if the older has the other's node as a member, or the younger as a founder, by id and address | one of them began with a reset, whose operator has to stop the old members; they have different names; the younger was restored, and has met only a leftover of the older without a leader; a learner that the older has never reached, and that has joined the younger |
+//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | one of them began with a reset on a directory that the other does not name; they have different names |
 //! | *no healthy node is excluded*: each exclusion has its cause | none |
-//! | *only a changed list changes the members*: on a majority of the voters; a founder counts for the list with which it was created | a change that an administrator has asked for; a reset; the address of a replaced directory |
+//! | *only a changed list changes the members*: a majority of the voters has it | a change that an administrator has asked for; a reset; the address of a replaced directory |
 //! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
 //! | *the operator can put things right* (`remedies.rs`) | none |
 
 use std::sync::Arc;
 
-use storage::Membership;
+use storage::{Author, Membership};
 
 use crate::error::Fault;
+use crate::event::public_index;
 use crate::session::Request;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::site::histories::{Begin, as_list};
 use crate::sim::site::ledger::State;
 use crate::sim::site::network::STALL_US;
+use crate::sim::site::server::Directory;
 use crate::sim::site::{ELECTION_US, OWN, Site, show};
 use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
@@ -81,9 +83,6 @@ impl Site<'_> {
             let places = dir.members.members().iter();
             let places = places.map(|one| (one.id, one.address.clone()));
             let history = &mut self.histories[history];
-            if dir.members.index == 0 {
-                history.founders.extend(places.clone());
-            }
             history.places.extend(places);
             history
                 .places
@@ -128,7 +127,7 @@ impl Site<'_> {
         violation("no fault without a cause", format!("s{at}: {fault}"))
     }
 
-    /// An exclusion for another directory needs one with the node's id, that for a founding an earlier or a reset history with one of the node's
+    /// An exclusion for another directory needs one with the node's id, that for a shared seat another history with one of the node's
     /// members, and that for a divergence a history that is rolled back.
     fn check_exclusion(&mut self, at: usize, cause: ExclusionCause) -> CheckResult {
         trace!(self, "s{at} is excluded: {cause:?}");
@@ -138,7 +137,8 @@ impl Site<'_> {
             ExclusionCause::OtherDirectory => {
                 let own = (at, server.dir.incarnation);
                 let mut all = self.directories.iter();
-                let has_other = all.any(|other| other.0 == at && *other != own);
+                let has_other =
+                    all.any(|other| self.servers[other.0].id == server.id && *other != own);
                 ("path: excluded, another directory", has_other)
             }
             ExclusionCause::FoundedOver => {
@@ -146,17 +146,17 @@ impl Site<'_> {
                 let mut places: Vec<_> = members.map(|it| (it.id, it.address.clone())).collect();
                 places.extend(own.iter().flat_map(|own| histories[*own].places.clone()));
                 places.push((server.id.0.into(), server.address.clone()));
-                // A reset continues a directory, which may be older than those of its former peers.
-                // Empty directories may also wait for a majority while younger ones found a group.
-                let is_earlier = |it: usize, own: usize| {
-                    let is_older = histories[it].created_us.0 < histories[own].created_us.1;
-                    it < own || it > own && (histories[it].begin == Begin::Reset || is_older)
-                };
-                let mut earlier = (0..histories.len())
-                    .filter(|it| own.is_none_or(|own| is_earlier(*it, own)))
-                    .map(|it| &histories[it]);
-                let overlaps = earlier.any(|it| places.iter().any(|one| it.places.contains(one)));
-                ("path: excluded, founded over a member", overlaps)
+                let mut others = (0..histories.len()).filter(|it| own != Some(*it));
+                let overlaps =
+                    others.any(|it| places.iter().any(|one| histories[it].places.contains(one)));
+                (
+                    "path: excluded, founded over a member",
+                    overlaps || own.is_none(),
+                )
+            }
+            ExclusionCause::Reset => {
+                let was_reset = self.counts.of("remedy: members reset") > 0;
+                ("path: excluded, members reset elsewhere", was_reset)
             }
             ExclusionCause::Diverged { .. } => {
                 let is_rolled_back = own.is_some_and(|own| histories[own].is_rolled_back);
@@ -177,7 +177,8 @@ impl Site<'_> {
     pub(super) fn note_list(&mut self, at: usize) {
         let server = &mut self.servers[at];
         let last = server.dir.list.replace(server.list.clone());
-        if last.is_some_and(|last| last != server.list) {
+        if let Some(last) = last.filter(|last| *last != server.list) {
+            server.dir.earlier_lists.push((last, self.now_us));
             self.end_wishes(at);
             let server = &mut self.servers[at];
             server.dir.wishes.push((server.list.clone(), u64::MAX));
@@ -217,8 +218,20 @@ impl Site<'_> {
             self,
             "s{at} changes the members at {}: {members}", members.index
         );
+        let keeps_holder = |one: &storage::Member| {
+            let now = members.member(one.id).map_or(0, |it| it.incarnation);
+            [0, now].contains(&one.incarnation)
+        };
+        let roles = |all: &Membership| Vec::from_iter(all.members().iter().map(|it| it.voter));
+        if old == new
+            && roles(&before) == roles(&members)
+            && before.members().iter().all(keeps_holder)
+        {
+            self.counts.add("path: seats written");
+            return Ok(());
+        }
         let history = self.servers[at].dir.history.map(|it| &self.histories[it]);
-        if history.is_some_and(|history| history.asked.contains(&before.index)) {
+        if history.is_some_and(|history| history.asked.contains(&public_index(&before))) {
             return Ok(());
         }
         let is_replaced = |line: &Member| {
@@ -242,8 +255,8 @@ impl Site<'_> {
         violation("only a changed list changes the members", facts)
     }
 
-    /// Whether a majority of the voters asks for a list to which this change leads. A leader hears of the end of a process only when
-    /// its connection ends.
+    /// Whether a majority of the voters runs with a list to which this change leads. The list has changed on one of them, and after an
+    /// administrator's change on all. A leader hears of the end of a process only when its connection ends.
     fn is_wished(&self, leader: usize, before: &Membership, new: &[Member]) -> bool {
         let old = as_list(before);
         let voters = || before.members().iter().filter(|member| member.voter);
@@ -251,29 +264,31 @@ impl Site<'_> {
         let cluster = cluster.filter(|(at, _)| (*at >= OWN) == (leader >= OWN));
         let cluster =
             cluster.filter(|(_, server)| voters().any(|voter| voter.id == u64::from(server.id.0)));
-        // Founders count for the list with which they were created.
-        let founders = cluster.clone().map(|(_, server)| &server.dir.members);
-        let founders: Vec<_> = founders
-            .map(|it| (it.index == 0).then(|| as_list(it)))
-            .collect();
-        let wishes: Vec<_> = cluster
-            .map(|(_, server)| {
-                let dirs = server.copies.iter().chain([&server.dir]);
-                let all = dirs.flat_map(|dir| &dir.wishes);
-                let recent = all.filter(|wish| self.now_us.saturating_sub(STALL_US) <= wish.1);
-                recent.map(|wish| &wish.0).collect::<Vec<_>>()
-            })
-            .collect();
-        wishes.iter().flatten().any(|list| {
+        let is_recent = |one: &&(Vec<Member>, u64)| self.now_us.saturating_sub(STALL_US) <= one.1;
+        let dirs = cluster.map(|(_, server)| server.copies.iter().chain([&server.dir]));
+        let mut wishes = dirs
+            .clone()
+            .flatten()
+            .flat_map(|dir| &dir.wishes)
+            .filter(is_recent);
+        wishes.any(|(list, _)| {
             let is_listed = |one: &Member| {
                 list.iter()
                     .any(|it| (it.id, &it.addr) == (one.id, &one.addr))
             };
             let adds = |one: &Member| old.contains(one) || !one.votes && is_listed(one);
-            let leads_there = new == *list || new.len() > old.len() && new.iter().all(adds);
-            let each = wishes.iter().zip(&founders);
-            let support =
-                each.filter(|(own, first)| own.contains(list) || first.as_ref() == Some(list));
+            // A removal does not wait for a new node.
+            let is_new = |line: &Member| old.iter().all(|one| one.id != line.id);
+            let is_part = new.iter().all(|one| list.contains(one))
+                && list.iter().all(|line| new.contains(line) || is_new(line));
+            let leads_there = is_part || new.len() > old.len() && new.iter().all(adds);
+            let has =
+                |all: &[(Vec<Member>, u64)]| all.iter().filter(is_recent).any(|it| it.0 == *list);
+            let supports = |dir: &Directory| {
+                let runs_with = dir.list.as_ref() == Some(list) || has(&dir.earlier_lists);
+                has(&dir.wishes) || runs_with && before.author() != Some(Author::Administrator)
+            };
+            let support = dirs.clone().filter(|own| own.clone().any(supports));
             leads_there && 2 * support.count() > voters().count()
         })
     }
@@ -332,7 +347,7 @@ impl Site<'_> {
         }
     }
 
-    /// Adds the pairs of histories that have met, if the older has the other's node as a member, or the younger as a founder.
+    /// Adds the pairs of histories that have met, and share a seat.
     fn find_rivals(&mut self, rivals: &mut Vec<[usize; 2]>) {
         let count = self.servers.len();
         for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
@@ -346,24 +361,10 @@ impl Site<'_> {
             let (Some(ours), Some(theirs)) = (history(a), history(b)) else {
                 continue;
             };
-            // An excluded node stands for no history, unless its exclusion has to stop all of the younger one.
-            let counts = |at: usize| {
-                let cause = self.status(at).and_then(|it| Some(it.excluded?.cause));
-                let is_younger = history(at) == Some(ours.max(theirs));
-                cause.is_none_or(|cause| cause == ExclusionCause::FoundedOver && is_younger)
-            };
+            let counts = |at: usize| self.status(at).is_some_and(|it| it.excluded.is_none());
             let member = one.dir.members.member(other.id.0.into());
-            let has = member.is_some_and(|member| member.address == other.address);
-            let place = (other.id.0.into(), other.address.clone());
-            let has_founded = |history: usize| self.histories[history].founders.contains(&place);
-            // Otherwise nothing was founded over it, and an administrator's wrong `add` would stop a healthy cluster.
-            let is_unreached =
-                member.is_some_and(|it| it.learner && it.incarnation == 0) && !has_founded(theirs);
-            let has = has && (ours < theirs && !is_unreached || has_founded(ours));
+            let has = member.is_some_and(|it| it.voter && it.address == other.address);
             let pair = [ours.min(theirs), ours.max(theirs)];
-            let of_older = self.status(if ours < theirs { a } else { b });
-            let is_leftover = of_older.is_some_and(|it| it.removed || it.leader.is_none());
-            let has = has && !(is_leftover && self.histories[pair[1]].begin == Begin::Restored);
             let is_new = ours != theirs && !rivals.contains(&pair);
             let is_named = !one.cluster.is_empty() && !other.cluster.is_empty();
             let has = has && (!is_named || one.cluster == other.cluster);

@@ -25,16 +25,12 @@ pub(super) struct History {
     pub(super) begin: Begin,
     /// It has begun on the servers beside the operator's.
     pub(super) is_beside: bool,
-    /// When the oldest and the youngest of the directories that began it were created.
-    pub(super) created_us: (u64, u64),
     /// By count: the hash of each state that a node has had.
     pub(super) hashes: BTreeMap<u64, u64>,
     /// When a client first saw a count; both rise.
     pub(super) answered: Vec<(u64, u64)>,
     /// Id and address of each of its members, in the log or in fact, at any time.
     pub(super) places: BTreeSet<(u64, String)>,
-    /// Those of its founders.
-    pub(super) founders: BTreeSet<(u64, String)>,
     /// The entries whose members an administrator has asked to change.
     pub(super) asked: BTreeSet<Index>,
     /// The directories that the operator has taken away: their node ids and their positions.
@@ -65,19 +61,13 @@ impl Site<'_> {
         if number > 0 && begin == Begin::Founded && at < OWN {
             self.counts.add("path: second history founded");
         }
-        let dirs = self.servers.iter().map(|server| &server.dir);
-        let founders = dirs.filter(|dir| dir.members.founding == founding);
-        let times = founders.filter_map(|dir| dir.created_us);
-        let created_us = times.fold((u64::MAX, 0), |(min, max), it| (it.min(min), it.max(max)));
         self.histories.push(History {
             key,
             begin,
             is_beside: at >= OWN,
-            created_us,
             hashes: BTreeMap::new(),
             answered: Vec::new(),
             places: BTreeSet::new(),
-            founders: BTreeSet::new(),
             asked: BTreeSet::new(),
             lost: Vec::new(),
             is_rolled_back: false,
@@ -128,8 +118,7 @@ impl Site<'_> {
     /// Raft assumes that a voter keeps its promises. A history is *rolled back* once a voter lacks the term or the last entry of the
     /// directory that was taken from it, and could elect a leader with others that lack them, by the members that any directory has.
     ///
-    /// An earlier copy of a directory always could: nobody can tell it from the right one. An empty directory could only in the place of
-    /// a founder, and only if one of the other voters has never met that founder: all others refuse it.
+    /// An earlier copy of a directory always could: nobody can tell it from the right one. An empty directory never could.
     fn lose_promises(&mut self, history: usize, taken: &Directory) {
         let servers = || {
             let is_beside = self.histories[history].is_beside;
@@ -146,21 +135,13 @@ impl Site<'_> {
                 |dir: &Directory| dir.durable.term < lost.term || dir.durable.entry < lost.entry;
             let voters_servers = || servers().filter(|it| voters.contains(&it.id.0.into()));
             let behind = || voters_servers().filter(|it| is_of(&it.dir) && lacks(&it.dir));
-            let is_unknown = |id: u64| {
-                let mut all = voters_servers().filter(|it| is_of(&it.dir) && it.id.0 != id as u32);
-                all.any(|other| {
-                    let named = other.dir.members.member(id).map(|one| one.incarnation);
-                    named == Some(0) && !other.dir.known.iter().any(|known| known.0 == id)
-                })
-            };
             let empty = voters_servers().filter(|it| !is_of(&it.dir));
             // A copy from before its first entry is an earlier copy like any other.
             let is_copy = |id: u64, dir: &Directory| {
                 let mut named = servers().filter_map(|other| other.dir.members.member(id));
                 named.any(|member| member.incarnation == dir.incarnation)
             };
-            let accepted =
-                empty.filter(|it| is_unknown(it.id.0.into()) || is_copy(it.id.0.into(), &it.dir));
+            let accepted = empty.filter(|it| is_copy(it.id.0.into(), &it.dir));
             let electors: Vec<NodeId> = behind().chain(accepted).map(|it| it.id).collect();
             electors.contains(loser) && 2 * electors.len() > voters.len()
         };

@@ -48,11 +48,15 @@ const OWN: usize = 6;
 /// Those of the cluster beside it, with the ids 1 and up too.
 const BESIDE: usize = 3;
 const ELECTION_US: u64 = 150_000;
+const DAY_US: i64 = 86_400_000_000;
 /// Turns without progress after which a node that cannot sleep counts as spinning.
 const MAX_SPINS: u32 = 1_000;
 
 /// The paths that a long run must have reached.
-const PATHS: [&str; 17] = [
+const PATHS: [&str; 20] = [
+    "operator: only some members are restored",
+    "path: seats written",
+    "path: excluded, members reset elsewhere",
     "operator: an old journal returns",
     "path: list refused at the start",
     "path: wrong node dialed",
@@ -112,7 +116,7 @@ impl Plan {
             is_named: rng.chance(500_000),
             has_sessions: rng.chance(300_000),
             has_faults: rng.chance(700_000),
-            skew_us: rng.pick(&[0, 0, 1_000]),
+            skew_us: rng.pick(&[0, 1_000, DAY_US]),
             flush_us: rng.pick(&[100, 3_000]),
             config,
         }

@@ -28,6 +28,7 @@ pub(super) enum Move {
     Administer,
     Wipe,
     WipeMajority,
+    Clone,
     Copy,
     ReturnVolume,
     RollBack,
@@ -36,7 +37,7 @@ pub(super) enum Move {
     RestoreInPlace,
 }
 
-pub(super) const MOVES: [(Move, &str); 15] = [
+pub(super) const MOVES: [(Move, &str); 16] = [
     (Move::Grow, "operator: lists grow"),
     (Move::Shrink, "operator: lists shrink"),
     (Move::Replace, "operator: a node is replaced in the lists"),
@@ -46,6 +47,10 @@ pub(super) const MOVES: [(Move, &str); 15] = [
     (Move::Administer, "operator: an administrator's change"),
     (Move::Wipe, "operator: a directory is wiped"),
     (Move::WipeMajority, "operator: a majority is wiped"),
+    (
+        Move::Clone,
+        "operator: a second machine runs with a member's id",
+    ),
     (Move::Copy, "operator: volumes are copied"),
     (Move::ReturnVolume, "operator: an old volume returns"),
     (Move::RollBack, "operator: volumes return in a partition"),
@@ -87,6 +92,7 @@ impl Site<'_> {
         let is_possible = match drawn {
             Move::Grow | Move::Unmounted => count < 5,
             Move::Shrink | Move::WipeMajority => count > 1,
+            Move::Clone => one < BESIDE && self.servers[OWN].dir.host.is_none(),
             Move::ReturnVolume => has_copy,
             Move::RestoreBeside => backup.is_some() && self.servers[OWN].dir.host.is_none(),
             Move::RestoreInPlace => backup.is_some() && self.rng.chance(300_000),
@@ -132,6 +138,7 @@ impl Site<'_> {
                 next.truncate(self.rng.between(count as u64 / 2 + 1, count as u64) as usize);
                 self.wipe_all(&next).map(|_| false)?
             }
+            Move::Clone => self.run_clone(one)?,
             Move::Copy => {
                 next.into_iter().for_each(|at| self.copy_volume(at));
                 self.run_for(1_000_000).map(|()| true)?
@@ -161,7 +168,15 @@ impl Site<'_> {
                         self.wanted_list(),
                     ),
                 };
-                for &at in &servers {
+                let restored = match !is_beside && self.rng.chance(400_000) {
+                    true => self.rng.between(1, servers.len() as u64) as usize,
+                    false => servers.len(),
+                };
+                for &at in &servers[restored..] {
+                    self.counts.add("operator: only some members are restored");
+                    self.empty_directory(at)?;
+                }
+                for &at in &servers[..restored] {
                     self.servers[at].list.clone_from(&list);
                     match self.restore(at, backup.as_ref().expect("checked above")) {
                         Ok(dir) => drop(self.swap_directory(at, dir)?),
@@ -249,12 +264,13 @@ impl Site<'_> {
         let at = self.rng.below(list.len() as u64) as usize;
         let other = self.rng.below(self.servers.len() as u64) as usize;
         let beside = OWN + (list[at].id.0 as usize - 1) % BESIDE;
-        match self.rng.below(7) {
+        match self.rng.below(8) {
             0 => list[at].addr = "nowhere:1".into(),
             1 => list[at].addr.clone_from(&self.servers[other].address),
             2 | 3 => list[at].addr.clone_from(&self.servers[beside].address),
             4 => list[at].id = self.servers[other].id,
             5 if list.len() > 1 => drop(list.remove(at)),
+            6 => list[at].votes = false,
             _ => list.push(Member::voter(NodeId(9), "nowhere:1")),
         }
         list.sort_by_key(|line| line.id);
@@ -287,6 +303,25 @@ impl Site<'_> {
             self.restart_all(&[at], &list)?;
         }
         Ok(is_proper)
+    }
+
+    /// A machine beside the site runs for a while with the id and the list of a member, and with an empty directory.
+    fn run_clone(&mut self, original: usize) -> IsProper {
+        let (at, mut list) = (OWN + original, self.wanted_list());
+        let line = self.servers[at].line();
+        list.iter_mut()
+            .filter(|it| it.id == line.id)
+            .for_each(|it| *it = line.clone());
+        if list.len() > 1 {
+            self.restart_all(&[at], &list)?;
+            self.run_for(2_000_000)?;
+        }
+        self.stop(at)?;
+        self.servers[at].dir = Directory::empty(self.rng.next());
+        // A list with the second machine says that the member has moved there.
+        Ok(self.servers[..OWN]
+            .iter()
+            .all(|it| !it.list.contains(&line)))
     }
 
     /// Takes a snapshot of a volume, which is what a power cut would leave.

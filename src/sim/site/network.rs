@@ -51,6 +51,7 @@ struct Peer {
     lost_us: u64,
     /// The processes that have connected with its id, the latest last.
     nonces: Vec<u64>,
+    is_contested: bool,
 }
 
 /// A process that listens.
@@ -278,6 +279,7 @@ impl Network {
             }
             peer.nonces.retain(|earlier| *earlier != nonce);
             peer.nonces.push(nonce);
+            peer.is_contested = false;
             if let Some(older) = peer.connection.replace(number) {
                 self.close(older, false);
             }
@@ -332,7 +334,7 @@ fn redial_us(rng: &mut Rng, now_us: u64, ids: (u64, u64)) -> u64 {
 
 /// The connected process with the peer's id, if it has replaced the one with this nonce.
 fn replacement(peer: Option<&Peer>, nonce: u64) -> Option<u64> {
-    let peer = peer.filter(|peer| peer.connection.is_some())?;
+    let peer = peer.filter(|peer| peer.connection.is_some() && !peer.is_contested)?;
     let (latest, earlier) = peer.nonces.split_last()?;
     earlier.contains(&nonce).then_some(*latest)
 }
@@ -388,6 +390,16 @@ impl Link for Connections<'_> {
 
     fn set_members(&mut self, _: u32, members: Arc<Membership>) {
         self.network.set_peers(self.at, &members);
+    }
+
+    fn contest(&mut self, peer: u64) {
+        let peer = self.network.endpoint(self.at).peers.get_mut(&peer);
+        peer.into_iter().for_each(|peer| peer.is_contested = true);
+    }
+
+    fn amend(&mut self, announcement: Announcement) {
+        self.multiplexer.amend(announcement);
+        self.announce();
     }
 
     fn announce_anew(&mut self, announcement: Announcement) {

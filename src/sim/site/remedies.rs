@@ -156,7 +156,6 @@ impl Site<'_> {
 
     /// Empties the directories that are excluded, or of another group. Also stops the nodes that have left, and are no members of the group to keep.
     fn empty_strangers(&mut self) -> Applied {
-        let group = |status: &Status| (status.cluster, status.founding);
         let Some((history, at)) = self.kept() else {
             // Nothing is left: the operator begins anew, or restores a backup.
             let is_used = |at: &usize| self.servers[*at].is_on() || self.wanted.contains(at);
@@ -176,7 +175,10 @@ impl Site<'_> {
                 return false;
             };
             let is_member = kept.members.list.iter().any(|one| one.id == status.id);
-            let differs = group(&status) != group(&kept) && group(&status) != (kept.cluster, 0);
+            // A founder that has not seen the seats yet has only the low half of the number.
+            let is_late = status.applied == 0 && status.founding as u32 == kept.founding as u32;
+            let has_no_other = is_late || [0, kept.founding].contains(&status.founding);
+            let differs = status.cluster != kept.cluster || !has_no_other;
             let has_other = self.servers[*at]
                 .dir
                 .history

@@ -41,19 +41,18 @@ pub(super) struct Directory {
     /// What the file `host` would record: the cluster, and whether that has a name. `None`: the directory is empty.
     pub(super) host: Option<(u64, bool)>,
     pub(super) incarnation: u64,
-    /// The wall clock of its server at its first start.
-    pub(super) created_us: Option<u64>,
     /// The history of which it has applied something last.
     pub(super) history: Option<usize>,
-    /// These four are as of [`Server::look`].
+    /// These three are as of [`Server::look`].
     pub(super) durable: Position,
     pub(super) written: Position,
     pub(super) members: Arc<Membership>,
-    pub(super) known: Vec<(u64, u64)>,
     /// The list of the last start.
     pub(super) list: Option<Vec<Member>>,
     /// The lists that have differed from the one before, each with the time at which it has stopped to ask for a change.
     pub(super) wishes: Vec<(Vec<Member>, u64)>,
+    /// The lists of the earlier starts, each with the time at which it was replaced.
+    pub(super) earlier_lists: Vec<(Vec<Member>, u64)>,
 }
 
 impl Directory {
@@ -62,14 +61,13 @@ impl Directory {
             disk: Memory::new(seed),
             host: None,
             incarnation: 0,
-            created_us: None,
             history: None,
             durable: Position::default(),
             written: Position::default(),
             members: Arc::default(),
-            known: Vec::new(),
             list: None,
             wishes: Vec::new(),
+            earlier_lists: Vec::new(),
         }
     }
 }
@@ -95,8 +93,13 @@ impl Running {
         self.process.deadline_us().min(of_host)
     }
 
+    /// The number of its history. The network stage is the last to learn the one that was drawn.
     pub(super) fn founding(&self) -> u64 {
-        self.process.stages.network.announcement().founding
+        let history = self.process.stages.network.announcement().history;
+        match history.is_tentative {
+            true => self.process.shared.report.members.get().founding,
+            false => history.number,
+        }
     }
 }
 
@@ -142,7 +145,6 @@ impl Server {
         self.dir.durable = position(durable.vote.term, durable.durable.min(core.last_index()));
         self.dir.written = position(core.term(), core.last_index());
         self.dir.members = process.shared.report.members.get();
-        self.dir.known = process.background.transfer.known_peers();
     }
 }
 
@@ -183,7 +185,8 @@ impl Site<'_> {
             let is_unknown = server.cluster.is_empty() && server.dir.host.is_none();
             return is_unknown.then(|| "it joins, and knows no cluster".into());
         }
-        (!server.list.contains(&server.line())).then(|| "it cannot listen on its line".into())
+        let is_own = |line: &Member| (line.id, &line.addr) == (server.id, &server.address);
+        (!server.list.iter().any(is_own)).then(|| "it cannot listen on its line".into())
     }
 
     /// Starts the process of a server, unless its list is refused.
@@ -291,7 +294,6 @@ impl Site<'_> {
         let offset_us = (at as i64 * 7 % 5 - 2) * self.plan.skew_us + at as i64;
         let clock = NodeClock::new(self.now_us, TRUE_RATE, offset_us);
         let created_us = clock.unix_us();
-        dir.created_us.get_or_insert(created_us);
         let started = Process::start(ProcessConfig {
             config,
             options: StartOptions::new().follow_list(self.plan.follows),

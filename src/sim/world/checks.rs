@@ -138,7 +138,7 @@ impl World<'_> {
     fn check_events(&mut self, at: Place) -> CheckResult {
         let process = self.nodes[at].process.as_mut().expect("it runs");
         let core = process.stages.consensus.core();
-        process.events.check(at.id(), &process.shared.events, core)
+        process.events.check(at.id(), &process.shared, core)
     }
 
     /// Notes repairs of corrupt records.
@@ -186,7 +186,11 @@ impl World<'_> {
     ) -> CheckResult {
         let process = self.nodes[at].process.as_mut().expect("it runs");
         let (role, term) = (process.shared.role(), process.shared.term());
-        let committed = process.shared.watermarks.committed.get();
+        let committed = match process.shared.life_cycle.is_tentative.get() {
+            // The other stages learn of no commit before that of the seats.
+            true => process.stages.consensus.core().commit(),
+            false => process.shared.watermarks.committed.get(),
+        };
         let moved = committed > process.committed;
         let start = process.stages.consensus.core().term_start();
         if process.stages.consensus.is_held_back() {

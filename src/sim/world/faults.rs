@@ -399,8 +399,9 @@ impl World<'_> {
     /// Whether the node's disk is intact and a quorum of intact disks remains without it.
     fn may_damage(&self, at: Place) -> bool {
         let node = &self.nodes[at];
-        let remains = |id| id != at.id() && self.is_intact(at.group, id);
         let group = &self.groups[at.group];
+        let holds_seat = |id| !group.members.has_open_seat(&group.leadership, id);
+        let remains = |id| id != at.id() && self.is_intact(at.group, id) && holds_seat(id);
         node.damaged.is_none()
             && !node.is_left_behind
             && node.starts > 0

@@ -1,4 +1,4 @@
-//! Checks the members that nodes write and go by, when an operator changes them.
+//! Checks the members that nodes write and go by.
 
 use crate::flow::shared::members::Own;
 use crate::raft::Membership;
@@ -12,9 +12,6 @@ use crate::status::Role;
 impl World<'_> {
     /// Checks the members that a node has written, and that its core knows the same ones. `replaced`: a snapshot has replaced the log.
     pub(crate) fn check_members(&mut self, at: Place, replaced: bool) -> CheckResult {
-        if self.groups[at.group].operator.is_none() {
-            return Ok(());
-        }
         self.check_new_members(at)?;
         let node = &mut self.nodes[at];
         let members = &self.groups[at.group].members;

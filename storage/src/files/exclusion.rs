@@ -11,7 +11,7 @@
 //! in elections and acknowledges nothing, even if the peer that refused it is down.
 //!
 //! Only the operator removes the file: with the whole directory, to rejoin ([`Options::replaces`]) or to mount the
-//! right volume, or alone if the peer was wrong. A damaged file excludes the node too.
+//! right volume, or alone if the peer was wrong (`ringraft repair --resume`). A damaged file excludes the node too.
 //!
 //! [`Options::replaces`]: crate::Options::replaces
 
@@ -44,15 +44,28 @@ pub enum ExclusionCause {
     /// The peer knows the node with another directory.
     #[default]
     OtherDirectory,
-    /// The node's group was founded over a member of an older one, to which the peer belongs.
+    /// The node's group was founded over the peer, which has commands of another history.
     FoundedOver,
     /// An entry that is committed here conflicts with one that the peer has committed as its leader, or the two have different
     /// entries with one index and one term.
     Diverged,
+    /// The node's group has no commands, and shares a seat with the peer's.
+    NoCommands,
+    /// The peer's group has a leader, and a seat at an address of the node's group.
+    SeatTaken,
+    /// The members of the node's group were reset on the peer.
+    Reset,
 }
 
 impl ExclusionCause {
-    const ALL: [Self; 3] = [Self::OtherDirectory, Self::FoundedOver, Self::Diverged];
+    const ALL: [Self; 6] = [
+        Self::OtherDirectory,
+        Self::FoundedOver,
+        Self::Diverged,
+        Self::NoCommands,
+        Self::SeatTaken,
+        Self::Reset,
+    ];
 
     /// The default if the file is missing or damaged.
     pub(crate) fn read<D: Dir>(dir: &D) -> Self {

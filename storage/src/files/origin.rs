@@ -9,6 +9,7 @@ use crate::record::{u32_at, u64_at};
 
 const HAS_CHANGED_CLUSTER: u8 = 1;
 const HAS_GIVEN_UP: u8 = 2;
+const REPLACES: u8 = 4;
 
 /// How a directory began. It is stored in the file `identity`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +23,9 @@ pub struct Origin {
     pub gave_up_with: Option<u32>,
     /// The directory was created with another cluster id.
     pub has_changed_cluster: bool,
+    /// The directory was created with [`Options::replaces`](crate::Options::replaces), and has given up founding.
+    #[doc(hidden)]
+    pub replaces: bool,
 }
 
 impl Origin {
@@ -40,7 +44,8 @@ impl Origin {
         out[..8].copy_from_slice(&self.created_us.to_le_bytes());
         out[8..12].copy_from_slice(&self.gave_up_with.unwrap_or(0).to_le_bytes());
         out[12] = flag(self.has_changed_cluster, HAS_CHANGED_CLUSTER)
-            | flag(self.gave_up_with.is_some(), HAS_GIVEN_UP);
+            | flag(self.gave_up_with.is_some(), HAS_GIVEN_UP)
+            | flag(self.replaces, REPLACES);
         out
     }
 
@@ -49,6 +54,7 @@ impl Origin {
             created_us: u64_at(bytes, 0),
             gave_up_with: (bytes[12] & HAS_GIVEN_UP != 0).then(|| u32_at(bytes, 8)),
             has_changed_cluster: bytes[12] & HAS_CHANGED_CLUSTER != 0,
+            replaces: bytes[12] & REPLACES != 0,
         }
     }
 }

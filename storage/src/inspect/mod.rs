@@ -121,9 +121,10 @@ impl Inspection {
         if let Some(Exclusion { by, .. }) = self.excluded {
             let why = match self.exclusion_cause {
                 ExclusionCause::OtherDirectory => "it knows this node by another one",
-                ExclusionCause::FoundedOver => {
-                    "its group was founded over a member of an older one"
-                }
+                ExclusionCause::FoundedOver
+                | ExclusionCause::NoCommands
+                | ExclusionCause::SeatTaken => "its group shares a seat with that node's",
+                ExclusionCause::Reset => "the members of its group were reset on that node",
                 ExclusionCause::Diverged => "its committed entries contradict that node's",
             };
             lines.push(format!(

@@ -51,7 +51,7 @@ impl<D: Dir> OriginFiles<D> {
         self.rewrite(cluster_id, Some(founding), None)
     }
 
-    /// Makes the directory count as created at this time, in µs since 1970: a node that has joined a group takes the group's age.
+    /// Makes the directory count as created at this time, in µs since 1970. No rule of this version reads that time.
     /// Durable when it returns.
     ///
     /// # Errors
@@ -87,6 +87,13 @@ impl<D: Dir> OriginFiles<D> {
         let ((mut file, _), mut origin) = (IdentityFile::read(dir)?, self.origin()?);
         origin.has_changed_cluster |= file.identity.cluster_id != cluster_id;
         origin.gave_up_with = gave_up_with;
+        if gave_up_with.is_some() {
+            let names = dir.list("").doing("list", &dir.path(""))?;
+            if names.iter().any(|name| name == heal::HEAL_NAME) {
+                let loss = heal::read_file(dir, file.identity.incarnation)?;
+                origin.replaces |= loss.is_some_and(|loss| loss.0.replaces);
+            }
+        }
         (file.identity.cluster_id, file.founding) = (cluster_id, founding);
         file.publish(dir, origin, sync)?;
         self.snapshots.set_cluster(cluster_id);

@@ -26,8 +26,12 @@ impl<D: Dir> Log<D> {
     /// This node is no member, or a write failed. In the second case the reset has to be repeated.
     pub fn reset_members(&mut self, recovered: &Recovered) -> Result<Membership, StorageError> {
         let (node, incarnation) = (self.identity.node_id, self.identity.incarnation);
-        let (founding, index) = (self.dir.random().max(1), self.last + 1);
-        let in_force = recovered.memberships().last();
+        let (in_force, index) = (recovered.memberships().last(), self.last + 1);
+        let before = match self.known_peers.founding() {
+            0 => in_force.map_or(0, |members| members.founding),
+            recorded => recorded,
+        };
+        let founding = Membership::founding_after_reset(before, self.dir.random());
         let reduced = in_force.and_then(|all| all.reduced_to(node, incarnation, founding, index));
         let membership = reduced.ok_or_else(|| {
             let why = format!("node {node} is no member of the group");

@@ -162,15 +162,16 @@ fn a_member_that_begins_with_something_else_is_refused() {
     commit(&old[0], b"b");
     back_up(&old[0], &second);
 
-    let planned = plan(&dir, "new", &[1, 2, 3, 4]);
+    let mut planned = plan(&dir, "new", &[1, 2, 3, 4]);
+    planned.pop();
     restore(&second, &planned[0].config).expect("restored");
     restore(&second, &planned[1].config).expect("restored");
     restore(&first, &planned[2].config).expect("restored");
-    let new = start_all(planned); // The last one begins with nothing.
-    for (at, others) in [(0, 2), (1, 2), (2, 3), (3, 3)] {
+    let new = start_all(planned);
+    for (at, others) in [(0, 1), (1, 1), (2, 2)] {
         until("the others are refused", || {
             let refusals = new[at].status().refusals;
-            let says = "another backup, or with none";
+            let says = "founded twice, restored";
             refusals.len() == others && refusals.iter().all(|one| one.reason.contains(says))
         });
         assert_eq!(new[at].leader(), None, "two of four are no majority");
@@ -178,42 +179,24 @@ fn a_member_that_begins_with_something_else_is_refused() {
 }
 
 #[test]
-fn a_member_without_its_backup_waits_and_takes_part_once_it_has_it() {
+fn a_restore_on_some_members_gives_all_the_state_of_the_backup() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let old = start_all(plan(&dir, "old", &[1])).remove(0);
     commit(&old, b"a");
     let file = dir.path().join("backup");
     back_up(&old, &file);
 
-    let mut planned = plan(&dir, "new", &[1, 2, 3]);
-    let late = planned.pop().expect("three");
-    for node in &planned {
-        restore(&file, &node.config).expect("restored");
+    for count in [1, 2] {
+        let planned = plan(&dir, &format!("with-{count}"), &[1, 2, 3]);
+        for node in &planned[..count] {
+            restore(&file, &node.config).expect("restored");
+        }
+        let new = start_all(planned);
+        assert_eq!(commit(&new[0], b"b").bytes, b"ab");
+        for node in &new {
+            assert_eq!(notes(node), "ab");
+        }
     }
-    // Started without a list, it does not found a cluster of its own.
-    let mut joining = late.config.clone();
-    joining.group.members.clear();
-    let addr = late.listener.local_addr().expect("it is bound");
-    let forgotten = Node::start_on(late.listener, joining, Notes::default());
-    let forgotten = forgotten.expect("it starts");
-    let new = start_all(planned);
-    assert_eq!(commit(&new[0], b"b").bytes, b"ab");
-    until("the members have met it", || {
-        let peers = new.iter().flat_map(|node| node.status().peers);
-        peers
-            .filter(|peer| peer.id == NodeId(3) && peer.active)
-            .count()
-            > 0
-    });
-    assert_ne!(forgotten.status().role, Role::Leader);
-    forgotten.shutdown().expect("an orderly shutdown");
-
-    std::fs::remove_dir_all(&late.config.host.data_dir).expect("removed");
-    restore(&file, &late.config).expect("restored");
-    let listener = TcpListener::bind(addr).expect("its own port");
-    let last = Planned { listener, ..late }.start();
-    assert_eq!(notes(&last), "ab");
-    assert!(last.status().excluded.is_none());
 }
 
 #[test]

@@ -29,10 +29,10 @@ fn a_failing_state_machine_stops_its_node_and_answers_all_requests() {
             gate.until_apply_blocks();
             let guilty = node.propose(bad).expect("it is taken");
             let after = node.propose(b"after").expect("it is taken");
-            // Both are appended before the first of them is applied: now, after the term's own entry and `good`, or,
+            // Both are appended before the first of them is applied: now, after the term's own entry, the seats and `good`, or,
             // where one thread runs all stages, together once it continues.
             if threads != Threads::Shared {
-                until("all are in the log", || node.status().last == 4);
+                until("all are in the log", || node.status().last == 5);
             }
             gate.open();
             let fault = until_some("the node says why it stopped", || node.status().error);
@@ -41,7 +41,7 @@ fn a_failing_state_machine_stops_its_node_and_answers_all_requests() {
             assert!(
                 text.contains(says)
                     && text.contains("the command said so")
-                    && text.contains("at index 3"),
+                    && text.contains("at index 4"),
                 "{text}"
             );
             assert_eq!(number(&answer(before).expect("it was applied before")), 1);

@@ -291,34 +291,7 @@ fn a_group_that_was_founded_over_a_member_of_another_stops() {
 }
 
 #[test]
-fn a_group_keeps_its_age_when_it_has_replaced_its_founders() {
-    let mut site = Site::new(false);
-    site.start(1, "1");
-    commit(site.node(1), b"first");
-    site.start(2, "2");
-    commit(site.node(2), b"stray");
-    site.stop(2);
-    let stray = site.dir.path().join("stray");
-    std::fs::create_dir(&stray).expect("a new name");
-    site.swap(2, &stray);
-    // Both directories are younger than the stray one.
-    site.start_all("2 3", "1 2 3");
-    [2, 3].into_iter().for_each(|id| site.until_waits(id));
-    site.change(&MemberChange::Set(site.list("1 2 3")));
-    site.change(&MemberChange::Set(site.list("2 3")));
-    site.until_members("2 3");
-    site.stop_all();
-
-    site.swap(2, &stray);
-    site.start(2, "2");
-    site.start(3, "2 3");
-    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
-    assert_eq!(site.status(3).excluded, None);
-}
-
-#[test]
-fn a_node_that_has_joined_stops_when_the_founders_older_directory_returns() {
-    // With the same founder, the two groups also have the same number.
+fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
     for founders in ["1 3", "1"] {
         let mut site = Site::new(true);
         site.start(1, "1");
@@ -336,7 +309,10 @@ fn a_node_that_has_joined_stops_when_the_founders_older_directory_returns() {
         site.swap(1, &older);
         site.start(1, "1");
         site.start(2, "1 2 3");
-        assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
+        until("they have met", || !site.status(2).refusals.is_empty());
+        site.node(1).wait_for_leader(DEADLINE).expect("itself");
+        assert_eq!(read(site.node(1), Consistency::Linearizable), 1);
+        assert_eq!(site.status(2).leader, None);
         site.wipe(2);
         site.start_all("1 2", "1 2");
         site.until_members("1 2");
@@ -470,6 +446,40 @@ fn a_member_that_starts_alone_with_an_empty_directory_stops() {
 }
 
 #[test]
+fn a_second_machine_with_a_members_id_displaces_nobody() {
+    let mut site = Site::three(true);
+    let before = site.status(1).members;
+    let original = site.nodes.remove(&3).expect("it runs");
+    site.new_address(3);
+    site.start_with(3, Config::new(NodeId(3), site.path(4), site.list("1 2 3")));
+    site.until_waits(3);
+    site.stop(2);
+    commit(site.node(1), b"with the original");
+    assert_eq!(read(&original, Consistency::Linearizable), 2);
+    assert_eq!(site.status(1).members, before);
+    assert_eq!(original.status().excluded, None);
+}
+
+#[test]
+fn a_wiped_founder_and_one_that_has_never_run_overwrite_nothing() {
+    let mut site = Site::new(true);
+    site.start_all("1 2", "1 2 3");
+    commit(site.node(1), b"first");
+    assert_eq!(site.status(site.leader()).open_seats, [NodeId(3)]);
+    site.until_all_have(1);
+    site.stop(1);
+    site.wipe(2);
+    site.start_all("2 3", "1 2 3");
+    site.leader();
+    site.start(1, "1 2 3");
+    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
+    let reset = site.node(1).unsafe_reset_members().and_then(answer);
+    reset.expect("there is no leader");
+    site.node(1).wait_for_leader(DEADLINE).expect("itself");
+    assert_eq!(read(site.node(1), Consistency::Linearizable), 1);
+}
+
+#[test]
 fn the_members_follow_the_list() {
     let mut site = Site::new(true);
     site.start(1, "1");
@@ -565,7 +575,7 @@ fn a_list_that_needs_a_lost_majority_names_the_reset() {
     let dir = site.path(1).join("group-0");
     site.until_problem(
         1,
-        &format!("repair --unsafe-reset-members --yes {}`", dir.display()),
+        &format!("repair --unsafe-reset-members {}`", dir.display()),
     );
     assert_eq!(site.status(1).members.list, site.list("1 2 3"));
     let reset = site.node(1).unsafe_reset_members().and_then(answer);

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ringraft::{Member, NodeId, ResetError, Role};
+use ringraft::{ExclusionCause, Member, NodeId, ResetError, Role};
 use storage::inspect::inspect;
 use storage::{Disk, Log, Options};
 
@@ -52,21 +52,11 @@ fn grows_again_and_refuses_the_others(nodes: &mut Nodes) {
     for id in [2, 3] {
         nodes.start(id, &[1, 2, 3]);
     }
-    // Both refuse each other: they belong to different groups.
-    until("the old members are refused", || {
-        let is_refused = |id| {
-            let refusals = nodes.node(id).status().refusals;
-            let by_1 = refusals.iter().find(|refusal| refusal.peer == NodeId(1));
-            by_1.is_some_and(|refusal| refusal.reason.contains("have been reset"))
-        };
-        is_refused(2) && is_refused(3)
-    });
-    // Among themselves they are a majority of the old group, so they may lead there.
-    let old = until_some("the old majority goes on by itself", || {
-        let mut old = [2, 3].into_iter();
-        old.find(|id| nodes.node(*id).status().role == Role::Leader)
-    });
-    commit(nodes.node(old), b"in the old group");
+    // Among themselves they are a majority of the old group.
+    for id in [2, 3] {
+        let exclusion = until_some("an old member stops", || nodes.node(id).status().excluded);
+        assert_eq!(exclusion.cause, ExclusionCause::Reset);
+    }
     commit(nodes.node(1), b"in the new group");
     nodes.until_agreed(&[1, 4, 5]);
 
@@ -96,9 +86,6 @@ fn grows_again_and_refuses_the_others(nodes: &mut Nodes) {
     // An old member joins without its directory, while the other one still runs.
     nodes.stop(3);
     nodes.wipe(3);
-    until("2 has no majority", || {
-        nodes.node(2).status().role != Role::Leader
-    });
     nodes.start(3, &[]);
     nodes.add(3);
     nodes.until_agreed(&[1, 3, 4, 5]);

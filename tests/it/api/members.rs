@@ -374,7 +374,10 @@ fn a_node_without_its_directory_is_no_member_until_it_is_added_again() {
     until("the others refuse its directory", || {
         let refusals = nodes.node(3).status().refusals;
         let by_peers = refusals.iter().filter(|one| one.by_peer);
-        by_peers.filter(|one| one.reason.contains("wiped")).count() == 2
+        by_peers
+            .filter(|one| one.reason.contains("another directory"))
+            .count()
+            == 2
     });
     assert_eq!(nodes.node(3).status().excluded, None, "it may join again");
     // It does not help 1 to a majority.

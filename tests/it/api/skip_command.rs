@@ -81,7 +81,7 @@ fn a_command_that_stops_every_node_can_be_skipped_on_all_of_them() {
     // The third would apply the command if it could: it is kept out until it skips it, too.
     until("the third is refused", || {
         let refusals = nodes.node(3).status().refusals;
-        refusals.len() == 2 && refusals[0].reason.contains("--unsafe-skip-command")
+        refusals.len() == 2 && refusals[0].reason.contains("skips a command")
     });
     assert_eq!(nodes.node(3).leader(), None);
     nodes.stop(3);

@@ -90,7 +90,7 @@ fn a_timer_in_the_past_or_ten_years_ahead_is_refused_and_the_pending_one_stays()
         assert!(reply.contains(says), "{reply}");
     }
     cluster.run_for(Duration::from_secs(2));
-    assert_eq!(fired(&mut feed), [(5, 1)]);
+    assert_eq!(fired(&mut feed), [(6, 1)]);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! A server as one of numbered replicas, such as the pods of a StatefulSet: its id comes from its name, and its list from a count.
 //!
 //! Pod `NAME-N` is node `N + 1`, and the list has the pods from `NAME-0` up to the count. The count is `spec.replicas` of the
-//! StatefulSet (`api.rs`), or `--replicas`. Kubernetes restarts no pod when that field changes, so the leader reads it again and again,
-//! and changes the members (`scaler.rs`).
+//! StatefulSet (`api.rs`), or `--replicas`. Kubernetes restarts no pod when that field changes, so each pod reads it again and again,
+//! and gives its node the new list (`scaler.rs`). The members follow the lists.
 //!
 //! Invariants: only a count removes a member, never a pod or a DNS record that is missing. Only all pods together found a cluster.
 
@@ -13,7 +13,7 @@ mod scaler;
 use std::path::Path;
 
 use clap::Args;
-use ringraft::{Node, NodeId, StartOptions, StoredNode};
+use ringraft::{Deployment, Node, StartOptions, StoredNode};
 
 use self::name::{MAX_REPLICAS, PodName};
 pub use self::scaler::Scaler;
@@ -117,7 +117,11 @@ impl Pod {
 
     /// How its node starts. A pod that is silent may be the one with the data, so no majority of empty ones founds a cluster.
     pub fn start_options(&self) -> StartOptions {
-        StartOptions::new().follow_list(true).found_with_all(true)
+        let options = StartOptions::new().follow_list(true).found_with_all(true);
+        match self.is_scalable {
+            true => options.deployment(Deployment::StatefulSet),
+            false => options,
+        }
     }
 
     /// Lets the members of `node` follow the replicas of the StatefulSet, until the result is dropped. All servers have `raft_port`.
@@ -133,14 +137,7 @@ impl Pod {
                 self.replicas
             );
         }
-        let start = || {
-            Scaler::start(
-                node.clone(),
-                NodeId(self.id()),
-                self.name.clone(),
-                raft_port,
-            )
-        };
+        let start = || Scaler::start(node.clone(), self.name.clone(), self.replicas, raft_port);
         self.is_scalable.then(start).transpose()
     }
 }

@@ -49,12 +49,13 @@ pub(crate) async fn run(app: Arc<App>) {
 /// Names the members that hold the cluster's version back, if there are any.
 fn not_announced(app: &App) -> Option<String> {
     let status = app.node.status();
-    let has_announced = |id: NodeId| {
+    let version = |id: NodeId| {
         let peer = status.peers.iter().find(|peer| peer.id == id);
-        let version = peer.and_then(|peer| peer.ack_metadata.first());
-        id == status.id || version.is_some_and(|version| Version(*version) >= Version::OWN)
+        peer.and_then(|peer| peer.ack_metadata.first().copied())
     };
-    let missing = (status.members.list.iter()).filter(|member| !has_announced(member.id));
+    let others = status.members.list.iter().filter(|it| it.id != status.id);
+    let missing =
+        others.filter(|it| holds_back(version(it.id), status.open_seats.contains(&it.id)));
     let missing: Vec<String> = missing
         .map(|it| {
             format!(
@@ -64,4 +65,21 @@ fn not_announced(app: &App) -> Option<String> {
         })
         .collect();
     (!missing.is_empty()).then(|| missing.join(", "))
+}
+
+/// A founder that has never run holds no command back.
+fn holds_back(announced: Option<u8>, has_open_seat: bool) -> bool {
+    !has_open_seat && announced.is_none_or(|version| Version(version) < Version::OWN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_has_run_holds_new_commands_back_until_it_announces_them() {
+        let own = Version::OWN.0;
+        assert!(holds_back(None, false) && holds_back(Some(own - 1), false));
+        assert!(!holds_back(Some(own), false) && !holds_back(None, true));
+    }
 }

@@ -266,24 +266,11 @@ fn instances_outlast_their_server_and_a_lost_majority() {
 }
 
 #[test]
-fn new_commands_wait_until_every_server_has_announced_them() {
+fn two_of_three_new_servers_take_every_command() {
     let mut servers = Servers::prepare(3);
     (0..2).for_each(|at| servers.restart(at));
     let client = connect(&servers, 0);
-    let plain = config("a", json!({"content": "1"}));
-    servers.until("a plain publication", || {
-        (client.call("ConfigPublishRequest", plain.clone())["success"] == true).then_some(())
-    });
-    let conditional = config("a", json!({"content": "2", "casMd5": MD5_OF_1}));
-    let refused = client.call("ConfigPublishRequest", conditional);
-    assert!(
-        refused["message"].to_string().contains("all servers"),
-        "{refused}"
-    );
-    servers.until("a warning", || servers.log("are refused: server 3 at"));
-    servers.restart(2);
     servers.until("a registration", || client.register("s", 1).then_some(()));
-    servers.until("the all-clear", || servers.log("are accepted now"));
 }
 
 #[test]

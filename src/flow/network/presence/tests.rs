@@ -11,7 +11,7 @@ fn member(group: u32, incarnation: u64) -> Announcement {
     Announcement {
         group,
         incarnation,
-        founding: 0,
+        history: History::default(),
         kind: 0,
         version: 1,
         service: 0,
@@ -141,8 +141,9 @@ impl Pair {
             );
             match event {
                 GroupEvent::Up {
-                    peer, incarnation, ..
+                    peer, directory, ..
                 } => {
+                    let incarnation = directory.incarnation;
                     assert_eq!(peer, other);
                     if is_wiped(incarnation) {
                         let refusal = GroupRefusal::Incarnation {
@@ -156,6 +157,7 @@ impl Pair {
                     assert_eq!(earlier, None, "a second Up of group {group}");
                     host.ups += 1;
                 }
+                GroupEvent::Amended { .. } => assert!(host.up.contains_key(&group)),
                 GroupEvent::Down { .. } => {
                     assert!(host.up.remove(&group).is_some(), "Down of {group} only");
                 }
@@ -198,7 +200,7 @@ impl Pair {
         let both = one.open.values().filter_map(|one| {
             let two = two.open.get(&one.group)?;
             let is_accepted = matches(one.kind.into(), two.kind.into())
-                && matches(one.founding, two.founding)
+                && matches(one.history.number, two.history.number)
                 && !is_wiped(one.incarnation)
                 && !is_wiped(two.incarnation);
             is_accepted.then_some((one.group, [one.incarnation, two.incarnation]))
@@ -243,7 +245,7 @@ fn open_or_close(pair: &mut Pair, random: &mut Random) {
     let change = |member: &mut Announcement| {
         // Mostly unknown or the same.
         member.kind = kind.saturating_sub(3) as u16;
-        member.founding = founding.saturating_sub(3);
+        member.history.number = founding.saturating_sub(3);
     };
     pair.open(side, change, group);
 }
@@ -317,8 +319,8 @@ fn different_members_refuse_each_other_once_and_say_why() {
     let mut pair = Pair::connected();
     pair.open(0, |member| member.kind = 1, 0);
     pair.open(1, |member| member.kind = 2, 0);
-    pair.open(0, |member| member.founding = 7, 1);
-    pair.open(1, |member| member.founding = 8, 1);
+    pair.open(0, |member| member.history.number = 7, 1);
+    pair.open(1, |member| member.history.number = 8, 1);
     pair.settle();
     for (side, ours, theirs) in [(0, 1, 2), (1, 2, 1)] {
         let kind = GroupRefusal::Kind { ours, theirs };

@@ -1,0 +1,179 @@
+//! What a node tells its operator about the life cycle of its group.
+//!
+//! Each text says what has happened, names the harmless step first, and ends with the section of the manual that has the rest. A test
+//! checks their length and the sections.
+
+/// How a node is run ([`StartOptions::deployment`](crate::StartOptions::deployment)).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Deployment {
+    /// The operator starts each node, and edits its list.
+    #[default]
+    Machines,
+    /// The nodes are the pods of a StatefulSet, and their list follows from its replicas.
+    StatefulSet,
+}
+
+const EMPTY: &str = "docs/operating.md#the-directory-is-empty-or-another-one";
+const TWO_GROUPS: &str = "docs/operating.md#two-groups-have-met";
+const LOST: &str = "docs/operating.md#the-majority-is-lost";
+const LIST: &str = "docs/life-cycle.md#members-follow-the-list";
+const DIVERGED: &str = "docs/life-cycle.md#divergence";
+const PODS: &str = "docs/deployment.md#scaling";
+
+/// A peer expects another directory of this node.
+pub(crate) fn replaced(peer: &str) -> String {
+    format!(
+        "{peer} knows this node with another directory, so this node takes no part. If its volume is not mounted, stop it and mount \
+         that. If the peer is wrong, stop this node and run `ringraft repair --resume`. See {EMPTY}"
+    )
+}
+
+/// The node's group shares a seat with another one, and has stopped.
+pub(crate) fn founded_over(peer: &str) -> String {
+    format!(
+        "this group has stopped, with its data intact: it shares a seat with another group, that of {peer}. If a volume is not mounted, \
+         mount it. To keep this group, stop all nodes of both, and run `ringraft repair --resume` on its own. See {TWO_GROUPS}"
+    )
+}
+
+/// The members of the node's group were reset on a peer.
+pub(crate) fn reset_elsewhere(peer: &str) -> String {
+    format!(
+        "this group has stopped, with its data intact: its members were reset on {peer}. Move this directory aside, and start the node \
+         empty. If the reset was wrong, stop all nodes, and run `ringraft repair --resume` on the others. See {TWO_GROUPS}"
+    )
+}
+
+/// A committed entry conflicts with the leader's.
+pub(crate) fn diverged(peer: &str, index: u64) -> String {
+    format!(
+        "entry {index} conflicts with that of the leader, {peer}: a majority has lost acknowledged entries. This node answers nothing \
+         any more. Stop it, and save what only it has with `ringraft backup --data`. See {DIVERGED}"
+    )
+}
+
+/// A node has connected with another directory than the `known` one.
+pub(crate) fn other_directory(incarnation: u64, known: u64) -> String {
+    format!(
+        "incarnation {incarnation:#x} does not match the recorded {known:#x}: the node has another directory. If its volume is not \
+         mounted, mount it. If that is lost, start the node empty with --rejoin (rejoin_with_empty_dir). See {EMPTY}"
+    )
+}
+
+/// Two nodes have histories that do not fit.
+pub(crate) fn other_history(theirs: u64, ours: u64) -> String {
+    format!(
+        "the two nodes belong to different groups ({theirs:#x} and {ours:#x}). An empty one waits to be added. Otherwise one was \
+         founded twice, restored or reset, or skips a command: check the lists, the volumes and the last repair. See {TWO_GROUPS}"
+    )
+}
+
+/// An empty node has given up founding.
+pub(crate) fn waiting_to_join() -> String {
+    format!(
+        "waiting to join: this directory is empty, and the peer belongs to a group that exists, whose leader has to add this node. If \
+         the volume is not mounted, mount it. If another group was meant, correct the list. See {EMPTY}"
+    )
+}
+
+/// Founders have not run yet.
+pub(crate) fn open_seats(ids: &str) -> String {
+    format!(
+        "the seats of {ids} are open: these founders vote only after they have connected to a leader. Start them: until then the group \
+         has less reserve. See docs/life-cycle.md#seats"
+    )
+}
+
+/// The list of a node differs from the members, and asks for no change. `set`: the command that would make it the members.
+pub(crate) fn list_ignored(follows: bool, set: &str) -> String {
+    let why = match follows {
+        true => ", and only a list that has changed asks for a change",
+        false => "",
+    };
+    format!("the group has others{why}. Correct the list. If it is right, run `{set}`. See {LIST}")
+}
+
+impl Deployment {
+    /// Too few voters have the changed list.
+    pub(crate) fn too_few_lists(self, count: usize, enough: usize) -> String {
+        let step = match self {
+            Self::Machines => format!("restart the others with the same list. See {LIST}"),
+            Self::StatefulSet => format!("if the others were deleted, scale up again. See {PODS}"),
+        };
+        format!(
+            "the list has changed on {count} of the connected voters, and the members follow it once it has on {enough}: {step}"
+        )
+    }
+
+    /// The node of a line that differs from the members cannot be added or moved.
+    pub(crate) fn absent(self, id: u64, address: &str, why: &str) -> String {
+        let step = match self {
+            Self::Machines => {
+                format!("Start it with the same list, or correct its line. See {LIST}")
+            }
+            Self::StatefulSet => {
+                format!("Find out why that pod does not run, or scale back. See {PODS}")
+            }
+        };
+        format!(
+            "the members do not follow the list yet, because node {id} at {address} {why}. {step}"
+        )
+    }
+
+    /// The `voters` have no majority without those that are `gone`. `dir`: the directory of the group.
+    pub(crate) fn lost_majority(self, voters: &str, gone: &str, dir: &str) -> String {
+        let steps = match self {
+            Self::Machines => format!(
+                "Start these as they were. Only if they are gone for good, stop the node with the most recent log, and run \
+                 `ringraft repair --unsafe-reset-members {dir}` there"
+            ),
+            Self::StatefulSet => "Scale up again, so that these pods return with their volumes. Only if those are gone for good, \
+                 the members have to be reset"
+                .into(),
+        };
+        format!(
+            "no majority: the voters {voters} need the directories of {gone}. {steps}. See {LOST}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_text_is_short_and_names_a_section_of_the_manual() {
+        let (peer, number) = ("node 12", u64::MAX);
+        let mut texts = vec![
+            replaced(peer),
+            founded_over(peer),
+            reset_elsewhere(peer),
+            diverged(peer, 1 << 40),
+            other_directory(number, number),
+            other_history(number, number),
+            waiting_to_join(),
+            open_seats("4, 5"),
+            list_ignored(
+                true,
+                "ringraft admin --peers 10.0.0.1:7100 set 1=10.0.0.1:7100",
+            ),
+        ];
+        for deployment in [Deployment::Machines, Deployment::StatefulSet] {
+            texts.extend([
+                deployment.too_few_lists(1, 2),
+                deployment.absent(4, "counter-3.peers.shop.svc:7100", "does not answer"),
+                deployment.lost_majority("1, 2, 3", "2, 3", "/var/lib/counter/group-0"),
+            ]);
+        }
+        for text in texts {
+            assert!(text.len() <= 310, "{}: {text}", text.len());
+            let section = text.rsplit_once(". See ").expect(&text).1;
+            let (file, anchor) = section.split_once('#').expect(&text);
+            let manual = std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR")));
+            let manual = manual.expect(file).to_lowercase().replace(',', "");
+            let heading = format!("# {}\n", anchor.replace('-', " "));
+            assert!(manual.contains(&heading), "{section}");
+        }
+    }
+}

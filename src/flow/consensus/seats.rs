@@ -1,0 +1,162 @@
+//! Seats in the consensus stage: a leader names the directories of the voters in the log, and only those count (`src/life_cycle.rs`).
+//!
+//! A new group begins in these steps:
+//!
+//! 1. The first leader commits the entry with which its term begins. Proposals wait.
+//! 2. It appends the members again, with a drawn number and the directory of each voter that it has met. The others have open seats.
+//! 3. When a node knows that this entry is committed, its history is no longer tentative. Its state machine gets the first entries,
+//!    and the leader takes proposals. So a node with a command or a snapshot is never tentative.
+//!
+//! The directory of an open seat is named by a further entry when it connects. A restored group has its number already. A group with
+//! commands of an earlier release keeps its number too, and gets its seats when all members have announced their level.
+
+use storage::{Author, Member, Membership, record};
+
+use crate::advice;
+use crate::config::group::is_restored;
+use crate::entry::is_command;
+use crate::flow::consensus::Engine;
+use crate::flow::shared::members::{ids_of, open_seats, with_roles};
+use crate::life_cycle::History;
+use crate::request::token::Token;
+use crate::wire::level::Level;
+
+#[derive(Debug, Default)]
+pub(super) struct Seats {
+    /// As published.
+    pub(super) is_tentative: bool,
+    pub(super) has_commands: bool,
+    /// The log was not empty at the start, so it may be of an earlier release.
+    pub(super) had_entries: bool,
+    /// The apply stage gets no entry: it could take a snapshot without the drawn number.
+    pub(super) holds_commit: bool,
+    /// This leader takes no proposal.
+    pub(super) holds_proposals: bool,
+    /// One of the fields changes with the commit index.
+    pub(super) awaits_commit: bool,
+    /// The voters whose votes and acknowledgements are dropped.
+    pub(super) open: Box<[u64]>,
+}
+
+impl Engine {
+    /// The log has got a command, or a snapshot.
+    #[cold]
+    pub(super) fn note_commands(&mut self) {
+        (self.seats.has_commands, self.list.is_due) = (true, true);
+        self.shared.life_cycle.has_commands.set(true);
+        self.network.wake();
+    }
+
+    /// The log has got these records of a leader, and had no command before.
+    #[cold]
+    pub(super) fn look_for_commands(&mut self, records: &[u8]) {
+        let mut records = record::Records::new(records).flatten();
+        if records.any(|record| is_command(record.header.kind)) {
+            self.note_commands();
+        }
+    }
+
+    /// Brings [`Seats`] up to date with the members, the role, the peers and the commit index.
+    pub(super) fn follow_seats(&mut self) {
+        let members = self.membership();
+        let is_committed = members.index <= self.core.commit();
+        let is_founding = members.author() == Some(Author::Founders) && !is_committed;
+        let is_kept = members.author().is_none() && self.shared.life_cycle.keeps_number.get();
+        let is_settled = self.seats.has_commands || is_kept || members.index > 0 && !is_founding;
+        if self.seats.is_tentative && (is_settled || self.own.has_joined) {
+            self.seats.is_tentative = false;
+            if members.index > 0 {
+                self.shared.life_cycle.has_later_members.set(true);
+            }
+            self.shared.life_cycle.is_tentative.set(false);
+            self.network.wake();
+        }
+        let are_due = self.due_seats(&members).is_some();
+        let is_new = members.author().is_none() && self.is_new(&members);
+        let holds_commit = self.seats.is_tentative && (is_founding || self.may_seat(&members));
+        self.seats.holds_proposals = self.core.is_leader() && (is_founding || are_due && is_new);
+        self.seats.awaits_commit = are_due || is_founding;
+        self.seats.open = open_seats(&members).collect();
+        if std::mem::replace(&mut self.seats.holds_commit, holds_commit) && !holds_commit {
+            self.publish_commit();
+        }
+    }
+
+    /// Whether a group without seats has had no command of its own.
+    fn is_new(&self, members: &Membership) -> bool {
+        self.seats.is_tentative || is_restored(members)
+    }
+
+    /// Whether the members' releases allow seats. A founder of a new group that has never connected is taken to have this one.
+    fn may_seat(&self, members: &Membership) -> bool {
+        let levels = &self.shared.levels;
+        let is_unheard = |one: &Member| {
+            one.id != self.own.id
+                && self.met.get(one.id).is_some()
+                && levels.of(one.id) == Level::BASE
+        };
+        let may_be_old = self.seats.had_entries && members.members().iter().any(is_unheard);
+        let level = match self.is_new(members) && !may_be_old {
+            true => levels.lowest(members),
+            false => levels.common(members, self.own.id),
+        };
+        level >= Level::SEATS && self.seated(members).is_some()
+    }
+
+    /// The members with the directories that this node has met. `None`: they are too long for that.
+    fn seated(&self, members: &Membership) -> Option<Membership> {
+        let first = match members.index {
+            0 => Author::Founders,
+            _ => Author::Administrator,
+        };
+        let (index, author) = (self.core.last_index() + 1, members.author().or(Some(first)));
+        with_roles(
+            &ids_of(members),
+            index,
+            (members, members),
+            &self.met,
+            author,
+        )
+        .ok()
+    }
+
+    /// The entry that this leader has to append, as soon as it may change the members.
+    fn due_seats(&self, members: &Membership) -> Option<Membership> {
+        let is_due = self.core.is_leader()
+            && !members.joint
+            && match members.author() {
+                None => self.may_seat(members),
+                Some(_) => open_seats(members).any(|id| self.events.is_up(id)),
+            };
+        is_due.then(|| self.seated(members))?
+    }
+
+    /// Appends the seats if they are due. Returns whether they were, so that no other change begins.
+    pub(super) fn write_seats(&mut self, now_us: u64) -> bool {
+        let members = self.membership();
+        let Some(mut seated) = self.due_seats(&members) else {
+            return false;
+        };
+        if self
+            .core
+            .plan_change(now_us, &ids_of(&members), members.index)
+            .is_err()
+        {
+            self.act(now_us, None);
+            return true;
+        }
+        if self.seats.is_tentative && members.author().is_none() {
+            // The origin has the random number of this process.
+            let random = self.shared.origin ^ self.own.incarnation ^ self.core.term();
+            seated.founding = History::drawn(members.founding, random);
+        }
+        let open = Vec::from_iter(open_seats(&seated).map(|id| id.to_string()));
+        if !open.is_empty() {
+            let (node, group) = self.shared.ids();
+            tracing::info!(node, group, "{}", advice::open_seats(&open.join(", ")));
+        }
+        self.batch.clear();
+        self.append_membership(now_us, seated, Token(0));
+        true
+    }
+}
