@@ -21,6 +21,10 @@ cargo build --config .ci/optimised.toml --workspace --locked --example counter -
 COUNTER = '"$PWD/target/optimised/debug/examples/counter"'
 SIMULATE = 'target/optimised/debug/examples/simulate --seeds "$SEED..$((SEED + 1))" --hours "$HOURS" --jobs "$JOBS"'
 MUTANTS = 'target/debug/examples/mutants --jobs "$JOBS"'
+# The model uses one file of the crate, and no dependency.
+MODEL = """mkdir -p target
+rustc --edition 2024 --test -O -C codegen-units=1 tests/model/main.rs -o target/model
+target/model --ignored --show-output --test-threads "$JOBS\""""
 CAUGHT = r"^(\d+ of \d+) planted bugs were (caught)$"
 SEEDS = r"^([1-9]\d* seeds) passed$"
 STEP_PASSED = r"^\S.* ok \([\d.]+ s\)"
@@ -68,6 +72,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
     return [
         Part("seeds-clusters", f"{OPTIMISED}\n{SIMULATE}", SEEDS, 600),
         Part("seeds-operator", f"{OPTIMISED}\n{SIMULATE} --erring-operator", SEEDS, 300),
+        Part("model", MODEL, r"^([1-9]\d* states) passed$"),
         Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
         histories("zookeeper"),
         histories("nacos"),

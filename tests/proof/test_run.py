@@ -83,6 +83,7 @@ class Parts(unittest.TestCase):
         every = {part.name: part for part in parts.every(HERE.parents[1], {})}
         for name, output, expected in [
             ("seeds-operator", "500 seeds passed", ("passed", "500 seeds")),
+            ("model", "4 nodes, 1 moves (all), 0 faults: 90 states\n90 states passed", ("passed", "90 states")),
             ("bugs-tested", "retry_skipped  1  retry skipped: no\n9 of 9 planted bugs were caught", ("passed", "9 of 9 caught")),
             ("chaos", "skipped: power: no qemu\n0 nemeses in 0 s: passed", ("skipped", "skipped: power: no qemu")),
             ("clients-redis", "a  ok (1.5 s): b\nJedis  skipped: c", ("incomplete", "1 checks; 1 left out, first Jedis skipped: c")),

@@ -1,0 +1,168 @@
+//! A 64-bit hash of a state that ignores names: ids, incarnations, history numbers and versions count only by their relations.
+//!
+//! Directories are sorted by traits that have no names in them, and everything is numbered in that order. A tie can leave two equivalent
+//! states apart, which costs time and hides nothing.
+
+use crate::world::{CORRECT_LIST, Disk, Log, MAX_NODES, Place, Set, Slot, World, each};
+
+const MAX_DISKS: usize = Set::BITS as usize;
+
+pub fn fingerprint(world: &World) -> u64 {
+    let disks = &world.disks[..];
+    let kept = in_play(world);
+    let mut order: Vec<(u64, u64, usize)> = each(kept)
+        .map(|at| (0, traits(world, kept, at), at))
+        .collect();
+    for a in 0..order.len() {
+        for b in 0..order.len() {
+            let (own, peer) = (order[a].2, order[b].2);
+            let relation =
+                view(&disks[own], &disks[peer], peer) << 8 | view(&disks[peer], &disks[own], own);
+            order[a].0 = order[a]
+                .0
+                .wrapping_add(mix(order[b].1 ^ order[a].1 << 1, relation));
+        }
+    }
+    order.sort_unstable();
+
+    // All other directories have the name 0.
+    let mut names = [0; MAX_DISKS];
+    let mut ids = Vec::with_capacity(MAX_NODES);
+    for (position, &(_, _, at)) in order.iter().enumerate() {
+        names[at] = position as u64 + 1;
+        name(&mut ids, disks[at].id.into());
+    }
+    let slots = |log: &Log| {
+        ids.iter().fold(0, |all, &id| {
+            all << 8
+                | match log.slots[id as usize] {
+                    Slot::Held(holder) => 8 + names[holder as usize],
+                    slot => kind(slot),
+                }
+        })
+    };
+    let mut halves = Vec::with_capacity(MAX_DISKS);
+    let mut hash = world.faults_left.map_or(0, u64::from) << 24
+        | u64::from(world.moves_left) << 17
+        | u64::from(world.was_restored) << 16
+        | u64::from(world.acknowledged);
+    let shelved = world.select(|_, disk| disk.place == Place::Unmounted) & !kept;
+    hash |= each(shelved).fold(0, |all, at| all | u64::from(disks[at].log.commands)) << 32;
+    for &(_, traits, at) in &order {
+        let disk = &disks[at];
+        let (mut met, mut own) = (0, 0);
+        for &id in &ids {
+            met = met << 8 | disk.met[id as usize].map_or(0, |peer| 1 + names[peer as usize]);
+            own = own << 2
+                | u64::from(id == disk.id.into())
+                | u64::from(disk.stop.is_some_and(|stop| id == stop.rival.into())) << 1;
+        }
+        for number in [disk.log.number, disk.history().number] {
+            own = own << 12
+                | name(&mut halves, number << 32) << 6
+                | name(&mut halves, number >> 32 | 1 << 32);
+        }
+        let committed = world
+            .committed(disk.log.number)
+            .map_or(0, |log| slots(log) << 16 | u64::from(log.commands));
+        hash = mix(
+            mix(mix(mix(mix(hash, traits), own), met), slots(&disk.log)),
+            committed,
+        );
+    }
+    hash
+}
+
+/// The directories that can still run. After the last error, a volume is mounted only on advice, for which a log has to name it.
+fn in_play(world: &World) -> Set {
+    let volumes = world.select(|_, disk| disk.place == Place::Unmounted);
+    let mut kept = world.select(|_, disk| disk.is_started());
+    if world.moves_left != 0 {
+        return kept | volumes;
+    }
+    loop {
+        let is_known = |&volume: &usize| {
+            let mut disks = each(kept).map(|at| &world.disks[at]);
+            disks.any(|disk| disk.log.names(volume) || disk.met.contains(&Some(volume as u8)))
+        };
+        match each(volumes & !kept).find(is_known) {
+            Some(volume) => kept |= 1 << volume,
+            None => return kept,
+        }
+    }
+}
+
+fn traits(world: &World, kept: Set, at: usize) -> u64 {
+    let disk = &world.disks[at];
+    let (log, number) = (&disk.log, disk.history().number);
+    // Versions are compared only between nodes that can fit.
+    let mut rank = 0;
+    for other in each(kept).map(|at| &world.disks[at]) {
+        let can_fit =
+            other.log.number as u32 == log.number as u32 || number == 0 || other.joined == Some(0);
+        rank += u64::from(can_fit && other.log.version != 0 && other.log.version <= log.version);
+    }
+    let is_current = world
+        .committed(log.number)
+        .is_some_and(|last| last.version <= log.version);
+    let flags = [
+        disk.is_alone,
+        disk.replaces,
+        disk.joined.is_some(),
+        disk.knows_seats,
+        log.is_full,
+        log.is_restored,
+        is_current,
+        number == 0,
+        log.number as u32 == CORRECT_LIST as u32,
+    ];
+    let mut traits = 0;
+    for flag in flags {
+        traits = traits << 1 | u64::from(flag);
+    }
+    let stop = disk.stop.map_or(0, |stop| {
+        2 + 2 * stop.cause as u64 + u64::from(stop.is_by_leaderless)
+    });
+    let reset_count = log.number >> 24 & 0xff;
+    traits << 48
+        | u64::from(log.commands) << 32
+        | reset_count << 24
+        | rank << 16
+        | stop << 8
+        | disk.place as u64
+}
+
+/// What `node` knows about the directory `other`.
+fn view(node: &Disk, other: &Disk, at: usize) -> u64 {
+    let slot = node.slot_of(other);
+    let met = node.met[other.id as usize].map_or(0, |met| 1 + u64::from(met as usize == at));
+    let is_holder = matches!(slot, Slot::Held(holder) if holder as usize == at);
+    kind(slot) << 4 | met << 2 | u64::from(is_holder) << 1 | u64::from(node.id == other.id)
+}
+
+fn kind(slot: Slot) -> u64 {
+    match slot {
+        Slot::None => 0,
+        Slot::Learner => 1,
+        Slot::Founder => 2,
+        Slot::Open => 3,
+        Slot::Held(_) => 4,
+    }
+}
+
+/// Numbers values in the order of their first appearance.
+fn name(seen: &mut Vec<u64>, value: u64) -> u64 {
+    let position = seen.iter().position(|&known| known == value);
+    position.unwrap_or_else(|| {
+        seen.push(value);
+        seen.len() - 1
+    }) as u64
+}
+
+/// The finalizer of SplitMix64.
+fn mix(hash: u64, value: u64) -> u64 {
+    let mut x = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1) ^ value;
+    x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ x >> 31
+}

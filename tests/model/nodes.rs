@@ -1,0 +1,421 @@
+//! The steps that nodes take by themselves: contacts, stops, and a coarse Raft.
+//!
+//! Each step of a leader is a whole term, with an election by the voters that would grant their votes now. So the state has no terms,
+//! votes or roles, any timeout may fire at any moment, and a partition is a step that leaves nodes out.
+
+use crate::life_cycle::{Admission, History, Verdict};
+use crate::rules::{Rules, are_in_reach};
+use crate::world::{
+    Disk, Log, MAX_NODES, Place, Set, Slot, Stop, World, each, incarnation, subsets,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Step {
+    /// Two nodes that fit connect for the first time.
+    Connect(usize, usize),
+    /// Two nodes judge. Each comes with whether it has a leader.
+    Meet((usize, bool), (usize, bool)),
+    PassStop {
+        from: usize,
+        to: usize,
+    },
+    /// The node forgets that the seats are committed.
+    Restart(usize),
+    /// A leader copies its log, and commits it if the nodes are a quorum.
+    Replicate {
+        leader: usize,
+        to: Set,
+    },
+    /// A leader commits its log with the nodes that have it, then appends an entry and copies it.
+    Append {
+        leader: usize,
+        with: Set,
+        entry: Entry,
+        to: Set,
+    },
+    /// A leader commits a change that gives a waiting directory a seat: a new one, or that of an absent holder.
+    Seat {
+        leader: usize,
+        with: Set,
+        waiting: usize,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Entry {
+    Seats,
+    Command,
+    /// Names the directory of an open seat.
+    Name(usize),
+}
+
+/// A node that can be elected.
+pub struct Leader {
+    pub at: usize,
+    /// The nodes that would take its entries.
+    pub followers: Set,
+    /// The voters whose votes and acknowledgements it counts, itself included.
+    pub counted: Set,
+}
+
+impl Leader {
+    pub fn commits_with(&self, world: &World, followers: Set) -> bool {
+        let ids = world.ids((followers | 1 << self.at) & self.counted);
+        world.disks[self.at].log.is_quorum(ids)
+    }
+
+    /// Members are in force when they are appended, so a named directory counts for the entry that names it.
+    fn commits_entry(&self, world: &World, entry: Entry, followers: Set) -> bool {
+        let named = match entry {
+            Entry::Name(disk) => 1 << disk,
+            Entry::Seats | Entry::Command => 0,
+        };
+        let node = &world.disks[self.at];
+        let is_unnamed =
+            |at: usize, disk: &Disk| at != self.at && node.met[disk.id as usize] != Some(at as u8);
+        let unnamed = if entry == Entry::Seats {
+            world.select(is_unnamed)
+        } else {
+            0
+        };
+        Self {
+            counted: (self.counted | named) & !unnamed,
+            ..*self
+        }
+        .commits_with(world, followers)
+    }
+}
+
+pub fn leaders(rules: &Rules, world: &World) -> Vec<Leader> {
+    let running = each(world.select(|_, disk| disk.runs()));
+    running.filter_map(|at| elect(rules, world, at)).collect()
+}
+
+/// Every step that is possible. The flag marks those that happen sooner or later when nothing fails.
+pub fn steps(rules: &Rules, world: &World, leaders: &[Leader]) -> Vec<(Step, bool)> {
+    let mut steps = Vec::new();
+    let led = leaders
+        .iter()
+        .fold(0, |led, leader| led | leader.followers | 1 << leader.at);
+    let running = world.select(|_, disk| disk.runs());
+    for (a, node) in world.disks.iter().enumerate() {
+        if world.faults_left != Some(0) && node.runs() && node.knows_seats && node.records_peers() {
+            steps.push((Step::Restart(a), false));
+        }
+        for b in each(running) {
+            let other = &world.disks[b];
+            if node.runs() && a < b && are_in_reach(node, other) {
+                contacts(rules, world, (a, b), led, &mut steps);
+            } else if let Some(stop) = node.stop {
+                let log = &other.log;
+                if node.is_started()
+                    && are_in_reach(node, other)
+                    && log.names(a)
+                    && node.history().fits(other.history())
+                    && (rules.follows_stop)(
+                        stop.cause,
+                        log.commands != 0,
+                        log.slots[stop.rival as usize].seat(),
+                    )
+                {
+                    steps.push((Step::PassStop { from: a, to: b }, true));
+                }
+            }
+        }
+    }
+    for leader in leaders {
+        terms(world, leader, &mut steps);
+    }
+    steps
+}
+
+pub fn take(rules: &Rules, before: &World, leaders: &[Leader], step: Step) -> World {
+    let mut world = before.clone();
+    let commits = |at, to| {
+        leaders
+            .iter()
+            .any(|leader| leader.at == at && leader.commits_with(before, to))
+    };
+    match step {
+        Step::Connect(a, b) => {
+            for (own, peer) in [(a, b), (b, a)] {
+                let (met, joined) = on_connect(rules, before, own, peer);
+                world.disks[own].met[before.disks[peer].id as usize] = met;
+                world.disks[own].joined = joined;
+            }
+        }
+        Step::Meet(a, b) => {
+            for (own, peer) in [(a, b), (b, a)] {
+                let (node, rival) = (&mut world.disks[own.0], &before.disks[peer.0]);
+                match rules.verdict(before, own, peer) {
+                    None => {}
+                    Some(Verdict::Wait) => {
+                        (node.joined, node.log, node.met) = (Some(0), Log::NONE, [None; MAX_NODES])
+                    }
+                    Some(Verdict::Stop(cause)) => {
+                        let was_reset = rival.log.number as u32 >> 24 != 0;
+                        node.stop = Some(Stop {
+                            cause,
+                            rival: rival.id,
+                            is_by_leaderless: !peer.1 && !was_reset,
+                        });
+                    }
+                }
+            }
+        }
+        Step::PassStop { from, to } => world.disks[to].stop = world.disks[from].stop,
+        Step::Restart(at) => {
+            world.disks[at].knows_seats = false;
+            world.count_fault();
+        }
+        Step::Replicate { leader, to } => replicate(&mut world, leader, to, commits(leader, to)),
+        Step::Append {
+            leader,
+            with,
+            entry,
+            to,
+        } => {
+            replicate(&mut world, leader, with, true);
+            append(&mut world, leader, entry);
+            let commits = leaders
+                .iter()
+                .any(|it| it.at == leader && it.commits_entry(before, entry, to));
+            replicate(&mut world, leader, to, commits);
+        }
+        Step::Seat {
+            leader,
+            with,
+            waiting,
+        } => {
+            append(&mut world, leader, Entry::Name(waiting));
+            replicate(&mut world, leader, with | 1 << waiting, true);
+        }
+    }
+    world
+}
+
+fn contacts(
+    rules: &Rules,
+    world: &World,
+    (a, b): (usize, usize),
+    led: Set,
+    steps: &mut Vec<(Step, bool)>,
+) {
+    if !have_connected(rules, world, a, b) {
+        steps.push((Step::Connect(a, b), true));
+    }
+    let led = led & (1 << a | 1 << b);
+    for now in subsets(led) {
+        let (a, b) = ((a, now & 1 << a != 0), (b, now & 1 << b != 0));
+        if rules
+            .verdict(world, a, b)
+            .or(rules.verdict(world, b, a))
+            .is_some()
+        {
+            steps.push((Step::Meet(a, b), now == led));
+        }
+    }
+}
+
+fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
+    let (at, node) = (leader.at, &world.disks[leader.at]);
+    let log = &node.log;
+    let with = leader.followers & world.select(|_, disk| disk.log == *log);
+    let may_fail = world.faults_left != Some(0);
+    for to in subsets(leader.followers) {
+        if may_fail || leader.commits_with(world, to) {
+            steps.push((
+                Step::Replicate { leader: at, to },
+                to == leader.followers && leader.commits_with(world, to),
+            ));
+        }
+    }
+    if log.version == 0 || !leader.commits_with(world, with) {
+        return;
+    }
+    let mut append = |entry| {
+        for to in subsets(leader.followers) {
+            if may_fail || leader.commits_entry(world, entry, to) {
+                steps.push((
+                    Step::Append {
+                        leader: at,
+                        with,
+                        entry,
+                        to,
+                    },
+                    to == leader.followers,
+                ));
+            }
+        }
+    };
+    if !log.is_seated() {
+        return append(Entry::Seats);
+    }
+    if !log.is_full {
+        append(Entry::Command);
+    }
+    for follower in each(leader.followers) {
+        if node.slot_of(&world.disks[follower]) == Slot::Open {
+            append(Entry::Name(follower));
+        }
+    }
+    for (waiting, disk) in world.disks.iter().enumerate() {
+        let waits = disk.runs()
+            && disk.place == Place::Mounted
+            && disk.joined.is_some()
+            && disk.log.version == 0;
+        if !waits || node.is_alone || disk.id == node.id || !node.history().fits(disk.history()) {
+            continue;
+        }
+        let is_free =
+            matches!(node.slot_of(disk), Slot::None | Slot::Held(_)) && !log.names(waiting);
+        let others = with & world.select(|_, other| other.id != disk.id);
+        if is_free && node.knows_seats && leader.commits_with(world, others) {
+            steps.push((
+                Step::Seat {
+                    leader: at,
+                    with: others,
+                    waiting,
+                },
+                others == with,
+            ));
+        }
+    }
+}
+
+fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
+    let node = &world.disks[at];
+    let own = node.slot_of(node);
+    if !own.votes() || !own.seat().is_of(incarnation(at), node.joined.is_some()) {
+        return None;
+    }
+    let is_late = rules.skips_late_restore
+        && node.log.is_restored
+        && !node.log.is_seated()
+        && world.committed(node.log.number).is_some();
+    if is_late {
+        return None;
+    }
+    let (mut followers, mut counted, mut votes) = (0, 1 << at, 1 << node.id);
+    for (peer, other) in world.disks.iter().enumerate() {
+        let slot = node.slot_of(other);
+        let talks = other.runs()
+            && slot != Slot::None
+            && are_in_reach(node, other)
+            && rules.admission(world, at, peer) == Some(Admission::Admitted)
+            && hears(rules, world, peer, at)
+            && have_connected(rules, world, at, peer);
+        if talks {
+            let counts = slot.votes() && slot.seat().counts();
+            counted |= Set::from(counts) << peer;
+            votes |= Set::from(counts && other.log.version <= node.log.version) << other.id;
+            let drawn = Some(other.log.number).filter(|number| number >> 32 != 0);
+            let follows = (rules.may_follow)(other.log.commands != 0, drawn, node.history());
+            followers |= Set::from(follows) << peer;
+        }
+    }
+    node.log.is_quorum(votes).then_some(Leader {
+        at,
+        followers,
+        counted,
+    })
+}
+
+fn hears(rules: &Rules, world: &World, own: usize, peer: usize) -> bool {
+    matches!(
+        rules.admission(world, own, peer),
+        Some(Admission::Admitted | Admission::Heard)
+    )
+}
+
+/// The directory that `own` has met for the peer's id, and its `joined`, after the two have connected.
+fn on_connect(rules: &Rules, world: &World, own: usize, peer: usize) -> (Option<u8>, Option<u64>) {
+    let (node, other) = (&world.disks[own], &world.disks[peer]);
+    let (mut met, mut joined) = (node.met[other.id as usize], node.joined);
+    if node.records_peers() && rules.admission(world, own, peer) == Some(Admission::Admitted) {
+        met = Some(peer as u8);
+    }
+    if joined == Some(0)
+        && !other.history().is_tentative
+        && other.slot_of(node) != Slot::None
+        && hears(rules, world, own, peer)
+        && hears(rules, world, peer, own)
+    {
+        joined = Some(other.history().number);
+    }
+    (met, joined)
+}
+
+fn have_connected(rules: &Rules, world: &World, a: usize, b: usize) -> bool {
+    let (first, second) = (&world.disks[a], &world.disks[b]);
+    on_connect(rules, world, a, b) == (first.met[second.id as usize], first.joined)
+        && on_connect(rules, world, b, a) == (second.met[first.id as usize], second.joined)
+}
+
+fn replicate(world: &mut World, leader: usize, to: Set, commits: bool) {
+    let mut log = world.disks[leader].log;
+    // A term-start entry changes the order of the logs only if another one is ahead.
+    if log.version == 0
+        || world.select(|_, disk| {
+            disk.log.version > log.version && disk.log.number as u32 == log.number as u32
+        }) != 0
+    {
+        log.version = world.draw();
+    }
+    if !commits {
+        world.count_fault();
+    } else if log.is_seated() {
+        world.disks[leader].knows_seats = true;
+        world.acknowledged |= log.commands;
+        world
+            .committed
+            .retain(|earlier| earlier.number != log.number);
+        world.committed.push(log);
+    }
+    let (history, knows_seats) = (
+        world.disks[leader].history(),
+        world.disks[leader].knows_seats,
+    );
+    for at in each(to | 1 << leader) {
+        let disk = &mut world.disks[at];
+        let keeps_seats = log.is_seated() && disk.log.number == log.number;
+        disk.knows_seats = knows_seats || disk.knows_seats && keeps_seats;
+        disk.log = log;
+        disk.replaces &= !disk.knows_seats;
+        if disk.joined == Some(0) && !history.is_tentative {
+            disk.joined = Some(history.number);
+        }
+        if !disk.records_peers() {
+            disk.met = [None; MAX_NODES];
+        }
+    }
+}
+
+fn append(world: &mut World, leader: usize, entry: Entry) {
+    let mut node = world.disks[leader];
+    node.log.version = world.draw();
+    match entry {
+        Entry::Seats => {
+            if node.history().is_tentative {
+                node.log.number = History::drawn(node.log.number, node.log.version.into());
+            }
+            for (id, slot) in node.log.slots.iter_mut().enumerate() {
+                let holder = if id == node.id as usize {
+                    Some(leader as u8)
+                } else {
+                    node.met[id]
+                };
+                if slot.votes() {
+                    *slot = holder.map_or(Slot::Open, Slot::Held);
+                }
+            }
+        }
+        Entry::Command => {
+            node.log.commands |= world.new_command();
+            node.log.is_full = true;
+            node.met = [None; MAX_NODES];
+        }
+        Entry::Name(disk) => node.log.slots[world.disks[disk].id as usize] = Slot::Held(disk as u8),
+    }
+    world.disks[leader] = node;
+}
