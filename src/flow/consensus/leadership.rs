@@ -106,6 +106,9 @@ impl Engine {
         if self.shared.stop() != Stop::Drain || !leads || self.leadership.attempts == ATTEMPTS {
             return 0;
         }
+        if self.seats.holds_proposals {
+            return 0; // They are appended when the seats are committed.
+        }
         match self.core.transfer(now_us, None) {
             Ok(()) => self.leadership.attempts += 1,
             Err(TransferRefused::InProgress) => return 0, // A change of the members ends, or the leadership does.

@@ -470,7 +470,7 @@ fn a_wiped_founder_and_one_that_has_never_run_overwrite_nothing() {
     site.stop(1);
     site.wipe(2);
     site.start_all("2 3", "1 2 3");
-    site.leader();
+    until("they have their seats", || site.status(2).applied >= 2);
     site.start(1, "1 2 3");
     assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
     let reset = site.node(1).unsafe_reset_members().and_then(answer);
