@@ -5,7 +5,7 @@
 //! | *nodes agree*: all nodes of a history have the same states | a history that is rolled back (`histories.rs`): Raft cannot prevent that |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | one of them began with a reset on a directory that the other does not name; they have different names |
+//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | one of them began with a reset (counted); they have different names |
 //! | *no healthy node is excluded*: each exclusion has its cause | none |
 //! | *only a changed list changes the members*: a majority of the voters has it | a change that an administrator has asked for; a reset; the address of a replaced directory |
 //! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
@@ -149,10 +149,7 @@ impl Site<'_> {
                 let mut others = (0..histories.len()).filter(|it| own != Some(*it));
                 let overlaps =
                     others.any(|it| places.iter().any(|one| histories[it].places.contains(one)));
-                (
-                    "path: excluded, founded over a member",
-                    overlaps || own.is_none(),
-                )
+                ("path: excluded, founded over a member", overlaps)
             }
             ExclusionCause::Reset => {
                 let was_reset = self.counts.of("remedy: members reset") > 0;
