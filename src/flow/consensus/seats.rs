@@ -7,8 +7,8 @@
 //! 3. When a node knows that this entry is committed, its history is no longer tentative. Its state machine gets the first entries,
 //!    and the leader takes proposals. So a node with a command or a snapshot is never tentative.
 //!
-//! The directory of an open seat is named by a further entry when it connects. A restored group has its number already. A group with
-//! commands of an earlier release keeps its number too, and gets its seats when all members have announced their level.
+//! The directory of an open seat is named by a further entry when it connects. A restored group has its number already. A group of
+//! an earlier release keeps its number too, and gets its seats when all members have announced their level.
 
 use storage::{Author, Member, Membership, record};
 

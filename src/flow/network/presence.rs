@@ -12,7 +12,7 @@
 //! Invariants: a group is up with a peer only after the announcement was sent, so the peer gets it before any frame of the group.
 //! While both sides have a group open, each reports one `Up` per connection, whatever the order of the openings.
 //!
-//! A founder amends its announcement once, when its history is no longer tentative. The group stays up with the peers that still fit.
+//! A founder amends its announcement when its tentative history gets another number, or is settled. The group stays up with the peers that still fit.
 //!
 //! A group that is closed and opened again on the same connection may still receive frames that the peer sent before it knew, like
 //! messages that were delayed. Frames of an earlier connection never arrive.
@@ -161,7 +161,7 @@ impl Presence {
         }
     }
 
-    /// The history of an open group is no longer tentative.
+    /// See `Link::amend`.
     pub(crate) fn amend(&mut self, announcement: Announcement) {
         self.open(announcement);
         for (&id, peer) in &mut self.peers {

@@ -42,33 +42,22 @@ impl PeerLevels {
 
     /// The base level if the peer has not connected since this node started.
     pub(crate) fn of(&self, peer: u64) -> Level {
-        let levels = self.locked();
-        let found = levels.iter().find(|known| known.0 == peer);
-        found.map_or(Level::BASE, |known| known.1)
+        announced(&self.locked(), peer).unwrap_or(Level::BASE)
     }
 
     /// A member that may not read the kinds of `level`, if there is one. `own`: this node.
     pub(crate) fn holds_back(&self, level: Level, members: &Membership, own: u64) -> Option<u64> {
         let (levels, assumed) = (self.locked(), Level::ASSUMED.max(of_seats(members)));
         let mut others = members.members().iter().filter(|member| member.id != own);
-        let behind = others.find(|member| {
-            let announced = levels.iter().find(|known| known.0 == member.id);
-            announced.map_or(assumed, |known| known.1) < level
-        });
+        let behind = others.find(|member| announced(&levels, member.id).unwrap_or(assumed) < level);
         behind.map(|member| member.id)
     }
 
     /// The highest level that all of these members read, learners included. `own`: this node.
     pub(crate) fn common(&self, members: &Membership, own: u64) -> Level {
         let others = members.members().iter().filter(|member| member.id != own);
-        let levels = self.locked();
-        let of = |id| {
-            levels
-                .iter()
-                .find(|known| known.0 == id)
-                .map(|known| known.1)
-        };
-        let each = others.map(|member| of(member.id).unwrap_or(of_seats(members)));
+        let (levels, assumed) = (self.locked(), of_seats(members));
+        let each = others.map(|member| announced(&levels, member.id).unwrap_or(assumed));
         each.fold(Level::OWN, Level::min)
     }
 
@@ -84,6 +73,11 @@ impl PeerLevels {
     fn locked(&self) -> MutexGuard<'_, Vec<(u64, Level)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn announced(levels: &[(u64, Level)], peer: u64) -> Option<Level> {
+    let found = levels.iter().find(|known| known.0 == peer);
+    found.map(|known| known.1)
 }
 
 /// What a member reads that has not connected: a group has seats only if it was founded by this level, or all members have announced it.
