@@ -39,6 +39,44 @@ fn nacos() {
     upgrade::<Nacos>();
 }
 
+/// A group without commands is tentative after its upgrade, and must not draw a number that one of its members misses.
+#[test]
+#[ignore = "tests/released/run upgrade"]
+fn without_commands() {
+    let (old, new) = (Build::released(), Build::current());
+    for (has_snapshot, is_third_down) in [(false, false), (true, false), (false, true)] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (first_port, count) = (Counter::PORTS + 70, 3);
+        let nodes = Nodes { first_port, count };
+        let mut cluster = Cluster::new(nodes, dir.path());
+        let until_serving = |cluster: &Cluster, id| {
+            cluster.until(id, |mut client: Counter| client.has("any"));
+        };
+        cluster.start_all::<Counter>(&old);
+        nodes.ids().for_each(|id| until_serving(&cluster, id));
+        if has_snapshot {
+            let (mut tool, third) = (old.command("ringraft"), Counter::raft_addr(nodes, 3));
+            run(tool
+                .args(["backup", "--peers", &third])
+                .arg(dir.path().join("backup")));
+        }
+        if is_third_down {
+            terminate(&mut cluster, 3);
+        }
+        for id in nodes.ids() {
+            if id == 3 && is_third_down {
+                cluster.start::<Counter>(&old, id);
+                until_serving(&cluster, id);
+            }
+            terminate(&mut cluster, id);
+            cluster.start::<Counter>(new, id);
+            until_serving(&cluster, id);
+        }
+        cluster.until(1, |mut client: Counter| client.put("first"));
+        check::<Counter>(&cluster, &["first".to_owned()]);
+    }
+}
+
 /// What the clients have seen.
 #[derive(Default)]
 struct Load {

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
@@ -47,6 +48,10 @@ impl Hosts {
             members: self.members,
             dir: self.dir,
         }
+    }
+
+    pub(super) fn group_dir(&self, at: usize, id: u32) -> PathBuf {
+        self.dir.path().join(format!("host-{}/group-{id}", at + 1))
     }
 
     fn open(&self, at: usize, id: u32) -> Node {
@@ -218,6 +223,33 @@ fn a_group_opens_and_closes_while_the_others_run() {
         let path = hosts.dir.path().join(format!("host-{}", member.id));
         Host::start(host_config(member, path)).expect("it starts again");
     }
+}
+
+#[test]
+fn a_shutdown_returns_when_the_state_machine_is_dropped() {
+    struct Slow {
+        _held: Arc<()>,
+    }
+    impl StateMachine for Slow {
+        fn apply(&mut self, _: &mut Batch<'_>) -> io::Result<()> {
+            Ok(())
+        }
+        fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+    }
+    impl Drop for Slow {
+        fn drop(&mut self) {
+            std::thread::sleep(Duration::from_millis(300));
+        }
+    }
+    let (hosts, held) = (Hosts::start(), Arc::new(()));
+    let machine = Slow {
+        _held: held.clone(),
+    };
+    let node = hosts.hosts[0].open(group_config(1, &hosts.members), machine);
+    node.expect("it opens")
+        .shutdown()
+        .expect("an orderly shutdown");
+    assert_eq!(Arc::strong_count(&held), 1);
 }
 
 #[test]

@@ -154,6 +154,14 @@ fn a_former_member_does_not_recruit_a_waiting_node_by_asking_for_the_time() {
         let bulk = rings.iter().find(|ring| ring.name == "send_bulk");
         bulk.is_some_and(|ring| ring.sent > 0 && ring.depth == 0)
     });
+    nodes.stop(2);
+    until("3 has taken all that 2 has sent", || {
+        let mut events = nodes.node(3).status().events.into_iter();
+        events.any(|event| event.name == "peer_down" && event.count > 1)
+    });
+    nodes.stop(3);
+    nodes.start(3, &[]);
+    assert_eq!(nodes.node(3).status().founding, 0, "it still waits");
 
     nodes.start(1, &[1, 2]);
     nodes.add(3);

@@ -69,6 +69,25 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
 }
 
 #[test]
+fn a_lost_directory_of_a_later_generation_heals_by_itself() {
+    let hosts = Hosts::start();
+    let follows = StartOptions::new().follow_list(true);
+    let later = follows.clone().generation(1);
+    let nodes = [0, 1, 2].map(|at| open(&hosts, at, 1, &later).expect("it opens"));
+    commit(&nodes[0], b"x");
+    assert_eq!(read(&nodes[2], Consistency::Linearizable), 1);
+    until("each seat is held", || {
+        nodes[0].status().open_seats.is_empty()
+    });
+    nodes[2].shutdown().expect("it ends");
+    std::fs::remove_dir_all(hosts.group_dir(2, 1)).expect("removed");
+
+    let empty = open(&hosts, 2, 1, &follows).expect("it opens");
+    until("it has its seat", || empty.is_member());
+    assert_eq!(read(&empty, Consistency::Linearizable), 1);
+}
+
+#[test]
 fn a_group_is_restored_while_the_others_run() {
     let hosts = Hosts::start();
     let (source, backup) = backed_up(&hosts, 1);
