@@ -3,6 +3,8 @@
 //! Each text says what has happened, names the harmless step first, and ends with the section of the manual that has the rest. A test
 //! checks their length and the sections.
 
+use std::fmt::Display;
+
 /// How a node is run ([`StartOptions::deployment`](crate::StartOptions::deployment)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -21,27 +23,28 @@ const LIST: &str = "docs/life-cycle.md#members-follow-the-list";
 const DIVERGED: &str = "docs/life-cycle.md#divergence";
 const PODS: &str = "docs/deployment.md#scaling";
 
-/// A peer expects another directory of this node.
-pub(crate) fn replaced(peer: &str) -> String {
+/// A peer expects another directory of this node. `follows`: the members follow the list.
+pub(crate) fn replaced(peer: &str, follows: bool) -> String {
+    let option = if follows { "" } else { " with --rejoin" };
     format!(
-        "{peer} knows this node with another directory, so this node takes no part. If its volume is not mounted, stop it and mount \
-         that. If the peer is wrong, stop this node and run `ringraft repair --resume`. See {EMPTY}"
+        "{peer} knows this node with another directory, so it takes no part. If its volume is not mounted, mount it. If the peer is \
+         wrong, run `ringraft repair --resume`. Otherwise move this directory aside, and start empty{option}. See {EMPTY}"
     )
 }
 
 /// The node's group shares a seat with another one, and has stopped.
 pub(crate) fn founded_over(peer: &str) -> String {
     format!(
-        "this group has stopped, with its data intact: it shares a seat with another group, that of {peer}. If a volume is not mounted, \
-         mount it. To keep this group, stop all nodes of both, and run `ringraft repair --resume` on its own. See {TWO_GROUPS}"
+        "this group has stopped, with its data intact: it shares a seat with that of {peer}. If a volume is not mounted, save this \
+         directory and mount it. To keep this group, stop both, and run `ringraft repair --resume` on its nodes. Else move this aside. See {TWO_GROUPS}"
     )
 }
 
 /// The members of the node's group were reset on a peer.
 pub(crate) fn reset_elsewhere(peer: &str) -> String {
     format!(
-        "this group has stopped, with its data intact: its members were reset on {peer}. Move this directory aside, and start the node \
-         empty. If the reset was wrong, stop all nodes, and run `ringraft repair --resume` on the others. See {TWO_GROUPS}"
+        "this group has stopped, with its data intact: its members were reset on {peer}, which may lack commands. To undo that, stop \
+         all nodes, run `ringraft repair --resume` on the others, and start only these. Else move this directory aside. See {TWO_GROUPS}"
     )
 }
 
@@ -53,11 +56,14 @@ pub(crate) fn diverged(peer: &str, index: u64) -> String {
     )
 }
 
-/// A node has connected with another directory than the `known` one.
-pub(crate) fn other_directory(incarnation: u64, known: u64) -> String {
+/// A node has connected with another directory than before. `follows`: the members follow the list.
+pub(crate) fn other_directory(refusal: &dyn Display, follows: bool) -> String {
+    let start = match follows {
+        true => "",
+        false => " with --rejoin (rejoin_with_empty_dir)",
+    };
     format!(
-        "incarnation {incarnation:#x} does not match the recorded {known:#x}: the node has another directory. If its volume is not \
-         mounted, mount it. If that is lost, start the node empty with --rejoin (rejoin_with_empty_dir). See {EMPTY}"
+        "{refusal}. If its volume is not mounted, mount it. If that is lost, and the node is excluded, start it empty{start}. See {EMPTY}"
     )
 }
 
@@ -74,6 +80,14 @@ pub(crate) fn waiting_to_join() -> String {
     format!(
         "waiting to join: this directory is empty, and the peer belongs to a group that exists, whose leader has to add this node. If \
          the volume is not mounted, mount it. If another group was meant, correct the list. See {EMPTY}"
+    )
+}
+
+/// Only some members were restored from a backup, and these voters are absent.
+pub(crate) fn restore_waits(ids: &str) -> String {
+    format!(
+        "this restored group waits for {ids}: an empty member votes only if all do, because an absent one may have later commands. \
+         Start these as they were, or empty if their volumes are lost. See docs/life-cycle.md#founding"
     )
 }
 
@@ -145,12 +159,15 @@ mod tests {
     #[test]
     fn each_text_is_short_and_names_a_section_of_the_manual() {
         let (peer, number) = ("node 12", u64::MAX);
+        let (ours, theirs) = (number, number);
+        let refusal = crate::wire::presence::GroupRefusal::Incarnation { ours, theirs };
         let mut texts = vec![
-            replaced(peer),
+            replaced(peer, false),
             founded_over(peer),
             reset_elsewhere(peer),
             diverged(peer, 1 << 40),
-            other_directory(number, number),
+            other_directory(&refusal, false),
+            restore_waits("4, 5"),
             other_history(number, number),
             waiting_to_join(),
             open_seats("4, 5"),

@@ -124,7 +124,7 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
             (holder == peer.incarnation || is_declared, holder)
         }
         // Empty directories elect a restored node, but never one of themselves.
-        Seat::Founder if peer.has_joined => (known.is_restored && is_as_met, 0),
+        Seat::Founder if peer.has_joined => (known.is_restored, 0),
         Seat::Founder | Seat::None => (is_as_met || peer.has_joined || peer.replaces, known.met),
     };
     let was_added = peer.has_joined && peer.history.number != 0;
@@ -133,6 +133,12 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
         false if was_added || !known.has_members => Admission::Heard,
         false => Admission::Refused { known: expected },
     }
+}
+
+/// Whether a peer *stands in* for a member of a restored group. It may replace a directory that has acknowledged commands. So until the
+/// log has seats, its vote counts only if all voters grant theirs, and a leader has to be elected again when a new one connects.
+pub(crate) fn is_stand_in(is_restored: bool, has_joined: bool) -> bool {
+    is_restored && has_joined
 }
 
 /// How one node has another. From `Listed` on, both the id and the address are the other node's.

@@ -59,8 +59,8 @@ backup to standard output, which the command cannot read back.
 Exit codes: 0 if the backup is complete and was read back; otherwise as `ringraft admin`.";
 
 const RESTORE_HELP: &str = "\
-Restore the same backup on each member, with the same list, before the first one starts. Then start them like
-any others. A member with another backup, or with an empty directory, is refused by the others.";
+Restore the same backup on some or all members, with the same list, and start these first. Empty members get
+their state; if only a minority was restored, all have to start. A member with another backup is refused.";
 
 #[derive(Debug, Subcommand)]
 enum Command {

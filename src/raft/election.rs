@@ -107,6 +107,10 @@ impl Core {
     pub(super) fn campaign(&mut self, sizes: &impl EntrySizes) {
         self.reset_election_timer();
         if !self.can_campaign() {
+            // The leader may have stepped down, and still be connected.
+            if self.leader.is_some() {
+                self.become_follower(self.term, None);
+            }
             self.ask_whether_removed();
             return;
         }
@@ -209,6 +213,24 @@ impl Core {
         }
     }
 
+    /// Says whether the peer stands in for a member whose promises it does not know. While the group has its first members, the vote of
+    /// such a peer counts only if all voters grant theirs. A leader steps down if the peer `is_new`: the member may have deposed it.
+    pub(crate) fn set_stand_in(&mut self, now_us: u64, id: u64, is_stand_in: bool, is_new: bool) {
+        self.now_us = now_us;
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
+            peer.is_stand_in = is_stand_in;
+        }
+        if is_new && self.role == Role::Leader && self.stand_ins().any(|it| it == id) {
+            self.become_follower(self.term, None);
+        }
+    }
+
+    pub(crate) fn stand_ins(&self) -> impl Iterator<Item = u64> {
+        let peers = self.peers.iter().filter(|_| self.memberships.index() == 0);
+        let ids = peers.filter(|peer| peer.is_stand_in).map(|peer| peer.id);
+        ids.filter(|id| self.memberships.current().is_voter(*id))
+    }
+
     fn count_vote(&mut self, from: u64, granted: bool) {
         if !self.votes.iter().any(|vote| vote.0 == from) {
             self.votes.push((from, granted));
@@ -219,7 +241,10 @@ impl Core {
     fn tally_votes(&mut self, sizes: &impl EntrySizes) -> bool {
         let votes = &self.votes;
         let members = self.memberships.current();
-        let tally = members.tally(|id| votes.iter().find(|vote| vote.0 == id).map(|vote| vote.1));
+        let vote_of = |id| votes.iter().find(|vote| vote.0 == id).map(|vote| vote.1);
+        let is_unanimous = members.voters.iter().all(|&id| vote_of(id) == Some(true));
+        let counts = |id| is_unanimous || self.stand_ins().all(|stand_in| stand_in != id);
+        let tally = members.tally(|id| vote_of(id).filter(|_| counts(id)));
         match (tally, self.role) {
             (Tally::Won, Role::PreCandidate) => self.become_candidate(),
             (Tally::Won, Role::Candidate) => self.become_leader(sizes),

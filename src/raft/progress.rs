@@ -91,6 +91,8 @@ pub(crate) struct Progress {
     pub(crate) window: Window,
     /// False once the connection is reported as lost, until there is a new one.
     pub(crate) connected: bool,
+    /// See [`Core::set_stand_in`](crate::raft::Core::set_stand_in).
+    pub(crate) is_stand_in: bool,
     /// When the peer last replied in this term.
     pub(crate) contact_us: u64,
     /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in flight.
@@ -120,6 +122,7 @@ impl Progress {
             mode: Mode::Probe { sent: false },
             window: Window::new(max_messages, max_bytes),
             connected: true,
+            is_stand_in: false,
             contact_us: 0,
             progress_us: 0,
             round: 0,

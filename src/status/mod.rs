@@ -368,6 +368,8 @@ pub struct Exclusion {
     pub incarnation: u64,
     /// What does not fit.
     pub cause: ExclusionCause,
+    /// The members follow the node's list.
+    follows_list: bool,
 }
 
 /// What does not fit in the directory of an excluded node.
@@ -389,7 +391,11 @@ pub enum ExclusionCause {
 }
 
 impl Exclusion {
-    pub(crate) fn of(exclusion: &storage::Exclusion, cause: storage::ExclusionCause) -> Self {
+    pub(crate) fn of(
+        exclusion: &storage::Exclusion,
+        cause: storage::ExclusionCause,
+        follows_list: bool,
+    ) -> Self {
         let known = exclusion.known;
         let (cause, known_incarnation) = match cause {
             storage::ExclusionCause::OtherDirectory => (ExclusionCause::OtherDirectory, known),
@@ -402,6 +408,7 @@ impl Exclusion {
             known_incarnation,
             incarnation: exclusion.incarnation,
             cause,
+            follows_list,
         }
     }
 }
@@ -412,7 +419,7 @@ impl fmt::Display for Exclusion {
             .by
             .map_or("a peer".to_owned(), |by| format!("node {by}"));
         f.write_str(&match self.cause {
-            ExclusionCause::OtherDirectory => advice::replaced(&peer),
+            ExclusionCause::OtherDirectory => advice::replaced(&peer, self.follows_list),
             ExclusionCause::FoundedOver => advice::founded_over(&peer),
             ExclusionCause::Reset => advice::reset_elsewhere(&peer),
             ExclusionCause::Diverged { index } => advice::diverged(&peer, index),

@@ -106,7 +106,7 @@ pub(crate) enum GroupRefusal {
 impl fmt::Display for GroupRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Incarnation { ours, theirs } => f.write_str(&advice::other_directory(*theirs, *ours)),
+            Self::Incarnation { ours, theirs } => write!(f, "incarnation {theirs:#x} does not match the recorded {ours:#x}: the node has another directory"),
             Self::Kind { ours, theirs } if generation_in(*ours) != generation_in(*theirs) => write!(
                 f,
                 "the members are of different generations of this group, {} and {}: delete the replica of the older one \
@@ -335,7 +335,7 @@ mod tests {
         for (refusal, remedy) in [
             (
                 GroupRefusal::Incarnation { ours, theirs },
-                "rejoin_with_empty_dir",
+                "another directory",
             ),
             (
                 GroupRefusal::Kind { ours: 1, theirs: 2 },

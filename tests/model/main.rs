@@ -5,8 +5,6 @@
 //! Known limits of the product, which the model leaves out:
 //! - A voter returns from an earlier copy of its own directory. So a clone has the id and the list of its original, and no data.
 //! - A backup is restored again, beside a group that began with it.
-//! - A restored node that has missed the committed seats of its history is elected (`Rules::skips_late_restore`). That takes a wipe or a
-//!   clone after the restore, and can overwrite acknowledged commands. A test shows how.
 //! - Promise 2 holds once the nodes have judged, and have passed their stops on.
 //! - Promise 3 holds for groups with commands, and for their members that have all committed entries.
 //!
@@ -90,16 +88,22 @@ fn the_large_models_keep_the_promises() {
     ]);
 }
 
-/// A restored group keeps the number of its backup, so a second election among its first members is of the same history.
+/// A restored member starts late, and another one is wiped meanwhile.
 #[test]
-fn a_restored_node_that_has_missed_the_seats_is_a_known_limit() {
+fn counting_the_vote_of_a_stand_in_breaks_promise_1() {
     let moves = Moves {
         name: "restores and wipes",
         allows: |action| matches!(action, Move::Restore(0b111) | Move::Wipe { .. }),
     };
     let mut model = model(3, 2, moves).connected();
-    (model.rules.skips_late_restore, model.promises) = (false, &[1]);
-    println!("{}", model.search().expect_err("the limit is gone"));
+    prove([model]);
+    (model.rules.is_stand_in, model.promises) = (|_, _| false, &[1]);
+    println!(
+        "{}",
+        model
+            .search()
+            .expect_err("the model misses the broken rule")
+    );
 }
 
 #[test]

@@ -289,14 +289,8 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
     if !own.votes() || !own.seat().is_of(incarnation(at), node.joined.is_some()) {
         return None;
     }
-    let is_late = rules.skips_late_restore
-        && node.log.is_restored
-        && !node.log.is_seated()
-        && world.committed(node.log.number).is_some();
-    if is_late {
-        return None;
-    }
     let (mut followers, mut counted, mut votes) = (0, 1 << at, 1 << node.id);
+    let mut stand_ins = 0;
     for (peer, other) in world.disks.iter().enumerate() {
         let slot = node.slot_of(other);
         let talks = other.runs()
@@ -309,12 +303,17 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
             let counts = slot.votes() && slot.seat().counts();
             counted |= Set::from(counts) << peer;
             votes |= Set::from(counts && other.log.version <= node.log.version) << other.id;
+            let is_stand_in = !node.log.is_seated()
+                && (rules.is_stand_in)(node.log.is_restored, other.joined.is_some());
+            stand_ins |= Set::from(is_stand_in) << other.id;
             let drawn = Some(other.log.number).filter(|number| number >> 32 != 0);
             let follows = (rules.may_follow)(other.log.commands != 0, drawn, node.history());
             followers |= Set::from(follows) << peer;
         }
     }
-    node.log.is_quorum(votes).then_some(Leader {
+    let mut slots = node.log.slots.iter().enumerate();
+    let is_unanimous = slots.all(|(id, slot)| !slot.votes() || votes & 1 << id != 0);
+    (is_unanimous || node.log.is_quorum(votes & !stand_ins)).then_some(Leader {
         at,
         followers,
         counted,

@@ -12,8 +12,7 @@ pub struct Rules {
     pub admit: fn(&Known, &Directory) -> Admission,
     pub judge: fn(&Meeting) -> Option<Verdict>,
     pub follows_stop: fn(Cause, bool, Seat) -> bool,
-    /// Leaves out a known limit: a restored node is elected although it has missed the committed seats of its history.
-    pub skips_late_restore: bool,
+    pub is_stand_in: fn(bool, bool) -> bool,
 }
 
 impl Rules {
@@ -22,7 +21,7 @@ impl Rules {
         admit: life_cycle::admit,
         judge: life_cycle::judge,
         follows_stop: life_cycle::follows_stop,
-        skips_late_restore: true,
+        is_stand_in: life_cycle::is_stand_in,
     };
 
     /// How `own` admits `peer`. `None`: their histories do not fit.

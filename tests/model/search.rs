@@ -17,11 +17,13 @@ enum Event {
 }
 
 /// The kinds of moves that the operator makes.
+#[derive(Clone, Copy)]
 pub struct Moves {
     pub name: &'static str,
     pub allows: fn(&Move) -> bool,
 }
 
+#[derive(Clone, Copy)]
 pub struct Model {
     pub rules: Rules,
     pub node_count: usize,

@@ -120,12 +120,18 @@ fn problems(survey: &Survey) -> Vec<String> {
         if survey.leader(group).is_none() {
             lines.push(format!("group {group} has no leader among these nodes"));
         }
-        let foundings = survey.foundings(group);
+        // An empty directory is no second group.
+        let mut foundings = survey.foundings(group);
+        foundings.retain(|founding, _| {
+            survey
+                .group(group)
+                .any(|(_, report)| report.founding == *founding && report.last > 0)
+        });
         if foundings.len() > 1 {
             let nodes: Vec<&Vec<u32>> = foundings.values().collect();
             lines.push(format!(
-                "group {group} EXISTS {} TIMES, on nodes {nodes:?}: its members were reset, and the old ones went on, or they began \
-                 with different backups, or are of different generations. Stop those that you have given up",
+                "group {group} EXISTS {} TIMES, on nodes {nodes:?}: it was founded while a volume was not mounted, or its members \
+                 were reset, or began with different backups or generations. See docs/operating.md#two-groups-have-met",
                 nodes.len()
             ));
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use storage::{Author, Member, Membership};
 
-use crate::advice::Deployment;
+use crate::advice::{self, Deployment};
 use crate::error::ChangeError;
 use crate::event::public_index;
 use crate::flow::consensus::Engine;
@@ -45,6 +45,8 @@ pub(super) struct MemberList {
     pub(super) is_due: bool,
     /// When to look again; `u64::MAX`: only after a change.
     pub(super) due_us: u64,
+    /// This leader waits until a new directory may take its seat, also while the group rests.
+    pub(super) awaits_successor: bool,
     /// Since when no leader is known.
     leaderless_us: Option<u64>,
     /// The earliest time for the next transfer of the leadership.
@@ -65,6 +67,7 @@ impl MemberList {
             follower,
             is_due: true,
             due_us: u64::MAX,
+            awaits_successor: false,
             leaderless_us: None,
             transfer_us: 0,
         }
@@ -133,7 +136,7 @@ impl Engine {
         }
     }
 
-    /// A learner never campaigns, so it names its last leader until it hears of another.
+    /// The core names a leader whose connection has ended until its election timer expires.
     fn has_leader(&self) -> bool {
         let is_there = |leader| leader == self.own.id || self.events.is_up(leader);
         self.core.leader().is_some_and(is_there)
@@ -190,7 +193,8 @@ impl Engine {
             !is_settled && self.list.follower.is_some() && self.core.leader().is_some();
         let is_under_way = is_seating
             || acts && (next_leader.is_some() || matches!(step, Step::CatchUp | Step::Change(..)));
-        self.list.is_due = false;
+        let awaits_successor = acts && group.has_successor();
+        (self.list.is_due, self.list.awaits_successor) = (false, awaits_successor);
         self.list.due_us = match is_under_way || awaits_entry || awaits_commit {
             true => now_us + self.limits.heartbeat_us,
             false => problem_due_us,
@@ -261,6 +265,18 @@ impl Engine {
 
     /// What is in the way, and when the passing of time changes that.
     fn list_problem(&self, now_us: u64, group: &Group<'_>, step: &Step) -> (Option<Problem>, u64) {
+        if self.list.leaderless_us.is_some() && self.core.stand_ins().next().is_some() {
+            let voters = group.members.members().iter().filter(|one| one.voter);
+            let absent = Vec::from_iter(
+                voters
+                    .filter(|one| !(group.is_up)(one.id))
+                    .map(|one| one.id.to_string()),
+            );
+            if !absent.is_empty() {
+                let text = advice::restore_waits(&absent.join(", "));
+                return (Some(Problem::Note(text)), u64::MAX);
+            }
+        }
         let Some(follower) = self
             .list
             .follower
@@ -310,7 +326,9 @@ impl Engine {
         let is_dropped =
             |id| wish.is_some_and(|wish| wish.list().member(id).is_none()) && !(group.is_up)(id);
         let is_gone = |one: &Member| {
-            is_dropped(one.id) || group.has_lost_directory(one) || self.seats.open.contains(&one.id)
+            is_dropped(one.id)
+                || group.has_other_directory(one)
+                || self.seats.open.contains(&one.id)
         };
         let lost = lost_quorum(group.members.members(), is_gone);
         let is_member = group.members.member(self.own.id).is_some();

@@ -334,8 +334,8 @@ impl Consensus {
         let trim_due_us = engine.trim_entry.due_us().min(engine.trim_bulk.due_us());
         let due_us = engine.lost_forwards_due_us().min(trim_due_us);
         let due_us = due_us.min(engine.retention_due_us());
-        // Nothing is under way in a group that rests, and whatever wakes it leads to a review of the members.
-        let review_us = match engine.core.is_resting() {
+        // No change is under way in a group that rests, and whatever wakes it leads to a review of the members.
+        let review_us = match engine.core.is_resting() && !engine.list.awaits_successor {
             true => u64::MAX,
             false => engine.list.due_us,
         };
@@ -498,7 +498,7 @@ impl Engine {
             match slot.event {
                 PeerEvent::Reset => reset.has_small = true,
                 // It may be a new one already.
-                PeerEvent::Up { incarnation } => drop(self.met.insert(slot.from, incarnation)),
+                PeerEvent::Up { incarnation, .. } => drop(self.met.insert(slot.from, incarnation)),
                 _ => {}
             }
             return Take::Taken;
@@ -535,13 +535,17 @@ impl Engine {
                         .note_ack_metadata(slot.from, &slot.ack_metadata);
                 }
             }
-            PeerEvent::Up { incarnation } => {
+            PeerEvent::Up {
+                incarnation,
+                has_joined,
+            } => {
                 self.events.peer_up(slot.from);
                 self.ask_for_unknown_time(now_us, slot.from, true);
                 let before = self.met.insert(slot.from, incarnation);
                 if before.is_some_and(|before| before != incarnation) {
                     self.core.peer_replaced(slot.from);
                 }
+                self.note_stand_in(now_us, slot.from, has_joined, before != Some(incarnation));
                 self.core.peer_up(now_us, slot.from, &self.sizes);
             }
             PeerEvent::Down => {

@@ -17,7 +17,7 @@ use crate::config::group::is_restored;
 use crate::entry::is_command;
 use crate::flow::consensus::Engine;
 use crate::flow::shared::members::{ids_of, open_seats, with_roles};
-use crate::life_cycle::History;
+use crate::life_cycle::{History, is_stand_in};
 use crate::request::token::Token;
 use crate::wire::level::Level;
 
@@ -54,6 +54,12 @@ impl Engine {
         if records.any(|record| is_command(record.header.kind)) {
             self.note_commands();
         }
+    }
+
+    /// A peer is up. `is_new`: with a directory that this process has not met.
+    pub(super) fn note_stand_in(&mut self, now_us: u64, peer: u64, has_joined: bool, is_new: bool) {
+        let is_stand_in = is_stand_in(is_restored(&self.membership()), has_joined);
+        self.core.set_stand_in(now_us, peer, is_stand_in, is_new);
     }
 
     /// Brings [`Seats`] up to date with the members, the role, the peers and the commit index.

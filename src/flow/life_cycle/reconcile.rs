@@ -81,8 +81,19 @@ impl Group<'_> {
         found.map(|known| &*known.1)
     }
 
-    /// Whether the member is back with another directory.
-    pub(crate) fn has_lost_directory(&self, member: &Member) -> bool {
+    /// Whether the member runs with another directory than that of its seat: a new one, or one that was replaced.
+    pub(crate) fn has_other_directory(&self, member: &Member) -> bool {
+        let is_other = |theirs: &Standing| {
+            // One with a leader is of a group that has begun with the same backup.
+            !theirs.has_leader
+                && theirs.history.number == self.number
+                && ![0, theirs.incarnation].contains(&member.incarnation)
+        };
+        self.has_lost_directory(member) || self.standing(member.id).is_some_and(is_other)
+    }
+
+    /// Whether the member is back with a new directory.
+    fn has_lost_directory(&self, member: &Member) -> bool {
         let Some(theirs) = self.standing(member.id).filter(|it| it.has_joined) else {
             return false;
         };
@@ -107,11 +118,18 @@ impl Group<'_> {
                 let mut places = other.places_of(member.id);
                 places.any(|place| place.address == theirs.own_address)
             });
-        // No leader has met the lost directory of this founder.
-        let is_unnamed =
-            member.is_returning_voter() && member.incarnation == 0 && theirs.has_joined;
+        // No leader has named the lost directory of this founder.
+        let is_founder =
+            member.is_returning_voter() || seat_of(self.members, member.id) == Seat::Founder;
+        let is_unnamed = is_founder && member.incarnation == 0 && theirs.has_joined;
         let is_new = is_unnamed || self.has_lost_directory(member);
         (theirs.replaces && is_in_place && is_new).then_some(theirs)
+    }
+
+    /// Whether a new directory asks for the place of a member.
+    pub(crate) fn has_successor(&self) -> bool {
+        let mut members = self.members.members().iter();
+        members.any(|member| self.successor(member).is_some())
     }
 
     fn replace_lost(&self) -> Option<Vec<Member>> {

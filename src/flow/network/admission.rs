@@ -99,12 +99,13 @@ impl Inbound {
                     _ => None,
                 };
                 self.yield_to(outranked);
-                self.report_refusal(
-                    peer,
-                    by_peer,
-                    &refusal,
-                    if is_routine { u8::MAX } else { 0 },
-                );
+                let text = match refusal {
+                    GroupRefusal::Incarnation { .. } => {
+                        advice::other_directory(&refusal, self.standings.follows_list())
+                    }
+                    _ => refusal.to_string(),
+                };
+                self.report_refusal(peer, by_peer, &text, if is_routine { u8::MAX } else { 0 });
                 self.judge_again();
             }
         }
@@ -256,8 +257,19 @@ impl Inbound {
     fn report_up(&mut self, peer: u64) {
         self.digests.peer_up(peer);
         self.term_check.peer_up(peer);
-        let incarnation = self.peers.incarnation(peer);
-        self.backlog.small(peer, PeerEvent::Up { incarnation }, &[]);
+        let Directory {
+            incarnation,
+            has_joined,
+            ..
+        } = self.peers.directory(peer);
+        self.backlog.small(
+            peer,
+            PeerEvent::Up {
+                incarnation,
+                has_joined,
+            },
+            &[],
+        );
     }
 
     /// Whether the members in force have changed such that a peer has to be admitted anew, or refused.
@@ -349,7 +361,9 @@ impl Inbound {
         }
         up.iter().for_each(|&peer| self.report_up(peer));
         if let Some((exclusion, cause)) = exclusion {
-            self.shared.report.set_exclusion(exclusion, cause);
+            self.shared
+                .report
+                .set_exclusion(exclusion, cause, self.standings.follows_list());
             self.shared.changes.announce();
         }
         Ok(up.len() + usize::from(exclusion.is_some()) + usize::from(group.is_some()))

@@ -257,7 +257,14 @@ mod tests {
         }
         assert_eq!(sent, 2 + 7, "two in the ring");
 
-        backlog.small(2, PeerEvent::Up { incarnation: 20 }, &[]);
+        backlog.small(
+            2,
+            PeerEvent::Up {
+                incarnation: 20,
+                has_joined: false,
+            },
+            &[],
+        );
         backlog.small(2, heartbeat(0), &[]);
         backlog.small(2, PeerEvent::Down, &[]);
         let last = 2 * MAX_SMALL as u64;

@@ -205,9 +205,9 @@ impl Peers {
     }
 
     /// As the peer has announced it last.
-    pub(super) fn history_of(&self, id: u64) -> History {
+    pub(super) fn directory(&self, id: u64) -> Directory {
         let peer = self.peers.iter().find(|peer| peer.id == id);
-        peer.map_or(History::default(), |peer| peer.directory.history)
+        peer.map_or(Directory::default(), |peer| peer.directory)
     }
 
     pub(super) fn amend(&mut self, id: u64, history: History) {
@@ -221,7 +221,7 @@ impl Peers {
         let History {
             number: group,
             is_tentative,
-        } = self.history_of(id);
+        } = self.directory(id).history;
         if group != 0 && !is_tentative && self.new_group.is_none() {
             self.new_group = Some(NewGroup::Joined(group));
             self.update();
@@ -284,12 +284,6 @@ impl Peers {
     pub(super) fn is_only_heard(&self, id: u64) -> bool {
         let mut peers = self.peers.iter();
         peers.any(|peer| peer.id == id && peer.state == State::Heard)
-    }
-
-    /// Of the peer's directory.
-    pub(super) fn incarnation(&self, id: u64) -> u64 {
-        let peer = self.peers.iter().find(|peer| peer.id == id);
-        peer.map_or(0, |peer| peer.incarnation)
     }
 
     /// Whether the peer is connected with this directory, and counts once that is on disk.

@@ -270,7 +270,7 @@ impl Inbound {
 
     fn may_follow(&self, leader: u64) -> bool {
         let has_commands = self.shared.life_cycle.has_commands.get();
-        let theirs = self.peers.history_of(leader);
+        let theirs = self.peers.directory(leader).history;
         let members =
             (has_commands && theirs.is_tentative).then(|| self.shared.report.members.get());
         History::may_follow(

@@ -133,6 +133,10 @@ impl Standings {
         self.list_number
     }
 
+    pub(super) fn follows_list(&self) -> bool {
+        self.own.list.is_some()
+    }
+
     pub(super) fn has_own_host(&self) -> bool {
         self.has_own_host
     }

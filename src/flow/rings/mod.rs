@@ -260,9 +260,10 @@ pub(crate) enum PeerEvent {
     Message(Message),
     /// A question for the log time, or its answer.
     Time(TimeMessage),
-    /// `incarnation`: of its directory.
+    /// `incarnation`: of its directory. `has_joined`: that has neither founded the group nor begun with its backup.
     Up {
         incarnation: u64,
+        has_joined: bool,
     },
     Down,
     /// The peer's host is connected, and has not shown for `silent_us` that it runs its groups.

@@ -78,8 +78,9 @@ impl Report {
         &self,
         exclusion: storage::Exclusion,
         cause: storage::ExclusionCause,
+        follows_list: bool,
     ) {
-        let exclusion = Exclusion::of(&exclusion, cause);
+        let exclusion = Exclusion::of(&exclusion, cause, follows_list);
         let (node, group) = (self.node.0, self.group);
         tracing::error!(node, group, "excluded: {exclusion}");
         let _ = self.exclusion.set(Box::new(exclusion));

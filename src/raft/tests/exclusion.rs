@@ -156,6 +156,43 @@ fn a_directory_made_from_a_backup_may_be_the_wrong_one() {
 }
 
 #[test]
+fn the_vote_of_a_stand_in_counts_only_if_all_voters_agree() {
+    let (mut core, now_us) = (started(initial(0, false), 0), 1_000_000);
+    core.set_stand_in(0, 2, true, true);
+    core.tick(now_us, &NoSizes);
+    for (pre, before) in [(true, Role::PreCandidate), (false, Role::Candidate)] {
+        receive(&mut core, now_us, 2, grant(1, pre));
+        assert_eq!(core.role(), before);
+        receive(&mut core, now_us, 3, grant(1, pre));
+    }
+    core.set_stand_in(now_us, 2, true, false);
+    assert_eq!(core.role(), Role::Leader);
+    core.set_stand_in(now_us, 2, true, true);
+    assert_eq!(
+        core.role(),
+        Role::Follower,
+        "the lost directory may have elected another leader"
+    );
+}
+
+/// Otherwise former members would claim a leader, and could stop a group that has their seats.
+#[test]
+fn a_learner_forgets_a_leader_that_it_hears_no_more() {
+    let memberships = vec![(0, Membership::of_voters(vec![2, 3]))];
+    let mut core = started(
+        InitialState {
+            memberships,
+            ..initial(1, false)
+        },
+        0,
+    );
+    receive(&mut core, 1, 2, heartbeat(1));
+    assert_eq!((core.role(), core.leader()), (Role::Learner, Some(2)));
+    core.tick(core.next_deadline(), &NoSizes);
+    assert_eq!(core.leader(), None);
+}
+
+#[test]
 fn an_excluded_leader_steps_down_and_takes_no_part() {
     let mut core = started(initial(0, false), 0);
     elect(&mut core, 1_000_000);

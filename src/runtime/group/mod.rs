@@ -177,9 +177,11 @@ pub(crate) fn connect<D: Dir>(config: &Config, parts: Parts<D>) -> Group<D> {
         wakers: wakers.all(),
     }));
     if let Some(exclusion) = recovered.excluded {
-        shared
-            .report
-            .set_exclusion(exclusion, beginning.exclusion_cause);
+        shared.report.set_exclusion(
+            exclusion,
+            beginning.exclusion_cause,
+            beginning.wish.is_some(),
+        );
     }
 
     let builder = Builder {
@@ -628,6 +630,12 @@ fn report_recovery(config: &Config, recovered: &Recovered) {
             group,
             is_new = recovered.is_new,
             "directory replaces a lost one: this member takes no part before its group has taken it back"
+        );
+    } else if config.group.rejoin_with_empty_dir && recovered.excluded.is_some() {
+        tracing::warn!(
+            node,
+            group,
+            "rejoin_with_empty_dir (--rejoin) has no effect on an excluded directory: move that aside first"
         );
     } else if config.group.rejoin_with_empty_dir {
         tracing::warn!(

@@ -341,6 +341,54 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
 }
 
 #[test]
+fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
+    let mut site = Site::three(true);
+    let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
+    site.node(1).export_snapshot(&mut bytes).expect("exported");
+    std::fs::write(&backup, bytes).expect("written");
+    for id in 1..=3 {
+        site.wipe(id);
+        let config = Config::new(NodeId(id), site.path(id), site.list("1 2 3"));
+        ringraft::restore(&backup, &config).expect("restored");
+    }
+    site.start_all("1 2", "1 2 3");
+    commit(site.node(1), b"second");
+    site.until_all_have(2);
+    site.stop(1);
+    site.wipe(2);
+    site.start_all("2 3", "1 2 3");
+    site.until_problem(3, "waits for 1");
+    // Two clusters that are begun later, one after the other, show that these two have had the time for an election.
+    (0..2).for_each(|_| drop(Site::three(true)));
+    assert_eq!(site.node(3).leader(), None);
+
+    site.start(1, "1 2 3");
+    site.until_problem(1, "--unsafe-reset-members");
+    let reset = site.node(1).unsafe_reset_members().and_then(answer);
+    reset.expect("there is no leader");
+    site.node(1).wait_for_leader(DEADLINE).expect("itself");
+    assert_eq!(read(site.node(1), Consistency::Linearizable), 2);
+}
+
+#[test]
+fn the_members_follow_a_list_that_running_nodes_get() {
+    let mut site = Site::three(true);
+    let set = |site: &Site, id, list| site.node(id).set_list(&site.list(list)).and_then(answer);
+    let refused = set(&site, 1, "2 3 4").expect_err("it lacks the node");
+    assert!(refused.to_string().contains("is not listed"), "{refused}");
+    site.start(4, "1 2 3 4");
+    set(&site, 1, "1 2 3 4").expect("taken");
+    site.until_problem(1, "has changed on 1 of the connected voters");
+    set(&site, 2, "1 2 3 4").expect("taken");
+    site.until_members("1 2 3 4");
+    site.until_all_have(1);
+
+    let fixed = Site::three(false);
+    let refused = set(&fixed, 1, "1 2").expect_err("it follows no list");
+    assert!(refused.to_string().contains("follow_list"), "{refused}");
+}
+
+#[test]
 fn a_learner_names_the_reset_when_the_only_voter_has_lost_its_directory() {
     let mut site = Site::new(true);
     site.start(1, "1");
@@ -606,6 +654,23 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
         status.is_member && status.role != Role::Learner && status.members.index > 0
     });
     assert_eq!(site.status(2).members.list[1].priority, priority);
+}
+
+/// The leader has to wake up for it by itself.
+#[test]
+fn a_lost_directory_heals_while_its_group_rests() {
+    let mut site = Site::new(true);
+    site.tune = |config| config.group.rest_after = Some(config.group.election_timeout);
+    site.start_all("1 2 3", "1 2 3");
+    commit(site.node(1), b"first");
+    site.until_all_have(1);
+    let leader = site.leader();
+    let lost = leader % 3 + 1;
+    site.wipe(lost);
+    until("the group rests", || site.status(leader).resting);
+    site.start(lost, "1 2 3");
+    site.until_waits(lost);
+    site.until_members("1 2 3");
 }
 
 #[test]
