@@ -9,11 +9,10 @@ use crate::flow::network::Network;
 use crate::flow::network::link::{Link, Outgoing};
 use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
 use crate::raft::Message;
-use crate::sim::network::{Frame, Packet, SentPromise, SimNetwork};
+use crate::sim::network::{Frame, Packet, Rejection, SentPromise, SimNetwork};
 use crate::wire;
 use crate::wire::presence::{ANNOUNCE, Announcement};
 
-/// Simulated hosts count from 0, their ids from 1.
 #[derive(Debug)]
 pub(crate) struct SimConnections {
     me: usize,
@@ -57,7 +56,7 @@ impl Link for SimConnections {
             head: head.to_vec(),
             body: body.map_or_else(Vec::new, |body| body.as_ref().to_vec()),
         };
-        state.send(self.me, to as usize - 1, lane == Lane::Bulk, frame)
+        state.send(self.me, to, lane == Lane::Bulk, frame)
     }
 
     fn amend(&mut self, announcement: Announcement) {
@@ -71,8 +70,15 @@ impl Link for SimConnections {
     }
 
     fn set_members(&mut self, group: u32, members: Arc<Membership>) {
-        let ids = members.members().iter().map(|member| member.id);
-        self.network.state().set_dialed(self.me, group, ids);
+        self.network.state().set_members(self.me, group, &members);
+    }
+
+    fn introduce(&mut self, cluster: u64, note: Vec<u8>) {
+        self.network.state().introduce(self.me, cluster, note);
+    }
+
+    fn contest(&mut self, peer: u64) {
+        self.network.state().contest(self.me, peer);
     }
 }
 
@@ -138,7 +144,7 @@ impl SimConnections {
                     head: head.to_vec(),
                     body: Vec::new(),
                 };
-                let _ = state.send(me, peer as usize - 1, false, frame);
+                let _ = state.send(me, peer, false, frame);
             },
         )
     }
@@ -157,7 +163,7 @@ impl SimConnections {
                 head,
                 body: Vec::new(),
             };
-            let sent = state.send(self.me, peer as usize - 1, false, frame);
+            let sent = state.send(self.me, peer, false, frame);
             sent.is_ok()
         });
     }
@@ -169,14 +175,44 @@ impl SimConnections {
         let (peers, count) = state.shuffled_peers(me);
         let mut left = state.frames_per_poll();
         let mut taken = 0;
+        while let Some((peer, rejection)) = state.take_rejection(me) {
+            match rejection {
+                Rejection::Refused { by_peer, refusal } => {
+                    let event = Event::Refused {
+                        peer,
+                        by_peer,
+                        refusal,
+                    };
+                    multiplexer.on(event, groups);
+                }
+                Rejection::Foreign {
+                    cluster,
+                    was_dialed,
+                    note,
+                } => {
+                    Multiplexer::foreign((peer, cluster, was_dialed), &note, groups);
+                }
+            }
+            taken += 1;
+        }
         for &from in &peers[..count] {
-            let peer = from as u64 + 1;
+            let (peer, reason) = (state.id_of(from), Reason::Closed);
             while left > 0 {
                 let Some(delivery) = state.channel(me, from).ready.pop_front() else {
                     break;
                 };
                 left -= 1;
-                let (channel, epoch) = (state.channel(me, from), delivery.epoch);
+                let epoch = delivery.epoch;
+                match (&delivery.packet, state.host_of(me, peer)) {
+                    (Packet::Down, _) => state.note_down(me, from, epoch),
+                    // The new connection replaces that of another host with the same id.
+                    (Packet::Up, Some(namesake)) if namesake != from => {
+                        state.channel(me, namesake).up_epoch = None;
+                        multiplexer.on(Event::Down { peer, reason }, groups);
+                    }
+                    _ => {}
+                }
+                let channel = state.channel(me, from);
                 let event = match &delivery.packet {
                     Packet::Up => {
                         channel.up_epoch = Some(epoch);
@@ -190,7 +226,6 @@ impl SimConnections {
                     Packet::Down => {
                         channel.up_epoch = None;
                         state.link_events.push((me, from, epoch, false));
-                        let reason = Reason::Closed;
                         Event::Down { peer, reason }
                     }
                     Packet::Frame(_) if channel.up_epoch != Some(epoch) => continue,

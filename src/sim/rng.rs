@@ -17,11 +17,6 @@ impl Rng {
         mix(self.0)
     }
 
-    /// Leaves out the next `count` numbers.
-    pub(crate) fn skip(&mut self, count: u64) {
-        self.0 = self.0.wrapping_add(GAMMA.wrapping_mul(count));
-    }
-
     /// An independent sequence. Draws of one part of the simulation do not shift those of another.
     pub(crate) fn fork(&mut self) -> Self {
         Self(self.next())

@@ -1,29 +1,32 @@
 //! The checks of a site, and what each one exempts.
 //!
+//! Each exemption is counted under a name that begins with `exempt:`, and is a limit in `docs/design.md`.
+//!
 //! | check | exempt, and why |
 //! |---|---|
 //! | *nodes agree*: all nodes of a history have the same states | a history that is rolled back (`histories.rs`): Raft cannot prevent that |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
+//! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | one of them began with a reset (counted); they have different names |
-//! | *no healthy node is excluded*: each exclusion has its cause | none |
-//! | *only a changed list changes the members*: a majority of the voters has it | a change that an administrator has asked for; a reset; the address of a replaced directory |
+//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | they have different names |
+//! | *no healthy node is excluded*: each exclusion has its cause, and only a leader stops a group with commands whose seats are held | none |
+//! | *only a changed list changes the members*: a majority of the voters has it | none: an administrator's change, a reset and a replaced directory are other causes |
 //! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
+//! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | none |
 //! | *the operator can put things right* (`remedies.rs`) | none |
 
 use std::sync::Arc;
 
-use storage::{Author, Membership};
+use storage::Membership;
 
 use crate::error::Fault;
 use crate::event::public_index;
 use crate::session::Request;
 use crate::sim::invariants::{CheckResult, Violation, violation};
-use crate::sim::site::histories::{Begin, as_list};
+use crate::sim::site::histories::{History, as_list};
 use crate::sim::site::ledger::State;
-use crate::sim::site::network::STALL_US;
 use crate::sim::site::server::Directory;
-use crate::sim::site::{ELECTION_US, OWN, Site, show};
+use crate::sim::site::{ELECTION_US, OWN, STALL_US, Site, show};
 use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
 use crate::types::Member;
@@ -44,6 +47,12 @@ impl Site<'_> {
                 self.check_state(at, state)?;
             }
         }
+        let history = self.servers[at].dir.history;
+        let running = self.servers[at].running.as_mut().expect("it runs");
+        let core = running.process.stages.consensus.core();
+        if let (Some(own), true, (index, _)) = (history, core.is_leader(), core.membership()) {
+            self.note_leader(own, index);
+        }
         let running = self.servers[at].running.as_mut().expect("it runs");
         let version = shared.report.members.version();
         let has_changed = std::mem::replace(&mut running.members_version, version) != version;
@@ -63,7 +72,7 @@ impl Site<'_> {
         self.servers[at].state = state;
         let former = self.servers[at].dir.history.replace(number);
         if former != Some(number) {
-            former.into_iter().for_each(|it| self.leave_history(at, it));
+            former.map_or(Ok(()), |former| self.leave_history(at, former, number))?;
             self.note_places(at);
         }
         let history = &mut self.histories[number];
@@ -149,10 +158,29 @@ impl Site<'_> {
                 let mut others = (0..histories.len()).filter(|it| own != Some(*it));
                 let overlaps =
                     others.any(|it| places.iter().any(|one| histories[it].places.contains(one)));
-                ("path: excluded, founded over a member", overlaps)
+                // The members of a group pass its stop on, also much later.
+                let is_first = own.is_some_and(|own| !histories[own].has_stopped);
+                let running = server.running.as_ref().expect("it runs");
+                let has_commands = running.process.shared.life_cycle.has_commands.get();
+                let is_open = |it: &storage::Member| it.voter && it.incarnation == 0;
+                let is_safe =
+                    is_first && has_commands && !server.dir.members.members().iter().any(is_open);
+                let mut others = histories.iter().enumerate().filter(|it| own != Some(it.0));
+                let is_led = others.any(|(_, it)| self.now_us < it.led_us + 2 * STALL_US);
+                (
+                    "path: excluded, founded over a member",
+                    overlaps && (is_led || !is_safe),
+                )
             }
             ExclusionCause::Reset => {
-                let was_reset = self.counts.of("remedy: members reset") > 0;
+                // A directory may have entries before it applies the first one.
+                let is_own = |(number, it): &(usize, &History)| {
+                    own.map_or(it.key.1 == server.dir.members.founding, |own| {
+                        own == *number
+                    })
+                };
+                let mut of_node = histories.iter().enumerate().filter(is_own);
+                let was_reset = of_node.any(|(_, it)| it.was_reset);
                 ("path: excluded, members reset elsewhere", was_reset)
             }
             ExclusionCause::Diverged { .. } => {
@@ -161,6 +189,9 @@ impl Site<'_> {
             }
         };
         self.counts.add(name);
+        if let (Some(own), ExclusionCause::FoundedOver) = (own, cause) {
+            self.histories[own].has_stopped = true;
+        }
         match has_cause {
             true => Ok(()),
             false => violation(
@@ -208,6 +239,11 @@ impl Site<'_> {
         }
         self.note_places(at);
         let (old, new) = (as_list(&before), as_list(&members));
+        let history = self.servers[at].dir.history.map(|it| &self.histories[it]);
+        let is_asked = history.is_some_and(|it| it.asked.contains(&public_index(&before)));
+        if members.forced || is_own && self.administered.contains(&before) {
+            self.administered.push(members.clone());
+        }
         if !is_own || before.joint || members.forced {
             return Ok(());
         }
@@ -215,6 +251,9 @@ impl Site<'_> {
             self,
             "s{at} changes the members at {}: {members}", members.index
         );
+        if is_asked {
+            self.administered.push(members.clone());
+        }
         let keeps_holder = |one: &storage::Member| {
             let now = members.member(one.id).map_or(0, |it| it.incarnation);
             [0, now].contains(&one.incarnation)
@@ -227,10 +266,6 @@ impl Site<'_> {
             self.counts.add("path: seats written");
             return Ok(());
         }
-        let history = self.servers[at].dir.history.map(|it| &self.histories[it]);
-        if history.is_some_and(|history| history.asked.contains(&public_index(&before))) {
-            return Ok(());
-        }
         let is_replaced = |line: &Member| {
             let of = |all: &Membership| all.member(line.id.0.into()).map(|it| it.incarnation);
             of(&before) != of(&members)
@@ -238,7 +273,12 @@ impl Site<'_> {
         let is_kept = |(a, b): (&Member, &Member)| {
             a == b || (a.id, a.votes) == (b.id, b.votes) && is_replaced(a)
         };
-        if self.plan.follows && old.len() == new.len() && old.iter().zip(&new).all(is_kept) {
+        let mut dirs = self
+            .servers
+            .iter()
+            .flat_map(|it| it.copies.iter().chain([&it.dir]));
+        let may_replace = self.plan.follows || dirs.any(|dir| dir.rejoins);
+        if may_replace && old.len() == new.len() && old.iter().zip(&new).all(is_kept) {
             let returns = before.members().iter().any(|it| it.is_returning_voter());
             self.counts
                 .add_many("path: lost directory replaced", returns.into());
@@ -246,6 +286,10 @@ impl Site<'_> {
         }
         if self.plan.follows && self.is_wished(at, &before, &new) {
             self.counts.add("path: members followed a list");
+            self.administered.retain(|it| *it != members);
+            return Ok(());
+        }
+        if is_asked {
             return Ok(());
         }
         let facts = format!("s{at} changes {} to {}", show(&old), show(&new));
@@ -256,6 +300,7 @@ impl Site<'_> {
     /// administrator's change on all. A leader hears of the end of a process only when its connection ends.
     fn is_wished(&self, leader: usize, before: &Membership, new: &[Member]) -> bool {
         let old = as_list(before);
+        let is_administered = self.administered.iter().any(|it| **it == *before);
         let voters = || before.members().iter().filter(|member| member.voter);
         let cluster = self.servers.iter().enumerate();
         let cluster = cluster.filter(|(at, _)| (*at >= OWN) == (leader >= OWN));
@@ -283,7 +328,7 @@ impl Site<'_> {
                 |all: &[(Vec<Member>, u64)]| all.iter().filter(is_recent).any(|it| it.0 == *list);
             let supports = |dir: &Directory| {
                 let runs_with = dir.list.as_ref() == Some(list) || has(&dir.earlier_lists);
-                has(&dir.wishes) || runs_with && before.author() != Some(Author::Administrator)
+                has(&dir.wishes) || runs_with && !is_administered
             };
             let support = dirs.clone().filter(|own| own.clone().any(supports));
             leads_there && 2 * support.count() > voters().count()
@@ -306,7 +351,7 @@ impl Site<'_> {
         let started_us = starts.map(|server| server.start_us).max();
         self.run_for(started_us.map_or(0, |it| it.saturating_sub(self.now_us)))?;
         let until_us = self.now_us + SETTLES_US;
-        self.network.introduced.clear();
+        self.network.state().forget_notes();
         let mut rivals = Vec::new();
         loop {
             let begin_us = self.now_us;
@@ -330,6 +375,8 @@ impl Site<'_> {
             if wrong.is_none() {
                 self.check_agreement()?;
                 self.fulfil_wishes();
+                let copies = self.servers.iter_mut().flat_map(|it| &mut it.copies);
+                copies.for_each(|copy| copy.is_unmounted = false);
             }
             return Ok(wrong);
         }
@@ -364,8 +411,13 @@ impl Site<'_> {
             let pair = [ours.min(theirs), ours.max(theirs)];
             let is_new = ours != theirs && !rivals.contains(&pair);
             let is_named = !one.cluster.is_empty() && !other.cluster.is_empty();
-            let has = has && (!is_named || one.cluster == other.cluster);
-            if is_new && has && self.network.have_met(a, b) && counts(a) && counts(b) {
+            let have_met = self.network.state().have_met(a, b);
+            if !(is_new && has && have_met && counts(a) && counts(b)) {
+                continue;
+            }
+            if is_named && one.cluster != other.cluster {
+                self.counts.add("exempt: clusters with different names met");
+            } else {
                 rivals.push(pair);
                 trace!(
                     self,
@@ -377,13 +429,6 @@ impl Site<'_> {
 
     fn check_rivals(&mut self, rivals: &[[usize; 2]]) -> CheckResult {
         for pair in rivals {
-            if pair
-                .iter()
-                .any(|it| self.histories[*it].begin == Begin::Reset)
-            {
-                self.counts.add("exempt: history met its reset");
-                continue;
-            }
             self.counts.add("path: two histories met");
             if pair.iter().all(|it| self.served.contains(&Some(*it))) {
                 violation("one history serves", format!("both of {pair:?} do"))?;

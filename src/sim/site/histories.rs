@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use storage::Membership;
 
+use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::site::server::{Directory, Position};
 use crate::sim::site::{OWN, Site};
 use crate::sim::world::trace;
@@ -21,7 +22,7 @@ pub(super) enum Begin {
 #[derive(Debug)]
 pub(super) struct History {
     /// `State::origin`, and the founding number of the group.
-    key: (u64, u64),
+    pub(super) key: (u64, u64),
     pub(super) begin: Begin,
     /// It has begun on the servers beside the operator's.
     pub(super) is_beside: bool,
@@ -33,8 +34,16 @@ pub(super) struct History {
     pub(super) places: BTreeSet<(u64, String)>,
     /// The entries whose members an administrator has asked to change.
     pub(super) asked: BTreeSet<Index>,
+    /// When one of its nodes was last seen to lead.
+    pub(super) led_us: u64,
+    /// One of its nodes was excluded because of another history.
+    pub(super) has_stopped: bool,
+    /// The operator has reset the members on one of its directories.
+    pub(super) was_reset: bool,
     /// The directories that the operator has taken away: their node ids and their positions.
     lost: Vec<(NodeId, Position)>,
+    /// No voter has the entries of some directory that was taken away. A restored directory that has never run could begin again.
+    is_gone: bool,
     /// A majority may have forgotten a promise, and nothing tells the others so: see [`Site::lose_promises`].
     pub(super) is_rolled_back: bool,
 }
@@ -69,7 +78,11 @@ impl Site<'_> {
             answered: Vec::new(),
             places: BTreeSet::new(),
             asked: BTreeSet::new(),
+            led_us: self.now_us,
+            has_stopped: false,
+            was_reset: false,
             lost: Vec::new(),
+            is_gone: false,
             is_rolled_back: false,
         });
         number
@@ -79,17 +92,24 @@ impl Site<'_> {
     /// again, so a history that has it already is rolled back.
     pub(super) fn note_restore(&mut self, founding: u64) {
         self.restored.insert(founding);
-        for history in &mut self.histories {
-            history.is_rolled_back |= history.key.1 == founding;
+        if let Some(history) = self.histories.iter().position(|it| it.key.1 == founding) {
+            self.roll_back(history, "exempt: group began twice with a backup");
         }
     }
 
-    /// A server's directory goes on with another history, after a reset. For the former one it is lost.
-    pub(super) fn leave_history(&mut self, at: usize, former: usize) {
+    /// A server's directory goes on with the history `next`. For the `former` one it is lost.
+    pub(super) fn leave_history(&mut self, at: usize, former: usize, next: usize) -> CheckResult {
+        let (old, new) = (&self.histories[former], &self.histories[next]);
+        let continues = old.was_reset && new.begin == Begin::Reset && old.key.0 == new.key.0;
+        if !continues && !old.answered.is_empty() {
+            let facts = format!("s{at} had history {former}, and has {next}");
+            violation("no acknowledged write is overwritten", facts)?;
+        }
         let server = &mut self.servers[at];
         server.look();
         let lost = (server.id, server.dir.written);
         self.histories[former].lost.push(lost);
+        Ok(())
     }
 
     /// Gives a server another directory, and returns the one that it had. The server is stopped.
@@ -99,6 +119,10 @@ impl Site<'_> {
         new: Directory,
     ) -> Result<Directory, crate::sim::Violation> {
         self.stop(at)?;
+        if let Some(history) = new.history {
+            let returned = (self.servers[at].id, new.written);
+            self.histories[history].lost.retain(|it| *it != returned);
+        }
         let old = std::mem::replace(&mut self.servers[at].dir, new);
         self.servers.iter_mut().for_each(|server| server.look());
         // A directory may have entries before it applies the first one.
@@ -130,7 +154,7 @@ impl Site<'_> {
             Some(own) => own == history,
             None => dir.members.founding == of.key.1 && dir.written.entry.1 > 0,
         };
-        let could_elect = |voters: &[u64], (loser, lost): &(NodeId, Position)| {
+        let could_elect = |voters: &[u64], (loser, lost): &(NodeId, Position), by_all: bool| {
             let lacks =
                 |dir: &Directory| dir.durable.term < lost.term || dir.durable.entry < lost.entry;
             let voters_servers = || servers().filter(|it| voters.contains(&it.id.0.into()));
@@ -138,22 +162,44 @@ impl Site<'_> {
             let empty = voters_servers().filter(|it| !is_of(&it.dir));
             // A copy from before its first entry is an earlier copy like any other.
             let is_copy = |id: u64, dir: &Directory| {
-                let mut named = servers().filter_map(|other| other.dir.members.member(id));
-                named.any(|member| member.incarnation == dir.incarnation)
+                let own = servers().map(|other| &other.dir).filter(|it| is_of(it));
+                let mut named = own.filter_map(|other| other.members.member(id));
+                dir.incarnation != 0 && named.any(|member| member.incarnation == dir.incarnation)
             };
-            let accepted = empty.filter(|it| is_copy(it.id.0.into(), &it.dir));
+            if by_all {
+                return behind().count() + empty.count() >= voters.len();
+            }
+            let accepted =
+                empty.filter(|it| it.dir.history.is_none() && is_copy(it.id.0.into(), &it.dir));
             let electors: Vec<NodeId> = behind().chain(accepted).map(|it| it.id).collect();
             electors.contains(loser) && 2 * electors.len() > voters.len()
         };
-        let dirs = servers().map(|server| &server.dir).chain([taken]);
-        let mut quorums = dirs
-            .filter(|dir| is_of(dir))
-            .flat_map(|dir| voters_of(&dir.members));
-        let is_rolled_back =
-            quorums.any(|voters| of.lost.iter().any(|it| could_elect(&voters, it)));
-        if is_rolled_back && !of.is_rolled_back {
-            self.histories[history].is_rolled_back = true;
-            self.counts.add("exempt: history rolled back");
+        let could_lose = |by_all| {
+            let dirs = servers().map(|server| &server.dir).chain([taken]);
+            let mut quorums = dirs
+                .filter(|dir| is_of(dir))
+                .flat_map(|dir| voters_of(&dir.members));
+            quorums.any(|voters| of.lost.iter().any(|it| could_elect(&voters, it, by_all)))
+        };
+        let (is_rolled_back, is_gone) = (could_lose(false), could_lose(true));
+        self.histories[history].is_gone = is_gone;
+        if is_rolled_back {
+            self.roll_back(history, "exempt: history rolled back");
+        }
+    }
+
+    /// A node leads this history, with the members of the entry `members_index`.
+    pub(super) fn note_leader(&mut self, history: usize, members_index: u64) {
+        let of = &mut self.histories[history];
+        of.led_us = self.now_us;
+        if of.begin == Begin::Restored && of.is_gone && members_index == 0 {
+            self.roll_back(history, "exempt: group began twice with a backup");
+        }
+    }
+
+    fn roll_back(&mut self, history: usize, why: &'static str) {
+        if !std::mem::replace(&mut self.histories[history].is_rolled_back, true) {
+            self.counts.add(why);
             trace!(self, "history {history} is rolled back");
         }
     }

@@ -1,42 +1,45 @@
 //! A site with an operator who errs: the second kind of simulated run, about the life cycle of a cluster (`flow/life_cycle`).
 //!
 //! The other kind (`world`) has one history in each group, and checks every entry of it. Here there may be several: servers have
-//! addresses, lists and volumes, which the operator edits, wipes and replaces. They run the same production stages.
+//! addresses, lists and volumes, which the operator edits, wipes and replaces. They run the same production stages on the same network.
 //!
 //! A run is some rounds. In each one the operator makes moves while clients and faults go on. Then the faults pause, and the site is
 //! checked. Then, mostly, the operator puts things right.
 //!
 //! | file | what |
 //! |---|---|
-//! | `server.rs`, `network.rs`, `ledger.rs` | a server, its connections, and its state machine |
+//! | `server.rs`, `ledger.rs` | a server, and its state machine |
 //! | `clients.rs` | commands and reads |
-//! | `moves.rs`, `remedies.rs` | how the operator errs, and puts things right |
+//! | `moves.rs`, `advice.rs`, `remedies.rs` | how the operator errs, and puts things right |
 //! | `histories.rs`, `checks.rs` | which histories there are; the checks, and what each one exempts |
 
+mod advice;
 mod checks;
 mod clients;
 mod histories;
 mod ledger;
 mod moves;
-mod network;
 mod remedies;
 mod server;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
+
+use storage::Membership;
 
 use crate::config::Config;
 use crate::request::own_thread::HostNumber;
 use crate::sim::counts::Counts;
 use crate::sim::invariants::{CheckResult, violation};
+use crate::sim::network::{NetworkConditions, SimNetwork};
 use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task};
 use crate::sim::rng::Rng;
 use crate::sim::site::clients::Clients;
 use crate::sim::site::histories::History;
 use crate::sim::site::ledger::State;
-use crate::sim::site::network::{Network, STALL_US};
 use crate::sim::site::server::{Directory, Server};
 use crate::sim::trace::{Listener, Trace};
 use crate::sim::world::trace;
@@ -48,12 +51,15 @@ const OWN: usize = 6;
 /// Those of the cluster beside it, with the ids 1 and up too.
 const BESIDE: usize = 3;
 const ELECTION_US: u64 = 150_000;
+/// `HostConfig::connection_timeout`
+const STALL_US: u64 = 600_000;
 const DAY_US: i64 = 86_400_000_000;
 /// Turns without progress after which a node that cannot sleep counts as spinning.
 const MAX_SPINS: u32 = 1_000;
 
 /// The paths that a long run must have reached.
-const PATHS: [&str; 20] = [
+const PATHS: [&str; 25] = [
+    "operator: a restored member starts late",
     "operator: only some members are restored",
     "path: seats written",
     "path: excluded, members reset elsewhere",
@@ -73,7 +79,11 @@ const PATHS: [&str; 20] = [
     "path: right without a command",
     "remedy: members reset",
     "remedy: members set",
-    "remedy: excluded directory emptied",
+    "advice: volume mounted",
+    "advice: group resumed",
+    "advice: excluded directory moved aside",
+    "advice: empty node rejoins",
+    "advice: voters started as they were",
 ];
 
 /// The names in [`Counts`] that a long run must have reached.
@@ -91,6 +101,7 @@ struct Plan {
     /// Unit of the errors of the wall clocks.
     skew_us: i64,
     flush_us: u64,
+    conditions: NetworkConditions,
     config: Config,
 }
 
@@ -118,6 +129,19 @@ impl Plan {
             has_faults: rng.chance(700_000),
             skew_us: rng.pick(&[0, 1_000, DAY_US]),
             flush_us: rng.pick(&[100, 3_000]),
+            // Like TCP: nothing repeats a standing that gets lost.
+            conditions: NetworkConditions {
+                delay_us: 20,
+                spread_us: rng.pick(&[50, 500, 5_000]),
+                spike_ppm: rng.pick(&[0, 0, 500]),
+                spike_us: ELECTION_US / 3,
+                loss_ppm: 0,
+                double_ppm: 0,
+                overtake_ppm: 0,
+                stall_us: STALL_US,
+                queue_frames: rng.pick(&[64, 1024]),
+                repeat_ppm: 0,
+            },
             config,
         }
     }
@@ -131,7 +155,7 @@ struct Site<'a> {
     number: HostNumber,
     /// The operator's own, then those beside them.
     servers: Vec<Server>,
-    network: Network,
+    network: SimNetwork,
     clients: Clients,
     /// In the order in which they have first applied something.
     histories: Vec<History>,
@@ -143,6 +167,8 @@ struct Site<'a> {
     served: Vec<Option<usize>>,
     /// The founding numbers of the groups that were restored from a backup.
     restored: BTreeSet<u64>,
+    /// The members that an administrator or a reset has chosen, and those that have followed from them without a changed list.
+    administered: Vec<Arc<Membership>>,
     /// The servers that the operator means to be the members.
     wanted: Vec<usize>,
     /// There are no faults for now.
@@ -163,7 +189,7 @@ pub(super) fn run(options: &Options, listener: Option<Listener<'_>>) -> Report {
         site.trace_servers();
         trace!(site, "FAILED {failure}");
     }
-    site.counts.merge(&site.network.counts);
+    site.counts.merge(&site.network.state().counts);
     Report {
         seed: options.seed,
         hosts: site.servers.len(),
@@ -197,18 +223,19 @@ impl<'a> Site<'a> {
         };
         Self {
             servers: (0..OWN + BESIDE).map(server).collect(),
+            network: SimNetwork::new(OWN + BESIDE, plan.conditions.clone(), rng.fork()),
             plan,
             now_us: 0,
             steps: 0,
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),
-            network: Network::new(OWN + BESIDE, rng.fork()),
             clients: Clients::default(),
             histories: Vec::new(),
             directories: BTreeSet::new(),
             diverged: BTreeSet::new(),
             served: Vec::new(),
             restored: BTreeSet::new(),
+            administered: Vec::new(),
             wanted: Vec::new(),
             is_calm: true,
             fault_us: 0,
@@ -243,7 +270,10 @@ impl<'a> Site<'a> {
     fn settle(&mut self, needs_no_command: bool, is_last: bool) -> Result<bool, super::Violation> {
         self.calm_down()?;
         let wrong = self.check_calm_site()?;
-        let needs_no_command = needs_no_command && !self.has_namesake();
+        let is_exempt = needs_no_command && self.has_namesake();
+        self.counts
+            .add_many("exempt: two clusters with one name met", is_exempt.into());
+        let needs_no_command = needs_no_command && !is_exempt;
         match wrong {
             None if needs_no_command => self.counts.add("path: right without a command"),
             None => {}
@@ -257,7 +287,7 @@ impl<'a> Site<'a> {
     fn calm_down(&mut self) -> CheckResult {
         trace!(self, "faults pause");
         self.is_calm = true;
-        self.network.partition(0);
+        self.network.state().partition(0);
         for at in 0..self.servers.len() {
             if self.servers[at].is_armed {
                 let is_on = self.servers[at].is_on();
@@ -285,11 +315,6 @@ impl<'a> Site<'a> {
                 return Ok(());
             }
             let next_us = self.next_us().min(until_us).max(self.now_us + 1);
-            if (0..self.servers.len()).any(|at| self.network.has_input(at)) {
-                // Input waits for a server that is still starting. Each microsecond of that counts as a pick that finds nothing: the
-                // seeds that tests and planted bugs name depend on it.
-                self.rng.skip(next_us - self.now_us - 1);
-            }
             self.advance_to(next_us)?;
         }
     }
@@ -359,24 +384,28 @@ impl<'a> Site<'a> {
     }
 
     fn next_us(&self) -> u64 {
-        let servers = self.servers.iter().enumerate().map(|(at, server)| {
-            let arrival_us = self.network.arrival_us(at);
-            match &server.running {
-                Some(running) => {
-                    let flush_us = running.process.flush_done_us.unwrap_or(u64::MAX);
-                    running.wake_us.min(flush_us).min(arrival_us)
-                }
-                None if arrival_us <= self.now_us => server.start_us,
-                None => server.start_us.min(arrival_us),
+        let mut network = self.network.state();
+        let others = [network.next_us(), self.clients.next_us, self.fault_us];
+        let servers = self.servers.iter().enumerate();
+        let servers = servers.map(|(at, server)| match &server.running {
+            Some(_) if network.has_input(at) => self.now_us,
+            Some(running) => {
+                let flush_us = running.process.flush_done_us.unwrap_or(u64::MAX);
+                running.wake_us.min(flush_us)
             }
+            None => server.start_us,
         });
-        let others = [self.network.dial_us(), self.clients.next_us, self.fault_us];
         servers.chain(others).min().expect("there are some")
     }
 
     fn advance_to(&mut self, now_us: u64) -> CheckResult {
         self.now_us = now_us;
-        self.network.tick(now_us);
+        let mut network = self.network.state();
+        network.tick(now_us);
+        // Only the checks of `world` read these.
+        network.sent_promises.clear();
+        network.link_events.clear();
+        drop(network);
         for at in 0..self.servers.len() {
             let server = &mut self.servers[at];
             let Some(running) = &mut server.running else {
@@ -394,7 +423,7 @@ impl<'a> Site<'a> {
             }
             if running.wake_us <= now_us {
                 running.runnable = ALL_TASKS;
-            } else if self.network.has_input(at) {
+            } else if self.network.state().has_input(at) {
                 running.runnable |= RECEIVE;
             }
         }
@@ -416,11 +445,11 @@ impl<'a> Site<'a> {
             (0, _) => {
                 let side = self.rng.below(1 << self.servers.len());
                 trace!(self, "partition {side:09b}");
-                self.network.partition(side);
+                self.network.state().partition(side);
                 "fault: partition"
             }
             (1, _) => {
-                self.network.partition(0);
+                self.network.state().partition(0);
                 "fault: partition ended"
             }
             (_, false) => return Ok(()),

@@ -147,7 +147,7 @@ impl Site<'_> {
             Move::RollBack => {
                 next.iter().for_each(|at| self.copy_volume(*at));
                 self.run_for(500_000)?;
-                self.network.partition(1 << one);
+                self.network.state().partition(1 << one);
                 self.return_volumes()?;
                 self.run_for(1_000_000).map(|()| false)?
             }
@@ -183,10 +183,24 @@ impl Site<'_> {
                         Err(error) => violation("a backup is restored", error)?,
                     }
                 }
+                if !is_beside && servers.len() > 2 && self.rng.chance(400_000) {
+                    self.start_one_late(&servers, &list)?;
+                }
                 self.restart_all(&servers, &list).map(|()| is_beside)?
             }
         };
         Ok(is_proper && !self.histories.iter().any(|it| it.is_rolled_back))
+    }
+
+    /// The group runs without its first server. Then a directory is lost, and only these two run for a while.
+    fn start_one_late(&mut self, servers: &[usize], list: &[Member]) -> CheckResult {
+        self.counts.add("operator: a restored member starts late");
+        self.restart_all(&servers[1..], list)?;
+        self.run_for(3_000_000)?;
+        servers.iter().try_for_each(|at| self.stop(*at))?;
+        self.empty_directory(servers[1])?;
+        self.restart_all(&servers[..2], list)?;
+        self.run_for(3_000_000)
     }
 
     pub(super) fn wanted_list(&self) -> Vec<Member> {
@@ -194,7 +208,7 @@ impl Site<'_> {
         lines.collect()
     }
 
-    fn shuffled(&mut self, servers: &[usize]) -> Vec<usize> {
+    pub(super) fn shuffled(&mut self, servers: &[usize]) -> Vec<usize> {
         let mut order = servers.to_vec();
         for at in (1..order.len()).rev() {
             order.swap(at, self.rng.below(at as u64 + 1) as usize);
@@ -289,8 +303,12 @@ impl Site<'_> {
 
     /// Each of these servers starts with an empty directory, and with the list that it has. Now and then that is its first one.
     fn wipe_all(&mut self, servers: &[usize]) -> IsProper {
+        let is_unmounted = self.rng.chance(400_000);
         for &at in servers {
+            let had = self.servers[at].copies.len();
             self.empty_directory(at)?;
+            let copies = self.servers[at].copies.iter_mut().enumerate();
+            copies.for_each(|(number, it)| it.is_unmounted = is_unmounted && number == had);
         }
         let mut is_proper = self.plan.follows;
         for &at in servers {
@@ -337,8 +355,10 @@ impl Site<'_> {
     }
 
     /// Gives a server one of its copies. It is stopped.
-    fn mount(&mut self, at: usize, copy: usize) -> CheckResult {
-        let copy = self.servers[at].copies.remove(copy);
+    pub(super) fn mount(&mut self, at: usize, copy: usize) -> CheckResult {
+        let copies = &mut self.servers[at].copies;
+        copies.iter_mut().for_each(|it| it.is_unmounted = false);
+        let copy = copies.remove(copy);
         let old = self.swap_directory(at, copy)?;
         self.servers[at]
             .copies

@@ -1,5 +1,5 @@
-//! How the operator puts a site right: by what the nodes say in their status, and by `docs/operating.md`. Each attempt takes the first of
-//! these remedies that applies, and then waits. A site to which none applies, or that is still not right after a few, fails the run.
+//! How the operator puts a site right. It obeys the nodes' advice first (`advice.rs`), and then `docs/operating.md`: each attempt takes the
+//! first of these remedies that applies, and then waits. A site to which none applies, or that is still not right after a few, fails the run.
 //!
 //! | what the operator sees | remedy |
 //! |---|---|
@@ -28,13 +28,15 @@ use crate::types::Member;
 const MAX_ATTEMPTS: usize = 10;
 
 /// Whether a remedy has applied.
-type Applied = Result<bool, Violation>;
+pub(super) type Applied = Result<bool, Violation>;
 
 impl Site<'_> {
     pub(super) fn put_right(&mut self) -> CheckResult {
-        let mut wrong = String::new();
-        for attempt in 0..MAX_ATTEMPTS {
-            let has_applied = self.correct_lists()?
+        let (mut wrong, mut obeyed, mut attempt) = (String::new(), Vec::new(), 0);
+        while attempt < MAX_ATTEMPTS {
+            let was_advised = self.obey_first_advice(&mut obeyed)?;
+            let has_applied = was_advised
+                || self.correct_lists()?
                 || self.stop_namesakes()?
                 || self.empty_strangers()?
                 || self.reset_members()?
@@ -50,11 +52,12 @@ impl Site<'_> {
             if !has_applied {
                 break;
             }
+            attempt += usize::from(!was_advised);
         }
         violation("the operator can put things right", wrong)
     }
 
-    fn remedy(&mut self, name: &'static str, servers: &[usize]) -> bool {
+    pub(super) fn remedy(&mut self, name: &'static str, servers: &[usize]) -> bool {
         if !servers.is_empty() {
             trace!(self, "{name}: {servers:?}");
             self.counts.add(name);
@@ -69,7 +72,7 @@ impl Site<'_> {
     }
 
     /// The history to keep, and its server with the most recent log: the first history that serves, or else the first that is left.
-    fn kept(&self) -> Option<(usize, usize)> {
+    pub(super) fn kept(&self) -> Option<(usize, usize)> {
         let candidates = (0..OWN).filter_map(|at| {
             let (server, status) = (&self.servers[at], self.status(at)?);
             let history = server.dir.history.filter(|_| status.is_member)?;
@@ -80,7 +83,7 @@ impl Site<'_> {
         candidates.min().map(|(_, history, _, at)| (history, at))
     }
 
-    fn correct_lists(&mut self) -> Applied {
+    pub(super) fn correct_lists(&mut self) -> Applied {
         let list = self.wanted_list();
         let is_wrong = |at: &usize| {
             let server = &self.servers[*at];
@@ -130,7 +133,7 @@ impl Site<'_> {
         Ok(self.remedy("remedy: cluster with the same name stopped", &beside))
     }
 
-    fn empty_all(&mut self, servers: &[usize]) -> CheckResult {
+    pub(super) fn empty_all(&mut self, servers: &[usize]) -> CheckResult {
         servers
             .iter()
             .try_for_each(|at| self.empty_directory(*at))?;
@@ -197,7 +200,7 @@ impl Site<'_> {
         statuses.find(|status| status.role == Role::Leader)
     }
 
-    fn reset_members(&mut self) -> Applied {
+    pub(super) fn reset_members(&mut self) -> Applied {
         let says = |at| {
             let problem = self.status(at).and_then(|status| status.list_problem);
             problem.is_some_and(|it| it.contains("--unsafe-reset-members"))
@@ -222,6 +225,7 @@ impl Site<'_> {
             return Ok(false);
         }
         self.remedy("remedy: members reset", &[at]);
+        self.histories[history].was_reset = true;
         let running = self.servers[at].running.as_mut().expect("it runs");
         running.runnable = ALL_TASKS;
         let pending = running.process.node.unsafe_reset_members();

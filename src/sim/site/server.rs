@@ -9,11 +9,11 @@ use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::error::Fault;
 use crate::flow::network;
-use crate::flow::network::link::Link;
-use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
+use crate::flow::network::multiplexer::OpenGroups;
 use crate::runtime::group::origin::HostCluster;
 use crate::runtime::group::rings::RingSizes;
 use crate::session::{SessionLimits, Sessions};
+use crate::sim::connections::SimConnections;
 use crate::sim::invariants::wakes::Threads;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
@@ -21,13 +21,12 @@ use crate::sim::node::task::{ALL_TASKS, Task};
 use crate::sim::node::{Process, ProcessConfig, StartFailure, disk};
 use crate::sim::site::Site;
 use crate::sim::site::ledger::{Ledger, State, States};
-use crate::sim::site::network::Connections;
 use crate::sim::world::trace;
 use crate::state_machine::StateMachine;
 use crate::types::{Member, NodeId};
 
 /// What a directory has promised.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Position {
     pub(super) term: u64,
     /// Term and index of the last entry.
@@ -43,6 +42,10 @@ pub(super) struct Directory {
     pub(super) incarnation: u64,
     /// The history of which it has applied something last.
     pub(super) history: Option<usize>,
+    /// It is the volume of its server, which runs with another directory because it is not mounted.
+    pub(super) is_unmounted: bool,
+    /// Its first start has `GroupConfig::rejoin_with_empty_dir`.
+    pub(super) rejoins: bool,
     /// These three are as of [`Server::look`].
     pub(super) durable: Position,
     pub(super) written: Position,
@@ -62,6 +65,8 @@ impl Directory {
             host: None,
             incarnation: 0,
             history: None,
+            is_unmounted: false,
+            rejoins: false,
             durable: Position::default(),
             written: Position::default(),
             members: Arc::default(),
@@ -74,7 +79,7 @@ impl Directory {
 
 pub(super) struct Running {
     pub(super) process: Process,
-    multiplexer: Multiplexer,
+    connections: SimConnections,
     pub(super) states: States,
     /// The version of the members that the checks have seen.
     pub(super) members_version: u64,
@@ -88,7 +93,7 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn deadline_us(&self) -> u64 {
-        let of_host = self.multiplexer.deadline_us();
+        let of_host = self.connections.deadline_us();
         let of_host = self.process.clock.true_time_of(of_host);
         self.process.deadline_us().min(of_host)
     }
@@ -171,6 +176,8 @@ impl Site<'_> {
         config.host.addr.clone_from(&server.address);
         config.host.cluster.clone_from(&server.cluster);
         config.group.members.clone_from(&server.list);
+        config.group.rejoin_with_empty_dir =
+            server.dir.rejoins && server.dir.host.is_none() && server.list.len() > 2;
         config.group.max_entry_bytes = self.rng.pick(&[1 << 10, 8 << 10]);
         config
     }
@@ -205,8 +212,10 @@ impl Site<'_> {
         {
             trace!(self, "s{at} listens, and takes long to read its log");
             self.counts.add("fault: slow start");
+            let id = server.id.0.into();
             self.network
-                .listen(at, server.id.0.into(), &server.address, cluster);
+                .state()
+                .listen(at, id, &server.address, cluster);
             server.start_us = self.now_us + self.rng.below(1_500_000);
             return Ok(());
         }
@@ -231,10 +240,12 @@ impl Site<'_> {
         };
         let (server, cluster) = (&mut self.servers[at], process.shared.cluster());
         let id = server.id.0;
-        self.network.listen(at, id.into(), &server.address, cluster);
+        self.network
+            .state()
+            .listen(at, id.into(), &server.address, cluster);
         let running = server.running.insert(Running {
             process,
-            multiplexer: Multiplexer::new(id),
+            connections: SimConnections::new(at, self.network.clone()),
             states,
             members_version: u64::MAX,
             is_excluded: false,
@@ -242,19 +253,9 @@ impl Site<'_> {
             wake_us: u64::MAX,
             spins: 0,
         });
-        let (group, multiplexer) = (
-            &mut running.process.stages.network,
-            &mut running.multiplexer,
-        );
-        multiplexer.open(group.announcement(), group.election_timeout_us());
-        let network = &mut self.network;
-        let mut link = Connections {
-            at,
-            network,
-            multiplexer,
-        };
-        link.set_members(0, group.members());
-        group.tell_standing(&mut link);
+        let group = &mut running.process.stages.network;
+        running.connections.open(group);
+        group.tell_standing(&mut running.connections);
         server.dir.incarnation = group.announcement().incarnation;
         let (address, incarnation) = (server.address.clone(), server.dir.incarnation);
         self.directories.insert((at, incarnation));
@@ -331,18 +332,13 @@ impl Site<'_> {
     /// Polls one task of a server.
     pub(super) fn poll(&mut self, at: usize, task: Task) -> Result<usize, Fault> {
         let running = self.servers[at].running.as_mut().expect("it runs");
-        let (process, multiplexer) = (&mut running.process, &mut running.multiplexer);
-        let network = &mut self.network;
-        let mut link = Connections {
-            at,
-            network,
-            multiplexer,
-        };
+        let (process, link) = (&mut running.process, &mut running.connections);
         if task != Task::Receive {
-            return process.poll(task, &mut link);
+            return process.poll(task, link);
         }
-        let group = &mut process.stages.network;
-        let work = link.receive(process.clock.now_us(), &mut OnlyGroup(group));
+        let (now_us, group) = (process.clock.now_us(), &mut process.stages.network);
+        let work = link.receive(&mut OnlyGroup(group))
+            + usize::from(link.exchange_heartbeats(now_us, true, &mut OnlyGroup(group)));
         Ok(work + group.finish()?)
     }
 
@@ -377,7 +373,7 @@ impl Site<'_> {
     }
 
     fn end(&mut self, at: usize, silently: bool) -> CheckResult {
-        self.network.end(at, silently);
+        self.network.state().host_ended(at, silently);
         if self.servers[at].running.is_none() {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 //! It keeps the contract of the `net` crate: a host gets `Up`, then frames, then `Down` for each peer, and never a frame
 //! of an earlier connection in a later one. A host dials the members of its groups. If both sides do, one connection remains, so here only that one
 //! exists. The side that was dialed is up first. If the connection breaks before its answer arrives, the other side never
-//! hears of it.
+//! hears of it. A host reaches its members by their ids, unless it listens on an address (`dialing.rs`).
 //!
 //! Within that contract a run has one of two networks:
 //!
@@ -13,16 +13,22 @@
 //!   are never duplicated: no stream does that, and applying them twice is not harmless. Frames about the presence of
 //!   groups arrive once and in order, as nothing repeats them.
 
+mod dialing;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use net::SendError;
+use storage::Membership;
 
 use crate::raft::Message;
 use crate::sim::counts::Counts;
+use crate::sim::network::dialing::Dialing;
 use crate::sim::rng::Rng;
 use crate::wire;
 use crate::wire::presence::{self, ANNOUNCE, MAX_ROWS, PresenceFrame, is_presence};
+
+pub(crate) use dialing::Rejection;
 
 /// The properties of the network in one run.
 #[derive(Clone, Debug)]
@@ -135,6 +141,9 @@ pub(crate) struct State {
     pub(crate) link_events: Vec<(usize, usize, u64, bool)>,
     pub(crate) counts: Counts,
     rng: Rng,
+    /// By host: the id of its node.
+    ids: Vec<u64>,
+    dialing: Dialing,
     alive: Vec<bool>,
     paused: Vec<bool>,
     /// By host and group: bits of the hosts that it dials, also while it is down.
@@ -162,6 +171,8 @@ impl SimNetwork {
             link_events: Vec::new(),
             counts: Counts::default(),
             rng,
+            ids: (1..=hosts as u64).collect(),
+            dialing: Dialing::default(),
             alive: vec![false; hosts],
             paused: vec![false; hosts],
             dialed: vec![BTreeMap::new(); hosts],
@@ -183,6 +194,16 @@ impl State {
     /// The direction to `to` from `from`.
     pub(crate) fn channel(&mut self, to: usize, from: usize) -> &mut Channel {
         &mut self.channels[to * self.hosts + from]
+    }
+
+    pub(crate) fn id_of(&self, host: usize) -> u64 {
+        self.ids[host]
+    }
+
+    /// The host with this id that `host` knows to be up.
+    pub(crate) fn host_of(&self, host: usize, id: u64) -> Option<usize> {
+        let is_up = |other: usize| self.channels[host * self.hosts + other].up_epoch.is_some();
+        (0..self.hosts).find(|other| self.ids[*other] == id && is_up(*other))
     }
 
     fn connection(&mut self, a: usize, b: usize) -> &mut Connection {
@@ -229,15 +250,16 @@ impl State {
         self.notify(to, delivery, due_us);
     }
 
-    /// Sends a frame; `bulk` selects the lane.
+    /// Sends a frame to the peer with this id; `bulk` selects the lane.
     pub(crate) fn send(
         &mut self,
         from: usize,
-        to: usize,
+        id: u64,
         bulk: bool,
         frame: Frame,
     ) -> Result<(), SendError> {
-        let epoch = self.channel(from, to).up_epoch.ok_or(SendError::Down)?;
+        let to = self.host_of(from, id).ok_or(SendError::Down)?;
+        let epoch = self.channel(from, to).up_epoch.expect("it is up");
         let delivery = Delivery {
             peer: from,
             epoch,
@@ -335,6 +357,7 @@ impl State {
     /// Moves the network to `now_us`: opens and closes connections, and delivers packets that have arrived.
     pub(crate) fn tick(&mut self, now_us: u64) {
         self.now_us = now_us;
+        self.dial_all();
         for a in 0..self.hosts {
             for b in a + 1..self.hosts {
                 self.tick_connection(a, b);
@@ -368,12 +391,20 @@ impl State {
                 self.disconnect(a, b);
             }
         } else if now_us >= connection.connect_us && self.may_connect(a, b) {
-            self.connect(a, b);
+            let mut dialer = if self.rng.chance(500_000) { a } else { b };
+            if !self.dials(dialer, a + b - dialer) {
+                dialer = a + b - dialer;
+            }
+            self.connect(dialer, a + b - dialer);
         }
     }
 
     /// The members of a group have changed on a host, or the group was opened there.
-    pub(crate) fn set_dialed(&mut self, host: usize, group: u32, ids: impl Iterator<Item = u64>) {
+    pub(crate) fn set_members(&mut self, host: usize, group: u32, members: &Membership) {
+        if self.set_peers(host, members) {
+            return;
+        }
+        let ids = members.members().iter().map(|member| member.id);
         let bits = ids.fold(0, |bits, id| bits | 1 << (id - 1));
         self.dialed[host].insert(group, bits);
         self.dialed_by_any[host] = self.dialed[host].values().fold(0, |all, bits| all | bits);
@@ -388,24 +419,19 @@ impl State {
         self.dials(a, b) || self.dials(b, a)
     }
 
-    /// Opens a connection that either side has dialed.
-    fn connect(&mut self, a: usize, b: usize) {
-        let mut dialer = if self.rng.chance(500_000) { a } else { b };
-        if !self.dials(dialer, a + b - dialer) {
-            dialer = a + b - dialer;
-        }
-        let connection = self.connection(a, b);
+    /// Opens a connection, and returns its epoch.
+    fn connect(&mut self, dialer: usize, dialed: usize) -> u64 {
+        let connection = self.connection(dialer, dialed);
         (connection.up, connection.dialer) = (true, dialer);
         connection.epoch += 1;
         let epoch = connection.epoch;
         let mut due_us = self.now_us;
         // The hello reaches the side that was dialed, and then its answer the other one.
-        for (to, peer) in [(a + b - dialer, dialer), (dialer, a + b - dialer)] {
+        for (to, peer) in [(dialed, dialer), (dialer, dialed)] {
             due_us += self.delay();
             // The host may not have seen the end of the previous connection. The new one reports it, and drops the
             // packets of the old one.
-            self.in_flight[to].retain(|_, delivery| delivery.peer != peer);
-            self.channel(to, peer).event_due_us = self.now_us;
+            self.drop_in_flight(to, peer);
             self.notify_down(to, peer, epoch - 1, due_us);
             let packet = Packet::Up;
             let up = Delivery {
@@ -415,6 +441,12 @@ impl State {
             };
             self.notify(to, up, due_us);
         }
+        epoch
+    }
+
+    fn drop_in_flight(&mut self, to: usize, from: usize) {
+        self.in_flight[to].retain(|_, delivery| delivery.peer != from);
+        self.channel(to, from).event_due_us = self.now_us;
     }
 
     fn receive_due(&mut self, to: usize) {
@@ -481,6 +513,14 @@ impl State {
         }
     }
 
+    /// Separates the hosts with these bits from the others; 0 ends the partition.
+    pub(crate) fn partition(&mut self, side: u64) {
+        for to in 0..self.hosts {
+            (0..self.hosts)
+                .for_each(|from| self.cut(to, from, (side >> to ^ side >> from) & 1 == 1));
+        }
+    }
+
     /// A paused host takes no packets; its peers close their connections in the end.
     pub(crate) fn set_paused(&mut self, host: usize, paused: bool) {
         self.paused[host] = paused;
@@ -494,6 +534,7 @@ impl State {
     /// Removes a host. Its peers notice after a short delay, or, if `silently`, only by timeout.
     pub(crate) fn host_ended(&mut self, host: usize, silently: bool) {
         self.alive[host] = false;
+        self.stop_listening(host);
         self.in_flight[host].clear();
         for peer in (0..self.hosts).filter(|&peer| peer != host) {
             let cut = self.channel(host, peer).cut;
@@ -521,10 +562,8 @@ impl State {
     /// Whether the host's next poll of its link would find a packet.
     pub(crate) fn has_input(&mut self, host: usize) -> bool {
         let now_us = self.now_us;
-        if self.in_flight[host]
-            .first_key_value()
-            .is_some_and(|(key, _)| key.0 <= now_us)
-        {
+        let first = self.in_flight[host].first_key_value();
+        if first.is_some_and(|(key, _)| key.0 <= now_us) || self.rejection_us(host) <= now_us {
             return true;
         }
         (0..self.hosts).any(|peer| {
@@ -536,7 +575,7 @@ impl State {
 
     /// Time of the next event inside the network.
     pub(crate) fn next_us(&self) -> u64 {
-        let mut next = u64::MAX;
+        let mut next = self.next_dial_us();
         for a in 0..self.hosts {
             if !self.paused[a] && self.alive[a] {
                 next = next.min(

@@ -1,0 +1,172 @@
+//! The operator obeys the first advice (`src/advice.rs`): it reads the status of any node, and takes the first step in the text whose
+//! condition holds. It knows the steps by their words, so a text that names a harmful step first fails the run.
+
+use storage::Dir;
+
+use crate::sim::invariants::violation;
+use crate::sim::site::remedies::Applied;
+use crate::sim::site::{OWN, Site};
+use crate::sim::world::trace;
+use crate::status::ExclusionCause;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Mount,
+    Resume,
+    StartEmpty,
+    StartVoters,
+    ResetMembers,
+    CorrectLists,
+}
+
+const WORDS: [(&str, Step); 7] = [
+    ("mount it", Step::Mount),
+    ("repair --resume", Step::Resume),
+    (" aside", Step::StartEmpty),
+    ("as they were", Step::StartVoters),
+    ("--unsafe-reset-members", Step::ResetMembers),
+    ("with the same list", Step::CorrectLists),
+    ("check the lists", Step::CorrectLists),
+];
+
+impl Site<'_> {
+    /// `obeyed`: the steps that were taken already, each with the server that has advised it. Only a mount is repeated.
+    pub(super) fn obey_first_advice(&mut self, obeyed: &mut Vec<(usize, Step)>) -> Applied {
+        for at in self.shuffled(&Vec::from_iter(0..OWN)) {
+            for step in self.advised_steps(at) {
+                let is_harmful = self.is_harmful(at, step);
+                if step != Step::Mount && obeyed.contains(&(at, step))
+                    || !self.take_step(at, step)?
+                {
+                    continue;
+                }
+                trace!(self, "that was the advice of s{at}: {step:?}");
+                obeyed.push((at, step));
+                if is_harmful {
+                    violation("advice is safe to obey", format!("{step:?} of s{at}"))?;
+                }
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the step gives up a directory that serves, or data that are on a volume which only has to be mounted.
+    fn is_harmful(&self, at: usize, step: Step) -> bool {
+        let cause = self
+            .status(at)
+            .and_then(|it| it.excluded)
+            .map(|it| it.cause);
+        match step {
+            Step::StartEmpty if cause == Some(ExclusionCause::Reset) => false,
+            Step::StartEmpty => self.served[at].is_some() || self.unmounted_volume(at).is_some(),
+            Step::ResetMembers => (0..OWN).any(|at| self.unmounted_volume(at).is_some()),
+            Step::Mount | Step::Resume | Step::StartVoters | Step::CorrectLists => false,
+        }
+    }
+
+    /// Its place among the server's copies. A directory that serves is not in doubt.
+    fn unmounted_volume(&self, at: usize) -> Option<usize> {
+        let found = self.servers[at]
+            .copies
+            .iter()
+            .position(|it| it.is_unmounted);
+        found.filter(|_| self.wanted.contains(&at) && self.served[at].is_none())
+    }
+
+    fn advice_of(&self, at: usize) -> String {
+        let Some(status) = self.status(at) else {
+            return String::new();
+        };
+        let exclusion = status.excluded.map(|it| it.to_string());
+        let refusals = status.refusals.into_iter().map(|it| it.reason);
+        let texts = exclusion.into_iter().chain(status.list_problem);
+        texts.chain(refusals).collect()
+    }
+
+    fn advised_steps(&self, at: usize) -> Vec<Step> {
+        let text = self.advice_of(at);
+        let found = |(words, step): &(&str, Step)| Some((text.find(words)?, *step));
+        let mut steps = Vec::from_iter(WORDS.iter().filter_map(found));
+        steps.sort_by_key(|(offset, _)| *offset);
+        steps.into_iter().map(|(_, step)| step).collect()
+    }
+
+    fn take_step(&mut self, at: usize, step: Step) -> Applied {
+        match step {
+            Step::Mount => self.mount_volumes(),
+            Step::Resume => self.resume(at),
+            Step::StartEmpty => self.start_empty(at),
+            Step::StartVoters => Ok(self.mount_volumes()? | self.start_voters(at)?),
+            Step::ResetMembers => self.reset_members(),
+            Step::CorrectLists => self.correct_lists(),
+        }
+    }
+
+    fn mount_volumes(&mut self) -> Applied {
+        let mut mounted = Vec::new();
+        for at in self.wanted.clone() {
+            if let Some(volume) = self.unmounted_volume(at) {
+                self.mount(at, volume)?;
+                mounted.push(at);
+            }
+        }
+        self.restart_all(&mounted, &self.wanted_list())?;
+        Ok(self.remedy("advice: volume mounted", &mounted))
+    }
+
+    /// The operator keeps a stopped group that has answered clients, if no other is left.
+    fn resume(&mut self, at: usize) -> Applied {
+        let history = self.servers[at].dir.history;
+        let has_answered = history.is_some_and(|it| !self.histories[it].answered.is_empty());
+        if !has_answered || self.kept().is_some() {
+            return Ok(false);
+        }
+        let running = (0..OWN).filter(|at| self.servers[*at].is_on());
+        let (kept, others): (Vec<usize>, Vec<usize>) =
+            running.partition(|at| self.servers[*at].dir.history == history);
+        (0..OWN).try_for_each(|at| self.stop(at))?;
+        self.remedy("advice: group resumed", &kept);
+        for at in kept {
+            let disk = &self.servers[at].dir.disk;
+            let _ = disk.remove("excluded"); // Not each node has one.
+            disk.sync_dir("").expect("no fault is armed");
+            self.restart_all(&[at], &self.servers[at].list.clone())?;
+        }
+        self.empty_all(&others).map(|()| true)
+    }
+
+    fn start_empty(&mut self, at: usize) -> Applied {
+        if self.kept().is_none() {
+            return Ok(false);
+        }
+        self.remedy("advice: excluded directory moved aside", &[at]);
+        // A smaller group refuses the option with a list.
+        let may_rejoin = self.wanted.contains(&at) && self.wanted.len() > 2;
+        if !may_rejoin || !self.advice_of(at).contains("--rejoin") {
+            return self.empty_all(&[at]).map(|()| true);
+        }
+        self.counts.add("advice: empty node rejoins");
+        self.empty_directory(at)?;
+        self.servers[at].dir.rejoins = true;
+        self.restart_all(&[at], &self.wanted_list()).map(|()| true)
+    }
+
+    /// Starts the voters of a server's group that are down, and still have their directories.
+    fn start_voters(&mut self, at: usize) -> Applied {
+        let own = self.servers[at].dir.clone();
+        let is_down = |other: &usize| {
+            let server = &self.servers[*other];
+            let member = own.members.member(server.id.0.into());
+            member.is_some_and(|it| it.voter || it.outgoing)
+                && !server.is_on()
+                && server.dir.history == own.history
+                && !self.diverged.contains(&server.dir.incarnation)
+        };
+        let down: Vec<usize> = (0..OWN).filter(is_down).collect();
+        for &other in &down {
+            self.restart_all(&[other], &self.servers[other].list.clone())?;
+        }
+        Ok(self.remedy("advice: voters started as they were", &down))
+    }
+}
