@@ -51,6 +51,19 @@ def flush_p50_us(path, count=500):
     return statistics.median(times)
 
 
+def cpu_ticks():
+    """Returns `(stolen, all)`: the clock ticks of all cores so far. A hypervisor steals those in which it runs something else."""
+    with open("/proc/stat", encoding="utf-8") as stat:
+        ticks = [int(field) for field in stat.readline().split()[1:9]]
+    return ticks[7], sum(ticks)
+
+
+def stolen_share(before):
+    """The share of the CPU time that was stolen since `cpu_ticks` returned `before`."""
+    stolen, total = (now - then for now, then in zip(cpu_ticks(), before))
+    return stolen / max(total, 1)
+
+
 def facts(data):
     """Facts about the machine, as a dictionary of plain values."""
     model = "unknown"

@@ -5,7 +5,7 @@ A ratio compares medians of the same run. Over 1, ringraft does better than the 
 
 import statistics
 
-FIGURES = ["ops_per_s", "p50_us", "p99_us", "p999_us", "cpu_s_per_1k_ops"]
+FIGURES = ["ops_per_s", "p50_us", "p99_us", "p999_us", "cpu_s_per_1k_ops", "stolen_share"]
 # The share of the offered rate that counts as holding it. The rest allows for the wait for the last answers.
 HELD_SHARE = 0.98
 
@@ -20,6 +20,8 @@ def brief(case, figures):
     text = f"{figures['ops_per_s']:,.0f} {case.unit}"
     if "p50_us" in figures and "p99_us" in figures:
         text += f", {figures['p50_us']:,.0f} / {figures['p99_us']:,.0f} µs"
+    if "stolen_share" in figures:
+        text += f", {figures['stolen_share']:.0%} stolen"
     return text + (", NOT HELD" if case.rate and not holds(case.rate, figures) else "")
 
 
@@ -82,6 +84,9 @@ def conditions(case, peer, rounds):
         text += f"; {unsent:,} operations were NEVER SENT"
     if changes := sum(each.get("leader_changes", 0) for each in rounds):
         text += f"; {changes:,} changes of leader"
+    text += "; stolen: " + ", ".join(f"{each['stolen_share']:.0%}" for each in rounds)
+    if repeated := sum(each["repeated"] for each in rounds):
+        text += f", after {repeated} of the rounds were repeated"
     if compile_ms := [each["compile_ms"] for each in rounds if "compile_ms" in each]:
         text += f"; its compilers ran for {statistics.median(compile_ms):,.0f} ms of a round"
     if errors := [each for each in rounds if each.get("errors")]:
