@@ -45,7 +45,7 @@ pub(super) struct MemberList {
     pub(super) is_due: bool,
     /// When to look again; `u64::MAX`: only after a change.
     pub(super) due_us: u64,
-    /// This leader waits until a new directory may take its seat, also while the group rests.
+    /// This leader waits until a new directory may take its seat, so the group must not rest.
     pub(super) awaits_successor: bool,
     /// Since when no leader is known.
     leaderless_us: Option<u64>,
@@ -199,6 +199,9 @@ impl Engine {
             true => now_us + self.limits.heartbeat_us,
             false => problem_due_us,
         };
+        if awaits_successor {
+            self.wake(now_us);
+        }
         if let (true, Step::Change(next, reason)) = (acts, step) {
             self.change_by_itself(now_us, next, reason);
         } else if acts

@@ -334,8 +334,8 @@ impl Consensus {
         let trim_due_us = engine.trim_entry.due_us().min(engine.trim_bulk.due_us());
         let due_us = engine.lost_forwards_due_us().min(trim_due_us);
         let due_us = due_us.min(engine.retention_due_us());
-        // No change is under way in a group that rests, and whatever wakes it leads to a review of the members.
-        let review_us = match engine.core.is_resting() && !engine.list.awaits_successor {
+        // Nothing is under way in a group that rests, and whatever wakes it leads to a review of the members.
+        let review_us = match engine.core.is_resting() {
             true => u64::MAX,
             false => engine.list.due_us,
         };
@@ -475,6 +475,9 @@ impl Engine {
         self.held = held;
         if now_us < self.core.next_deadline() {
             return 0;
+        }
+        if self.list.awaits_successor {
+            self.core.stay_awake(now_us);
         }
         self.core.tick(now_us, &self.sizes);
         self.act(now_us, None);

@@ -344,7 +344,8 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
 fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
     let mut site = Site::three(true);
     let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
-    site.node(1).export_snapshot(&mut bytes).expect("exported");
+    site.stop_all();
+    storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
     std::fs::write(&backup, bytes).expect("written");
     for id in 1..=3 {
         site.wipe(id);
@@ -656,7 +657,6 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
     assert_eq!(site.status(2).members.list[1].priority, priority);
 }
 
-/// The leader has to wake up for it by itself.
 #[test]
 fn a_lost_directory_heals_while_its_group_rests() {
     let mut site = Site::new(true);
