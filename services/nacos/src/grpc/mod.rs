@@ -7,6 +7,7 @@
 mod answer;
 mod call;
 mod config;
+mod cork;
 mod envelope;
 mod fields;
 mod framing;

@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{sleep, timeout};
 
+use super::cork::Cork;
 use super::framing::{self, Budget, Memory, Reader, SEND_BUFFER, Status};
 use super::requests;
 use super::rerun::rerun;
@@ -45,15 +46,18 @@ pub(crate) async fn serve(
             std::future::pending::<()>().await;
         }
     };
-    let accepting = pin!(accept(socket, &app, &connection));
+    let socket = Cork::new(socket);
+    let accepting = pin!(accept(&socket, &app, &connection));
+    let accepting = pin!(rerun(accepting));
     tokio::select! {
         biased;
         // A stream that ends alone would leave some clients without their instances: they only notice a closed socket.
         () = connection.until_ended() => {}
         () = unset => clients::cut_off(peer, "it has sent no set-up in time"),
-        served = rerun(accepting) => match served {
-            Ok(()) => {}
-            Err(error) => match error.get_io() {
+        served = socket.around(accepting) => match served {
+            Ok(Ok(())) => {}
+            Err(error) => clients::failed(peer, &error),
+            Ok(Err(error)) => match error.get_io() {
                 Some(error) => clients::failed(peer, error),
                 None if error.is_remote() => {}
                 None => clients::cut_off_with(peer, "it has broken the rules of HTTP/2", error),

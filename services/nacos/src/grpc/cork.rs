@@ -1,0 +1,183 @@
+//! Holds what a connection writes until its task has nothing more to do.
+//!
+//! `h2` flushes after a message of 256 B or more, and again after the trailers. With a cork, an answer leaves in one write.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The most bytes that are held. Longer writes go to the socket directly.
+const MAX_HELD: usize = 16 << 10;
+
+/// A socket whose flush does nothing. Use it by reference, and only within [`Cork::around`].
+pub(super) struct Cork<S>(Mutex<Corked<S>>);
+
+struct Corked<S> {
+    socket: S,
+    held: Vec<u8>,
+}
+
+impl<S: AsyncWrite + Unpin> Corked<S> {
+    fn poll_release(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.held.is_empty() {
+            match ready!(Pin::new(&mut self.socket).poll_write(context, &self.held))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => drop(self.held.drain(..written)),
+            }
+        }
+        self.held = Vec::new(); // An idle connection keeps no buffer.
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+}
+
+impl<S> Cork<S> {
+    pub(super) fn new(socket: S) -> Self {
+        let held = Vec::new();
+        Self(Mutex::new(Corked { socket, held }))
+    }
+
+    /// Never contended: one task has the connection.
+    fn lock(&self) -> MutexGuard<'_, Corked<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Cork<S> {
+    /// Awaits `future`, and writes what is held after each of its polls. Its end does not wait for a full socket.
+    pub(super) async fn around<F: Future>(&self, mut future: Pin<&mut F>) -> io::Result<F::Output> {
+        poll_fn(|context| {
+            let polled = future.as_mut().poll(context);
+            match (polled, self.lock().poll_release(context)) {
+                (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
+                (polled, _) => polled.map(Ok),
+            }
+        })
+        .await
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for &Cork<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.lock().socket).poll_read(context, into)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for &Cork<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let mut own = self.lock();
+        if own.held.len() + bytes.len() > MAX_HELD {
+            ready!(own.poll_release(context))?;
+        }
+        if bytes.len() > MAX_HELD {
+            return Pin::new(&mut own.socket).poll_write(context, bytes);
+        }
+        own.held.extend_from_slice(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut own = self.lock();
+        ready!(own.poll_release(context))?;
+        Pin::new(&mut own.socket).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::Waker;
+
+    use super::*;
+
+    /// Records each write, and takes only so many more bytes.
+    struct Socket {
+        writes: Vec<Vec<u8>>,
+        room: usize,
+    }
+
+    impl AsyncWrite for Socket {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            let count = bytes.len().min(self.room);
+            if count == 0 {
+                return Poll::Pending;
+            }
+            self.room -= count;
+            self.writes.push(bytes[..count].to_vec());
+            Poll::Ready(Ok(count))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    /// The writes of a socket that has this room before each poll of a task. The task flushes after each part.
+    fn writes(parts: &[Vec<u8>], room: usize) -> Vec<Vec<u8>> {
+        let cork = Cork::new(Socket {
+            writes: Vec::new(),
+            room,
+        });
+        let task = pin!(async {
+            for mut part in parts.iter().map(Vec::as_slice) {
+                while !part.is_empty() {
+                    let written = poll_fn(|context| Pin::new(&mut &cork).poll_write(context, part));
+                    part = &part[written.await.unwrap()..];
+                }
+                poll_fn(|context| Pin::new(&mut &cork).poll_flush(context))
+                    .await
+                    .unwrap();
+            }
+            std::future::pending::<()>().await;
+        });
+        let mut around = pin!(cork.around(task));
+        for _ in 0..100 {
+            assert!(
+                around
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_pending()
+            );
+            let mut own = cork.lock();
+            assert!(own.held.len() <= MAX_HELD);
+            own.socket.room = room;
+        }
+        std::mem::take(&mut cork.lock().socket.writes)
+    }
+
+    #[test]
+    fn the_parts_of_an_answer_leave_in_one_write() {
+        let parts = [vec![1; 20], vec![2; 2_000], vec![3; 20]];
+        assert_eq!(writes(&parts, usize::MAX), [parts.concat()]);
+    }
+
+    #[test]
+    fn a_slow_reader_gets_all_bytes_in_order() {
+        let lengths = [9, MAX_HELD, 9, 3 * MAX_HELD, 10_000, 10_000, 9];
+        let parts = Vec::from_iter((0..).zip(lengths).map(|(byte, length)| vec![byte; length]));
+        assert!(writes(&parts, 3_000).concat() == parts.concat());
+    }
+}
