@@ -91,10 +91,19 @@ impl Unicast {
     }
 
     fn send_burst(&mut self, burst: u64) {
-        for _ in 0..burst {
-            let value = black_box(self.sent);
-            self.sum = self.sum.wrapping_add(value);
-            self.send(value);
+        let end = self.sent + burst;
+        while self.sent < end {
+            let (first, sum) = (black_box(self.sent), &mut self.sum);
+            let sent = self
+                .sender
+                .try_send_many((end - first) as usize, |at, slot| {
+                    *slot = first + at as u64;
+                    *sum = sum.wrapping_add(*slot);
+                });
+            self.sent += sent as u64;
+            if sent == 0 {
+                thread::yield_now();
+            }
         }
     }
 

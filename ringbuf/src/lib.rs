@@ -15,7 +15,7 @@
 //!   it.
 //! - A reader limits the size of a batch ([`Receiver::drain`]) and may leave the rest
 //!   ([`Take::Stop`]).
-//! - A panic in a closure loses at most its own slot, and the ring stays usable.
+//! - A panic in a closure loses at most its own slot or burst, and the ring stays usable.
 //!   [`Sender::try_send`], [`ManySender::try_send`] and [`Receiver::drain`] have the details.
 //! - No wake-up is lost: [`Sleeper`] announces the sleep, checks for work again, and only then
 //!   sleeps. A thread with many readers learns from a [`ReadySet`] which of them were woken,

@@ -109,7 +109,7 @@ class Ring(base.RustPeer):
     name = "ringraft-ringbuf"
     package = "rings"
     cases = base.RINGS
-    conditions = "this tree; a slot at a time, whatever the burst; reads in batches"
+    conditions = "this tree; a burst is one claim; reads in batches"
     ours = True
 
     def measure(self, case, seconds, processes):

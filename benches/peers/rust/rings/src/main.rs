@@ -84,7 +84,10 @@ fn stream<W: Writer>(mut writer: W, burst: u64, time: Duration) -> f64 {
     let seconds = start.elapsed().as_secs_f64();
     // 0 + 1 + ... + (sent - 1), with the readers' wrapping arithmetic.
     let expected = (u128::from(sent) * u128::from(sent - 1) / 2) as u64;
-    assert_eq!(sum, expected, "the reader did not get the values that were sent");
+    assert_eq!(
+        sum, expected,
+        "the reader did not get the values that were sent"
+    );
     sent as f64 / seconds
 }
 
@@ -123,8 +126,19 @@ impl Ours {
 
 impl Writer for Ours {
     fn send(&mut self, first: u64, burst: u64) {
-        for value in first..first + burst {
-            self.put(value);
+        if burst == 1 {
+            return self.put(first);
+        }
+        let mut next = first;
+        while next < first + burst {
+            let left = (first + burst - next) as usize;
+            match self
+                .sender
+                .try_send_many(left, |at, slot| *slot = next + at as u64)
+            {
+                0 => spin_loop(),
+                sent => next += sent as u64,
+            }
         }
     }
 
