@@ -440,6 +440,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_digest_is_heard_from_a_directory_that_does_not_count() {
+        let digest = crate::types::StateDigest {
+            version: 1,
+            value: 7,
+        };
+        let head = wire::digest::encode(wire::digest::DigestMessage {
+            index: 3,
+            digest,
+            asks: false,
+        });
+        assert!(wire::decode(wire::digest::DIGEST, head.as_ref()).is_ok());
+        assert!(!promises(wire::digest::DIGEST, head.as_ref()));
+    }
+
+    #[test]
     fn verification_tells_the_sizes_and_the_time_of_the_records() {
         let mut body = Vec::new();
         for (index, payload) in [(4, &b"four"[..]), (5, b""), (6, &[6; 100])] {

@@ -3,7 +3,7 @@
 
 use storage::Dir;
 
-use crate::sim::invariants::violation;
+use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::site::remedies::Applied;
 use crate::sim::site::{OWN, Site};
 use crate::sim::world::trace;
@@ -127,13 +127,20 @@ impl Site<'_> {
             running.partition(|at| self.servers[*at].dir.history == history);
         (0..OWN).try_for_each(|at| self.stop(at))?;
         self.remedy("advice: group resumed", &kept);
-        for at in kept {
+        self.resume_all(&kept)?;
+        self.empty_all(&others).map(|()| true)
+    }
+
+    /// Stops these servers, and starts them again after `ringraft repair --resume`.
+    pub(super) fn resume_all(&mut self, servers: &[usize]) -> CheckResult {
+        servers.iter().try_for_each(|at| self.stop(*at))?;
+        for &at in servers {
             let disk = &self.servers[at].dir.disk;
             let _ = disk.remove("excluded"); // Not each node has one.
             disk.sync_dir("").expect("no fault is armed");
             self.restart_all(&[at], &self.servers[at].list.clone())?;
         }
-        self.empty_all(&others).map(|()| true)
+        Ok(())
     }
 
     fn start_empty(&mut self, at: usize) -> Applied {

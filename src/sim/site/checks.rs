@@ -50,8 +50,8 @@ impl Site<'_> {
         let history = self.servers[at].dir.history;
         let running = self.servers[at].running.as_mut().expect("it runs");
         let core = running.process.stages.consensus.core();
-        if let (Some(own), true, (index, _)) = (history, core.is_leader(), core.membership()) {
-            self.note_leader(own, index);
+        if let (Some(own), true, term) = (history, core.is_leader(), core.term()) {
+            self.note_leader(at, own, term);
         }
         let running = self.servers[at].running.as_mut().expect("it runs");
         let version = shared.report.members.version();
@@ -251,9 +251,6 @@ impl Site<'_> {
             self,
             "s{at} changes the members at {}: {members}", members.index
         );
-        if is_asked {
-            self.administered.push(members.clone());
-        }
         let keeps_holder = |one: &storage::Member| {
             let now = members.member(one.id).map_or(0, |it| it.incarnation);
             [0, now].contains(&one.incarnation)
@@ -289,7 +286,9 @@ impl Site<'_> {
             self.administered.retain(|it| *it != members);
             return Ok(());
         }
+        // A request may have been refused, so it counts only for a change that has no other cause.
         if is_asked {
+            self.administered.push(members);
             return Ok(());
         }
         let facts = format!("s{at} changes {} to {}", show(&old), show(&new));
@@ -406,8 +405,18 @@ impl Site<'_> {
                 continue;
             };
             let counts = |at: usize| self.status(at).is_some_and(|it| it.excluded.is_none());
-            let member = one.dir.members.member(other.id.0.into());
-            let has = member.is_some_and(|it| it.voter && it.address == other.address);
+            let has_seat = |dir: &Directory| {
+                let member = dir.members.member(other.id.0.into());
+                member.is_some_and(|it| it.voter && it.address == other.address)
+            };
+            // A node that was removed does not learn of later changes.
+            let dirs = self
+                .servers
+                .iter()
+                .map(|it| &it.dir)
+                .filter(|it| it.history == Some(ours));
+            let has =
+                has_seat(&one.dir) && dirs.max_by_key(|it| it.members.index).is_some_and(has_seat);
             let pair = [ours.min(theirs), ours.max(theirs)];
             let is_new = ours != theirs && !rivals.contains(&pair);
             let is_named = !one.cluster.is_empty() && !other.cluster.is_empty();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use storage::Membership;
 
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::site::server::{Directory, Position};
+use crate::sim::site::server::{Directory, Position, Server};
 use crate::sim::site::{OWN, Site};
 use crate::sim::world::trace;
 use crate::types::{Index, Member, NodeId};
@@ -42,8 +42,8 @@ pub(super) struct History {
     pub(super) was_reset: bool,
     /// The directories that the operator has taken away: their node ids and their positions.
     lost: Vec<(NodeId, Position)>,
-    /// No voter has the entries of some directory that was taken away. A restored directory that has never run could begin again.
-    is_gone: bool,
+    /// Each server that has led it, with the term.
+    leaderships: BTreeSet<(usize, u64)>,
     /// A majority may have forgotten a promise, and nothing tells the others so: see [`Site::lose_promises`].
     pub(super) is_rolled_back: bool,
 }
@@ -82,7 +82,7 @@ impl Site<'_> {
             has_stopped: false,
             was_reset: false,
             lost: Vec::new(),
-            is_gone: false,
+            leaderships: BTreeSet::new(),
             is_rolled_back: false,
         });
         number
@@ -154,7 +154,7 @@ impl Site<'_> {
             Some(own) => own == history,
             None => dir.members.founding == of.key.1 && dir.written.entry.1 > 0,
         };
-        let could_elect = |voters: &[u64], (loser, lost): &(NodeId, Position), by_all: bool| {
+        let could_elect = |voters: &[u64], (loser, lost): &(NodeId, Position)| {
             let lacks =
                 |dir: &Directory| dir.durable.term < lost.term || dir.durable.entry < lost.entry;
             let voters_servers = || servers().filter(|it| voters.contains(&it.id.0.into()));
@@ -166,33 +166,44 @@ impl Site<'_> {
                 let mut named = own.filter_map(|other| other.members.member(id));
                 dir.incarnation != 0 && named.any(|member| member.incarnation == dir.incarnation)
             };
-            if by_all {
-                return behind().count() + empty.count() >= voters.len();
-            }
             let accepted =
                 empty.filter(|it| it.dir.history.is_none() && is_copy(it.id.0.into(), &it.dir));
             let electors: Vec<NodeId> = behind().chain(accepted).map(|it| it.id).collect();
             electors.contains(loser) && 2 * electors.len() > voters.len()
         };
-        let could_lose = |by_all| {
-            let dirs = servers().map(|server| &server.dir).chain([taken]);
-            let mut quorums = dirs
-                .filter(|dir| is_of(dir))
-                .flat_map(|dir| voters_of(&dir.members));
-            quorums.any(|voters| of.lost.iter().any(|it| could_elect(&voters, it, by_all)))
-        };
-        let (is_rolled_back, is_gone) = (could_lose(false), could_lose(true));
-        self.histories[history].is_gone = is_gone;
+        let dirs = servers().map(|server| &server.dir).chain([taken]);
+        let mut quorums = dirs
+            .filter(|dir| is_of(dir))
+            .flat_map(|dir| voters_of(&dir.members));
+        let is_rolled_back =
+            quorums.any(|voters| of.lost.iter().any(|it| could_elect(&voters, it)));
+        drop(quorums);
         if is_rolled_back {
             self.roll_back(history, "exempt: history rolled back");
         }
     }
 
-    /// A node leads this history, with the members of the entry `members_index`.
-    pub(super) fn note_leader(&mut self, history: usize, members_index: u64) {
+    /// A server leads its history in this term. A restored one begins again if each voter's id is taken by a directory without seats.
+    pub(super) fn note_leader(&mut self, at: usize, history: usize, term: u64) {
         let of = &mut self.histories[history];
         of.led_us = self.now_us;
-        if of.begin == Begin::Restored && of.is_gone && members_index == 0 {
+        if !of.leaderships.insert((at, term)) || of.begin != Begin::Restored || of.hashes.len() < 2
+        {
+            return;
+        }
+        let has_no_seats = |it: &&Server| {
+            it.dir.members.index == 0 && it.dir.history.is_none_or(|own| own == history)
+        };
+        let unseated = || {
+            self.servers
+                .iter()
+                .filter(|it| it.is_on())
+                .filter(has_no_seats)
+        };
+        let is_taken = |id: &u64| unseated().any(|it| u64::from(it.id.0) == *id);
+        let members = &self.servers[at].dir.members;
+        let are_taken = voters_of(members).all(|voters| voters.iter().all(is_taken));
+        if members.index == 0 && are_taken {
             self.roll_back(history, "exempt: group began twice with a backup");
         }
     }

@@ -13,6 +13,7 @@
 //! | after several attempts, a node that is to leave still runs with a wrong address in its list | corrects that line |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
+//! | a wrong address has stopped the cluster beside, and is corrected | resumes that cluster |
 
 use std::time::Duration;
 
@@ -44,7 +45,8 @@ impl Site<'_> {
                 || attempt >= MAX_ATTEMPTS / 2 && self.correct_leaving_lists()?
                 || self.rejoin()?
                 || self.set_members()?
-                || self.empty_stuck_leader()?;
+                || self.empty_stuck_leader()?
+                || self.resume_beside()?;
             match self.check_calm_site()? {
                 None => return Ok(()),
                 Some(still) => wrong = still,
@@ -131,6 +133,13 @@ impl Site<'_> {
         let beside: Vec<usize> = beside.collect();
         beside.iter().try_for_each(|at| self.stop(*at))?;
         Ok(self.remedy("remedy: cluster with the same name stopped", &beside))
+    }
+
+    fn resume_beside(&mut self) -> Applied {
+        let is_excluded = |at: &usize| self.status(*at).is_some_and(|it| it.excluded.is_some());
+        let excluded = Vec::from_iter((OWN..self.servers.len()).filter(is_excluded));
+        self.resume_all(&excluded)?;
+        Ok(self.remedy("remedy: cluster beside resumed", &excluded))
     }
 
     pub(super) fn empty_all(&mut self, servers: &[usize]) -> CheckResult {
