@@ -175,7 +175,9 @@ impl Peers {
                 return Admission::Refused { known };
             }
         }
-        if peer.incarnation != directory.incarnation {
+        // Any stand-in is admitted. Remembering it would keep out the restored directory, should that return.
+        let is_stand_in = seat_of(members, id) == Seat::Founder && directory.has_joined;
+        if peer.incarnation != directory.incarnation && !is_stand_in {
             (peer.incarnation, peer.is_recorded) = (directory.incarnation, false);
         }
         if peer.is_recorded {
@@ -290,7 +292,7 @@ impl Peers {
     pub(super) fn counts(&self, id: u64, incarnation: u64) -> bool {
         let counts = |peer: &Peer| matches!(peer.state, State::Up | State::Recording);
         let mut peers = self.peers.iter();
-        peers.any(|peer| peer.id == id && peer.incarnation == incarnation && counts(peer))
+        peers.any(|peer| peer.id == id && peer.directory.incarnation == incarnation && counts(peer))
     }
 
     /// Records that this node is excluded.
@@ -625,6 +627,16 @@ mod tests {
             Admission::Later
         );
         assert_eq!(peers.connected(2, founder(20), &members()), Admission::Up);
+    }
+
+    #[test]
+    fn a_stand_in_does_not_keep_out_the_restored_directory() {
+        let (mut peers, _files) = start(&Memory::new(1));
+        let founders = (1..=3).map(|id| Member::voter(id, ""));
+        let restored = Membership::new(7, 0, founders.collect()).expect("three members");
+        assert_eq!(peers.connected(2, waiting(21), &restored), Admission::Up);
+        peers.disconnected(2);
+        assert_eq!(peers.connected(2, founder(20), &restored), Admission::Later);
     }
 
     #[test]
