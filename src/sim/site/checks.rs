@@ -41,8 +41,10 @@ impl Site<'_> {
     pub(super) fn observe(&mut self, at: usize) -> CheckResult {
         let running = self.servers[at].running.as_mut().expect("it runs");
         let shared = running.process.shared.clone();
-        // A node that joins may get entries before it has recorded its group.
-        if running.founding() != 0 {
+        // A node that joins may get entries before it has recorded its group, and a founder that has restarted before the seats.
+        let is_undrawn =
+            shared.life_cycle.is_tentative.get() && shared.report.members.get().index == 0;
+        if running.founding() != 0 && !is_undrawn {
             for state in running.states.take() {
                 self.check_state(at, state)?;
             }

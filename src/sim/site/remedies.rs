@@ -14,6 +14,8 @@
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 //! | a wrong address has stopped the cluster beside, and is corrected | resumes that cluster |
+//! | after a rollback, some members serve and others do not | empties the directories of the others |
+//! | there is no leader, and the only members left have missed later changes of the members | resets the members on one of them |
 
 use std::time::Duration;
 
@@ -46,7 +48,9 @@ impl Site<'_> {
                 || self.rejoin()?
                 || self.set_members()?
                 || self.empty_stuck_leader()?
-                || self.resume_beside()?;
+                || self.resume_beside()?
+                || self.empty_outsiders()?
+                || self.reset_outdated_members()?;
             match self.check_calm_site()? {
                 None => return Ok(()),
                 Some(still) => wrong = still,
@@ -233,6 +237,28 @@ impl Site<'_> {
         if self.plan.follows && !is_untold && !(0..OWN).any(says) {
             return Ok(false);
         }
+        self.reset_on(at, history)
+    }
+
+    /// Its log names voters that have left long ago, so the node cannot know that they are lost.
+    fn reset_outdated_members(&mut self) -> Applied {
+        let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
+            return Ok(false);
+        };
+        let index = self.servers[at].dir.members.index;
+        let mut dirs = self
+            .servers
+            .iter()
+            .flat_map(|it| it.copies.iter().chain([&it.dir]));
+        let is_outdated = dirs.any(|dir| dir.history == Some(history) && dir.members.index > index);
+        drop(dirs);
+        match is_outdated {
+            true => self.reset_on(at, history),
+            false => Ok(false),
+        }
+    }
+
+    fn reset_on(&mut self, at: usize, history: usize) -> Applied {
         self.remedy("remedy: members reset", &[at]);
         self.histories[history].was_reset = true;
         let running = self.servers[at].running.as_mut().expect("it runs");
@@ -256,6 +282,17 @@ impl Site<'_> {
         });
         let has_applied = self.remedy("remedy: stuck leader emptied", &stuck);
         self.empty_all(&stuck).map(|()| has_applied)
+    }
+
+    /// A member refuses a leader whose directory was replaced by entries that the majority has lost.
+    fn empty_outsiders(&mut self) -> Applied {
+        let is_served =
+            |it: usize| self.histories[it].is_rolled_back && self.served.contains(&Some(it));
+        let outsiders = self.wanted_if(|at, _| {
+            self.served[at].is_none() && self.servers[at].dir.history.is_some_and(is_served)
+        });
+        let has_applied = self.remedy("remedy: outsider emptied after a rollback", &outsiders);
+        self.empty_all(&outsiders).map(|()| has_applied)
     }
 
     fn rejoin(&mut self) -> Applied {
@@ -286,6 +323,14 @@ impl Site<'_> {
         if !self.plan.follows && leader.members.index == 0 && leader.members.list == list {
             // A founder was created with a wrong address. Any change puts the leader's members into the log.
             return self.toggle_priority(history, leader.id).map(|()| true);
+        }
+        // A change is refused while a member has the address of a new node.
+        let is_in_the_way =
+            |one: &Member| list.iter().any(|it| it.addr == one.addr && it.id != one.id);
+        if leader.members.list.iter().any(is_in_the_way) {
+            let line_of = |one: &Member| list.iter().find(|it| it.id == one.id).cloned();
+            let staying = leader.members.list.iter().filter_map(line_of).collect();
+            self.administer(history, &MemberChange::Set(staying))?;
         }
         self.administer(history, &MemberChange::Set(list))
             .map(|_| true)
