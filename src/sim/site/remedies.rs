@@ -45,6 +45,7 @@ impl Site<'_> {
                 || self.reset_members()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.empty_stuck_leader()?
                 || attempt >= MAX_ATTEMPTS / 2 && self.correct_leaving_lists()?
+                || attempt >= MAX_ATTEMPTS / 2 && self.empty_outsiders()?
                 || self.rejoin()?
                 || self.set_members()?
                 || self.empty_stuck_leader()?
