@@ -141,6 +141,14 @@ pub(crate) fn is_stand_in(is_restored: bool, has_joined: bool) -> bool {
     is_restored && has_joined
 }
 
+/// Whether the first seats name the stand-ins. `others`: the voters that the leader has met with another directory, itself included.
+///
+/// If these are a majority, they commit the seats alone. Otherwise some of them could miss the seats, and elect a restored directory for
+/// which a second machine has stood in.
+pub(crate) fn names_stand_ins(others: usize, voters: usize) -> bool {
+    2 * others <= voters
+}
+
 /// How one node has another. From `Listed` on, both the id and the address are the other node's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Has {

@@ -3,7 +3,7 @@
 //! Each step of a leader is a whole term, with an election by the voters that would grant their votes now. So the state has no terms,
 //! votes or roles, any timeout may fire at any moment, and a partition is a step that leaves nodes out.
 
-use crate::life_cycle::{Admission, History, Verdict};
+use crate::life_cycle::{Admission, History, Verdict, is_stand_in, names_stand_ins};
 use crate::rules::{Rules, are_in_reach};
 use crate::world::{
     Disk, Log, MAX_NODES, Place, Set, Slot, Stop, World, each, incarnation, subsets,
@@ -70,9 +70,8 @@ impl Leader {
             Entry::Name(disk) => 1 << disk,
             Entry::Seats | Entry::Command => 0,
         };
-        let node = &world.disks[self.at];
-        let is_unnamed =
-            |at: usize, disk: &Disk| at != self.at && node.met[disk.id as usize] != Some(at as u8);
+        let holders = first_holders(world, self.at);
+        let is_unnamed = |at: usize, disk: &Disk| holders[disk.id as usize] != Some(at as u8);
         let unnamed = if entry == Entry::Seats {
             world.select(is_unnamed)
         } else {
@@ -83,6 +82,26 @@ impl Leader {
             ..*self
         }
         .commits_with(world, followers)
+    }
+}
+
+/// By id: the directory that this leader names in the first seats.
+fn first_holders(world: &World, leader: usize) -> [Option<u8>; MAX_NODES] {
+    let node = &world.disks[leader];
+    let mut met = node.met;
+    met[node.id as usize] = Some(leader as u8);
+    let stands_in = |at: &u8| {
+        is_stand_in(
+            node.log.is_restored,
+            world.disks[*at as usize].joined.is_some(),
+        )
+    };
+    let others = met.map(|holder| holder.filter(|at| !stands_in(at)));
+    let voters = || (0..MAX_NODES).filter(|id| node.log.slots[*id].votes());
+    let count = voters().filter(|id| others[*id].is_some()).count();
+    match names_stand_ins(count, voters().count()) {
+        true => met,
+        false => others,
     }
 }
 
@@ -398,12 +417,7 @@ fn append(world: &mut World, leader: usize, entry: Entry) {
             if node.history().is_tentative {
                 node.log.number = History::drawn(node.log.number, node.log.version.into());
             }
-            for (id, slot) in node.log.slots.iter_mut().enumerate() {
-                let holder = if id == node.id as usize {
-                    Some(leader as u8)
-                } else {
-                    node.met[id]
-                };
+            for (slot, holder) in node.log.slots.iter_mut().zip(first_holders(world, leader)) {
                 if slot.votes() {
                     *slot = holder.map_or(Slot::Open, Slot::Held);
                 }

@@ -17,7 +17,7 @@ use crate::config::group::is_restored;
 use crate::entry::is_command;
 use crate::flow::consensus::Engine;
 use crate::flow::shared::members::{ids_of, open_seats, with_roles};
-use crate::life_cycle::{History, is_stand_in};
+use crate::life_cycle::{History, is_stand_in, names_stand_ins};
 use crate::request::token::Token;
 use crate::wire::level::Level;
 
@@ -116,14 +116,15 @@ impl Engine {
             _ => Author::Administrator,
         };
         let (index, author) = (self.core.last_index() + 1, members.author().or(Some(first)));
-        with_roles(
-            &ids_of(members),
-            index,
-            (members, members),
-            &self.met,
-            author,
-        )
-        .ok()
+        let (ids, mut met) = (ids_of(members), self.met.clone());
+        self.core.stand_ins().for_each(|id| met.remove(id));
+        let is_other = |id: &&u64| **id == self.own.id || met.get(**id).is_some();
+        let met =
+            match names_stand_ins(ids.voters.iter().filter(is_other).count(), ids.voters.len()) {
+                true => &self.met,
+                false => &met,
+            };
+        with_roles(&ids, index, (members, members), met, author).ok()
     }
 
     /// The entry that this leader has to append, as soon as it may change the members.

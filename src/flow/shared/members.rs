@@ -117,6 +117,10 @@ impl MetNodes {
         nodes.find(|node| node.0 == id).map(|node| node.1)
     }
 
+    pub(crate) fn remove(&mut self, id: u64) {
+        self.0.retain(|node| node.0 != id);
+    }
+
     /// Returns the directory from before.
     pub(crate) fn insert(&mut self, id: u64, incarnation: u64) -> Option<u64> {
         match self.0.iter_mut().find(|node| node.0 == id) {
