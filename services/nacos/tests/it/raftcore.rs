@@ -39,7 +39,8 @@ fn an_acknowledged_put_survives_the_leader() {
     servers.kill(leader);
     let next = servers.leader();
     assert_ne!(next, leader);
-    assert_eq!(read(&servers, next, "a"), json!({ "n": 1 }));
+    // A read is local, and the new leader may not have applied the entry yet.
+    until_read(&servers, next, "a", json!({ "n": 1 }));
     put_acknowledged(&servers, 3 - leader - next, "a", json!(2));
     servers.restart(leader);
     until_read(&servers, leader, "a", json!(2));
