@@ -157,6 +157,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn rejoining_is_named_only_where_the_members_do_not_follow_the_list() {
+        for follows in [false, true] {
+            let refusal = other_directory(&"refused", follows);
+            assert_eq!(refusal.contains("rejoin_with_empty_dir"), !follows);
+            assert_eq!(replaced("node 1", follows).contains("--rejoin"), !follows);
+        }
+    }
+
+    #[test]
     fn each_text_is_short_and_names_a_section_of_the_manual() {
         let (peer, number) = ("node 12", u64::MAX);
         let (ours, theirs) = (number, number);
