@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::journal::flags::Flag;
+use crate::journal::gathered::Phase;
 use crate::journal::pace::Pace;
 use crate::journal::{Journal, LONGEST_PIECE, locked, replay_set_aside};
 use crate::medium::ticket::Ticket;
@@ -96,7 +97,8 @@ impl<D: Dir> Dir for Journaled<D> {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Self::File> {
-        self.create_until(name, len, &AtomicBool::new(false))
+        self.release(name)?;
+        Ok(self.file(self.dir.create(name, len)?))
     }
 
     fn create_until(
@@ -106,13 +108,7 @@ impl<D: Dir> Dir for Journaled<D> {
         is_hurried: &AtomicBool,
     ) -> io::Result<Self::File> {
         self.release(name)?;
-        // While the journal is in use, the flushes of a file are rare or long.
-        let is_in_use = |journal: &Arc<Journal<D>>| journal.0.gathered().is_in_use();
-        let file = match self.journal.as_ref().is_some_and(is_in_use) {
-            true => self.dir.allocate(name, len)?,
-            false => self.dir.create_until(name, len, is_hurried)?,
-        };
-        Ok(self.file(file))
+        Ok(self.file(self.dir.create_until(name, len, is_hurried)?))
     }
 
     fn create_empty(&self, name: &str) -> io::Result<Self::File> {
@@ -465,6 +461,12 @@ impl<D: Dir> Flusher for JournaledFlusher<D> {
 
     fn completion_fd(&self) -> Option<RawFd> {
         self.own.completion_fd()
+    }
+
+    fn has_journal(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| {
+            matches!(journal.0.gathered().phase, Phase::Creating | Phase::InUse)
+        })
     }
 
     fn direct_flushes(&self) -> u64 {

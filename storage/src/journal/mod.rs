@@ -121,6 +121,8 @@ struct Core<D: Dir> {
     flushing: AtomicUsize,
     /// See [`Journal::begin_close`].
     is_closing: AtomicBool,
+    /// Ends the zeros of files that are being created.
+    is_stopping: AtomicBool,
     /// Never held during a write or flush.
     gathered: Mutex<Gathered<D::File>>,
     /// The thread waits for a round, others for the end of one.
@@ -176,6 +178,7 @@ impl<D: Dir> Journal<D> {
             options,
             flushing: AtomicUsize::new(0),
             is_closing: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             gathered: Mutex::default(),
             changed: Condvar::new(),
             writer: Mutex::new(None),
@@ -344,7 +347,7 @@ impl<D: Dir> Core<D> {
     ///
     /// The kernel caches a file in the pieces in which it was first written. It allocates, maps and writes back a long piece several
     /// times as fast as single pages. So a write that begins a piece fills it. A file that is flushed by itself gets no zeros: its
-    /// next flush would wait for them. Nor do the files of few logs, which were filled when they were created.
+    /// next flush would wait for them.  This is padding in the cache; `medium/zeros.rs` has the zeros that prepare a file.
     fn zeros_end(&self, path: &Path, write: Range<usize>) -> usize {
         let piece = (self.options.most_of_log() as usize / 4).min(LONGEST_PIECE);
         let begins_piece = write.start.next_multiple_of(piece) < write.end;
@@ -451,7 +454,9 @@ impl<D: Dir> Core<D> {
         if !is_shared && !self.is_worth_creating() {
             return self.gathered().not_created();
         }
-        *writer = Writer::create(&self.root, self.options.file_bytes).ok();
+        // Many logs lose more without a journal than beside its zeros.
+        let paced = (!is_shared).then_some(&self.is_stopping);
+        *writer = Writer::create(&self.root, self.options.file_bytes, paced).ok();
         if let Some(writer) = writer.as_mut() {
             self.flags.run.get_or_init(|| writer.run);
             let takes_direct = self.direct.is_some() && writer.allow_direct();
@@ -616,6 +621,7 @@ impl<D: Dir> Core<D> {
         }
         drop(gathered);
         self.wake_all();
+        self.is_stopping.store(true, Ordering::Relaxed);
         let thread = locked(&self.thread).take();
         // A callback of a log may drop the last user. Then this is the thread itself, and it ends next.
         if let Some(thread) =

@@ -341,7 +341,7 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
 fn a_command_does_not_pass_for_a_round() {
     // The client has a journal of its own to look at.
     let own = Memory::new(2);
-    Writer::create(&own, SMALL.file_bytes).expect("created");
+    Writer::create(&own, SMALL.file_bytes, None).expect("created");
     let Ok(format::State::InUse { salt, .. }) = replay::state(&own) else {
         panic!("it is in use");
     };
@@ -538,7 +538,7 @@ fn no_two_failures_while_a_journal_is_created_or_removed_prevent_a_start() {
             let memory = Memory::new(1);
             memory.fail_at(first, Fault::Io);
             memory.fail_at(second, fault);
-            let create = || Writer::create(&memory, 16 << 10);
+            let create = || Writer::create(&memory, 16 << 10, None);
             let created = create().or_else(|_| create());
             let _ = created.and_then(|_| writer::remove(&memory));
             assert!(memory.steps() <= STEPS, "{} steps", memory.steps());
@@ -680,7 +680,7 @@ fn no_damaged_round_brings_back_a_vote_that_was_replaced_without_the_journal() {
 fn a_journal_behind_symbolic_links_is_found() {
     let [root, elsewhere] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let moved = crate::Disk::new(elsewhere.path());
-    Writer::create(&moved, SMALL.file_bytes).expect("created");
+    Writer::create(&moved, SMALL.file_bytes, None).expect("created");
     for name in NAMES {
         std::os::unix::fs::symlink(moved.path(name), root.path().join(name)).expect("linked");
     }

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use crate::error::StorageError;
 use crate::files::needs_journal::Run;
@@ -41,11 +42,14 @@ pub(super) struct Writer<D: Dir> {
 }
 
 impl<D: Dir> Writer<D> {
-    /// Creates the files, durably.
-    pub(super) fn create(root: &D, len: u64) -> io::Result<Self> {
+    /// Creates the files, durably. With `is_stopping` their zeros have pauses, and end when it is set: no round may follow then.
+    pub(super) fn create(root: &D, len: u64, is_stopping: Option<&AtomicBool>) -> io::Result<Self> {
         let salt = root.random();
         let create = |name| {
-            let file = root.create(name, len)?;
+            let file = match is_stopping {
+                Some(is_stopping) => root.create_until(name, len, is_stopping)?,
+                None => root.create(name, len)?,
+            };
             file.sync()?;
             root.sync_dir("")?;
             io::Result::Ok(file)

@@ -221,13 +221,12 @@ impl<D: Dir> Log<D> {
                 self.published.set_written(self.last);
             }
             if !full {
-                if self.tail >= SPARE_AT.min(len as u64 / 2)
-                    && self
-                        .preallocator
-                        .request(len as u64, 0, self.has_short_flushes())
-                    && self.needs_reserve()
-                {
-                    self.preallocator.request_reserve();
+                if self.tail >= SPARE_AT.min(len as u64 / 2) && !self.preallocator.is_requested() {
+                    self.preallocator
+                        .request(len as u64, 0, self.takes_short_flushes());
+                    if self.needs_reserve() {
+                        self.preallocator.request_reserve();
+                    }
                 }
                 return Ok(());
             }
@@ -235,6 +234,11 @@ impl<D: Dir> Log<D> {
             self.roll(records)?;
             is_new = true;
         }
+    }
+
+    /// Whether the next segment is to take short flushes, and so gets zeros (`medium/zeros.rs`).
+    fn takes_short_flushes(&self) -> bool {
+        self.has_short_flushes() && !self.flusher.has_journal()
     }
 
     /// Whether the flushes of the last segment were short on average. Without any, nothing is known against that.

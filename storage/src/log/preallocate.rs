@@ -6,8 +6,7 @@
 //! The first segments of a log are too short for that, so its first purge frees less than the later ones. A log that has a
 //! snapshot, and will be purged, keeps one more file in reserve until then. So it reuses files from its first purge on.
 //!
-//! Zeros in a new file make its later flushes faster, but double what the disk writes. So the thread writes them only for a
-//! log with short flushes, and stops when the log needs the file: on a busy disk they can take seconds.
+//! The zeros in a new file (`medium/zeros.rs`) take seconds, so they end when the log needs the file.
 //!
 //! Invariants:
 //! - A file gets its final name only after its spare header is durable.
@@ -473,10 +472,10 @@ impl<D: Dir> Preallocator<D> {
     }
 
     /// Requests the next segment, unless that has been done. It follows one of `before` bytes, and must have at least
-    /// `least` bytes. Returns whether the request is new.
-    pub(crate) fn request(&mut self, before: u64, least: u64, wants_zeros: bool) -> bool {
+    /// `least` bytes.
+    pub(crate) fn request(&mut self, before: u64, least: u64, wants_zeros: bool) {
         if std::mem::replace(&mut self.is_requested, true) {
-            return false;
+            return;
         }
         self.jobs.is_hurried.store(!wants_zeros, Ordering::Relaxed);
         let mut len = FIRST_SEGMENT.max(before.saturating_mul(GROWTH));
@@ -484,7 +483,10 @@ impl<D: Dir> Preallocator<D> {
             len *= GROWTH;
         }
         self.add(Job::Preallocate { len, least });
-        true
+    }
+
+    pub(crate) fn is_requested(&self) -> bool {
+        self.is_requested
     }
 
     /// Requests a file in reserve, as long as the segment that was requested last.
@@ -557,6 +559,7 @@ impl<D: Dir> Preallocator<D> {
         &mut self,
         segments: VecDeque<Segment<D::File>>,
     ) -> Result<(), StorageError> {
+        self.jobs.is_hurried.store(true, Ordering::Relaxed);
         self.jobs.work();
         self.jobs.factory().clear(&segments)
     }

@@ -7,7 +7,7 @@ use std::fs::{self, OpenOptions};
 use std::hash::{BuildHasher, Hasher};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -24,18 +24,7 @@ use crate::medium::disk_file::retry_interrupted;
 use crate::medium::flush::{DiskFlusher, FlushService};
 pub use crate::medium::lock::DiskLock;
 use crate::medium::worker::Work;
-use crate::medium::{Dir, FileId, FlushOptions, LockError, private};
-
-/// Bytes written between two flushes while a new file is filled with zeros. Few enough that a flush of the running log
-/// never waits for a whole segment.
-const ZERO_CHUNK: u64 = 1 << 20;
-
-/// Length of one write of zeros, in bytes. The kernel caches a file in the pieces in which it was written, and each later write
-/// looks at every block of its piece. With pieces of 1 MiB, a small write to a file that is not in the processor's cache takes six
-/// times as long.
-const ZERO_PIECE: usize = 16 << 10;
-
-static ZEROS: [u8; ZERO_PIECE] = [0; ZERO_PIECE];
+use crate::medium::{Dir, FileId, FlushOptions, LockError, private, zeros};
 
 /// Allocates the space of a new file. `false` if the call is not supported, or interrupted again and again by a fast
 /// timer. Then zeros written to the file allocate it.
@@ -67,20 +56,6 @@ fn metadata_in(root: &Path, name: &str) -> io::Result<fs::Metadata> {
     }
     let length = path.position() as usize;
     fs::metadata(OsStr::from_bytes(&path.get_ref()[..length]))
-}
-
-/// Writes every byte of a new file, unless it `may_stop` before.
-fn fill(file: &DiskFile, len: u64, may_stop: impl Fn() -> bool) -> io::Result<()> {
-    let mut at = 0;
-    while at < len && !may_stop() {
-        let n = ZEROS.len().min((len - at) as usize);
-        file.file.write_all_at(&ZEROS[..n], at)?;
-        at += n as u64;
-        if at < len && at.is_multiple_of(ZERO_CHUNK) {
-            file.file.sync_data()?;
-        }
-    }
-    Ok(())
 }
 
 /// A directory in a file system.
@@ -194,7 +169,11 @@ impl Dir for Disk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<DiskFile> {
-        self.create_until(name, len, &AtomicBool::new(false))
+        let file = self.create_empty(name)?;
+        // Allocate everything first, so that a full disk shows before anything is written.
+        allocate_file(&file.file, len)?;
+        zeros::fill(&file.file, len, |_| true)?;
+        Ok(file)
     }
 
     fn allocate(&self, name: &str, len: u64) -> io::Result<DiskFile> {
@@ -203,11 +182,11 @@ impl Dir for Disk {
 
     fn create_until(&self, name: &str, len: u64, is_hurried: &AtomicBool) -> io::Result<DiskFile> {
         let file = self.create_empty(name)?;
-        // Allocate everything first, so that a full disk shows before anything is written.
         let is_allocated = allocate_file(&file.file, len)?;
-        // Flushing a range that was allocated but never written commits the file system's journal. So write it now.
-        fill(&file, len, || {
-            is_allocated && is_hurried.load(Ordering::Relaxed)
+        let may_stop = || is_allocated && is_hurried.load(Ordering::Relaxed);
+        zeros::fill(&file.file, len, |took| {
+            zeros::pause(took, is_hurried);
+            !may_stop()
         })?;
         Ok(file)
     }
@@ -322,7 +301,7 @@ mod tests {
     fn a_new_file_is_allocated_and_zero() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = Disk::new(dir.path());
-        let len = 3 * ZERO_CHUNK / 2;
+        let len = 3 * zeros::ZERO_CHUNK / 2;
         let file = disk.create("f", len).expect("created");
         assert_eq!(file.length().expect("length"), len);
         assert!(
@@ -339,15 +318,6 @@ mod tests {
                 * 512
                 >= len
         );
-    }
-
-    #[test]
-    fn the_zeros_end_as_soon_as_they_may() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let file = Disk::new(dir.path()).create_empty("f").expect("created");
-        let length = || file.length().expect("length");
-        fill(&file, 4 * ZERO_CHUNK, || length() >= ZERO_CHUNK).expect("written");
-        assert_eq!(length(), ZERO_CHUNK);
     }
 
     #[cfg(target_os = "linux")]

@@ -29,6 +29,7 @@ mod uring;
 #[cfg(all(target_os = "linux", feature = "io-uring"))]
 mod uring_writer;
 pub(crate) mod worker;
+mod zeros;
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -87,7 +88,8 @@ pub trait Dir: Clone + Send + Sync + 'static {
         self.create(name, len)
     }
 
-    /// Like [`Dir::create`] until `is_hurried` is set, by any thread. The rest of the file is then like that of [`Dir::allocate`].
+    /// Like [`Dir::create`], with pauses for the flushes of other files, until `is_hurried` is set by any thread.
+    /// The rest of the file is then like that of [`Dir::allocate`].
     fn create_until(
         &self,
         name: &str,
@@ -283,6 +285,12 @@ pub trait Flusher: Send {
     /// it.
     fn completion_fd(&self) -> Option<RawFd> {
         None
+    }
+
+    /// Whether a journal takes the short flushes, or is being created for them.
+    #[doc(hidden)]
+    fn has_journal(&self) -> bool {
+        false
     }
 
     /// The number of completed flushes that were one direct write ([`direct`]).
