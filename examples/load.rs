@@ -2,7 +2,7 @@
 //!
 //! `cargo run --release --example load -- --nodes 3 --payload 16 --inflight 1024 --seconds 10 --json`
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::builder::RangedU64ValueParser;
@@ -224,10 +224,12 @@ fn main() {
     }
     load.latency.reset();
     let (before, done, failed) = (load.status(), load.done, load.failed);
+    let requests = device_requests(dir.path());
     let (cpu, rss, start) = (cpu_seconds(), resident_mib(), Instant::now());
     run(&mut load, Duration::from_secs(args.seconds));
     let (seconds, unsent) = (start.elapsed().as_secs_f64(), load.unsent());
     let (cpu_s, rss_end) = (cpu_seconds() - cpu, resident_mib());
+    let requests = requests.zip(device_requests(dir.path()));
     let (all_after, done) = (load.status(), load.done - done);
     load.finish();
     let applied: u64 = load.status().iter().map(|it| it.applied).sum();
@@ -262,6 +264,7 @@ fn main() {
         "flushes_per_s": round(flushes / seconds),
         "entries_per_flush": round(growth(|it| it.flush_sizes.sum) as f64 / flushes.max(1.0)),
         "cpu_s_per_1k_ops": if done == 0 { None } else { Some((cpu_s / (done as f64 / 1e3) * 1e5).round() / 1e5) },
+        "device_requests_per_1k_ops": requests.map(|(before, after)| round((after - before) as f64 / (done as f64 / 1e3))),
         "cpu_cores": round(cpu_s / seconds),
         "flush_floor_us": round(floor.as_nanos() as f64 / 1e3),
         "flush_floor_all_us": round(floor_of_all.as_nanos() as f64 / 1e3),
@@ -312,6 +315,15 @@ fn cpu_seconds() -> f64 {
             .unwrap_or(f64::NAN)
     };
     (ticks() + ticks()) / 100.0
+}
+
+/// The reads, writes and flushes that the device of `dir` has completed for any process, if /sys provides them.
+fn device_requests(dir: &Path) -> Option<u64> {
+    let device = rustix::fs::stat(dir).ok()?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    let field = |at| stat.split_whitespace().nth(at)?.parse::<u64>().ok();
+    [0, 4, 15].into_iter().map(field).sum()
 }
 
 /// Anonymous memory of this process. Mapped files, which are page cache, are not included.

@@ -17,6 +17,7 @@ use storage::record::{self, Header};
 use storage::{Log, Memory, Options, StorageError, Vote};
 
 use super::input::Input;
+use super::runs::{in_runs, record_border};
 
 const GROUPS: u32 = 3;
 const FILE_BYTES: usize = 64 << 10;
@@ -70,12 +71,15 @@ impl Model {
             record::encode_into(&mut bytes, &header, &vec![(index + self.term) as u8; len]);
             self.records.push(bytes);
         }
-        let batch = self.records[first as usize - 1..].concat();
+        let mut batch = self.records[first as usize - 1..].concat();
+        if first % 2 == 0 {
+            batch = in_runs(&batch);
+        }
         log.append(&batch, first, first + count - 1)
     }
 
     fn truncate(&mut self, log: &mut SharedLog, count: u64) -> Result<(), StorageError> {
-        let kept = log.last().saturating_sub(count);
+        let kept = record_border(&log.reader(), log.last().saturating_sub(count));
         self.durable = self.durable.min(kept);
         log.truncate_after(kept)?;
         self.records.truncate(kept as usize);

@@ -12,6 +12,7 @@ mod metadata;
 mod recovery;
 mod resp;
 mod rings;
+mod runs;
 mod wire;
 
 /// A fuzz target.

@@ -1,6 +1,6 @@
 //! Recovery of a log after a power cut and media damage.
 //!
-//! The input drives a log of several segments (appends, flushes, truncations, snapshots with
+//! The input drives a log of several segments (records, runs, flushes, truncations, snapshots with
 //! compaction, votes), then cuts the power and edits the files that are left.
 //!
 //! Checked:
@@ -26,6 +26,7 @@ use storage::{
 };
 
 use super::input::Input;
+use super::runs::{in_runs, record_border};
 
 const SECTOR: usize = 512;
 const CLUSTER: u64 = 0xC1;
@@ -52,7 +53,7 @@ fn encode(batch: &mut Vec<u8>, index: u64, term: u64, len: usize) {
     let header = Header {
         index,
         term,
-        time_us: index * 1000 + term,
+        time_us: term,
         origin: 2,
         token: index,
         kind: 1,
@@ -138,6 +139,9 @@ impl Scenario {
             self.records.insert(index, self.term);
             self.appended.insert((index, self.term));
         }
+        if first % 2 == 0 {
+            batch = in_runs(&batch);
+        }
         self.unflushed_marker = self.log.durable();
         let appended = self.log.append(&batch, first, last);
         appended.expect("no I/O error");
@@ -182,7 +186,10 @@ impl Scenario {
         let kept = self.log.last().saturating_sub(dropped);
         // Records covered by a snapshot are committed.
         let committed = self.log.snapshots().newest().map_or(0, |id| id.index);
-        let kept = kept.max(self.log.first() - 1).max(committed);
+        let kept = record_border(
+            &self.log.reader(),
+            kept.max(self.log.first() - 1).max(committed),
+        );
         if kept < self.log.last() {
             self.log.truncate_after(kept).expect("no I/O error");
             self.records.retain(|&index, _| index <= kept);

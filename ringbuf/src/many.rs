@@ -144,6 +144,16 @@ impl<T: Send + Sync + 'static> ManySender<T> {
     /// [`Full`] if no slot is free, which includes a full ring whose reader was dropped. `fill` is
     /// not called.
     pub fn try_send(&self, fill: impl FnOnce(&mut T)) -> Result<(), Full> {
+        self.try_send_waking_if(fill, || true)
+    }
+
+    /// Like [`try_send`](Self::try_send), but asks `wakes` after the slot is sent. If that is false, the reader has to look by itself.
+    #[doc(hidden)]
+    pub fn try_send_waking_if(
+        &self,
+        fill: impl FnOnce(&mut T),
+        wakes: impl FnOnce() -> bool,
+    ) -> Result<(), Full> {
         let shared = &*self.shared;
         let mut outcome = Ok(());
         let mut fill = Some(fill);
@@ -179,7 +189,9 @@ impl<T: Send + Sync + 'static> ManySender<T> {
             drop(stripe);
             shared.add_slots(slots);
         }
-        shared.reader.wake();
+        if wakes() {
+            shared.reader.wake();
+        }
         outcome.unwrap_or_else(|panic| resume_unwind(panic));
         Ok(())
     }
@@ -190,7 +202,18 @@ impl<T: Send + Sync + 'static> ManySender<T> {
     ///
     /// `fill` gets the numbers from 0 on, each with its slot. If it panics, the slots before are sent, the
     /// reader skips the other claimed ones, and the panic propagates.
-    pub fn try_send_many(&self, count: usize, mut fill: impl FnMut(usize, &mut T)) -> usize {
+    pub fn try_send_many(&self, count: usize, fill: impl FnMut(usize, &mut T)) -> usize {
+        self.try_send_many_waking_if(count, fill, || true)
+    }
+
+    /// Like [`try_send_many`](Self::try_send_many), with `wakes` as in [`try_send_waking_if`](Self::try_send_waking_if).
+    #[doc(hidden)]
+    pub fn try_send_many_waking_if(
+        &self,
+        count: usize,
+        mut fill: impl FnMut(usize, &mut T),
+        wakes: impl FnOnce() -> bool,
+    ) -> usize {
         let shared = &*self.shared;
         let (mut sent, mut outcome) = (0, Ok(()));
         while sent < count && outcome.is_ok() {
@@ -231,7 +254,7 @@ impl<T: Send + Sync + 'static> ManySender<T> {
             drop(stripe);
             shared.add_slots(slots);
         }
-        if sent > 0 {
+        if sent > 0 && wakes() {
             shared.reader.wake();
         }
         outcome.unwrap_or_else(|panic| resume_unwind(panic));

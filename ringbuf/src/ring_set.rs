@@ -48,6 +48,14 @@ impl RingSet {
         bits.is_none_or(|bits| bits.is_set(1 << ring))
     }
 
+    /// Notes that the ring may have slots for which no writer has woken the reader. For the reader.
+    #[doc(hidden)]
+    pub fn mark(&self, ring: u8) {
+        if let Some(bits) = self.reader.ring_bits() {
+            bits.set(1 << ring);
+        }
+    }
+
     /// Calls `read` unless the ring is known to be empty. `read` returns whether slots are left.
     #[inline]
     pub(crate) fn visit_with(&self, ring: u8, read: impl FnOnce() -> bool) {

@@ -130,14 +130,15 @@ pub struct GroupConfig {
     /// Bytes of commands longer than `inline_bytes` that wait in the propose ring; further ones are `Busy`. Default: 64 MiB. Up to
     /// 28 MiB of buffers are kept for reuse.
     pub max_queued_bytes: usize,
-    /// Slots of the propose ring, one command each. A power of two. Default: 16,384. Minimum: 64.
+    /// Commands that wait in the propose ring; further ones are `Busy`. A power of two. Default: 16,384. Minimum: 64.
     pub propose_ring: usize,
     /// Slots of the entry ring, one batch each. A power of two. Default: 64. Minimum: 64.
     pub entry_ring: usize,
     /// Bytes of entries that are written and flushed together; a longer entry is a batch of its own. Default: 256 KiB. Maximum:
     /// 256 MiB.
     pub max_batch_bytes: usize,
-    /// Bytes of entries in one message to a peer; a longer entry is a message of its own. Default: 256 KiB. Maximum: 256 MiB.
+    /// Bytes of entries in one message to a peer; a longer entry, or a run of short commands (up to 4 KiB), is a message of its own.
+    /// Default: 256 KiB. Maximum: 256 MiB.
     pub max_append_bytes: usize,
     /// Unacknowledged messages with entries per peer. Default: 256. Maximum: 65,536.
     pub max_inflight_messages: usize,

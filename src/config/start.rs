@@ -1,6 +1,10 @@
 //! The options of a start that are not part of [`Config`](crate::Config), whose fields are fixed.
 
+use std::ffi::OsString;
+use std::time::Duration;
+
 use crate::advice::Deployment;
+use crate::error::StartError;
 
 /// Further options with which a node starts, or a host opens a group.
 ///
@@ -17,12 +21,14 @@ pub struct StartOptions {
     pub(crate) found_with_all: bool,
     pub(crate) renumber: bool,
     pub(crate) catch_up_bytes: Option<u64>,
+    pub(crate) max_batch_interval: Option<Duration>,
     pub(crate) generation: Option<u16>,
     pub(crate) deployment: Deployment,
 }
 
 impl StartOptions {
     pub(crate) const CATCH_UP_BYTES: u64 = 4 << 30;
+    pub(crate) const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(2);
 
     /// The defaults, with which [`Node::start`](crate::Node::start) starts.
     pub fn new() -> Self {
@@ -71,6 +77,15 @@ impl StartOptions {
         self
     }
 
+    /// Bounds the pacing of a leader. Under load it lets a few times the duration of its flushes pass between two batches, which saves CPU
+    /// time and requests to the disk. That adds up to the interval to a command's latency, and up to a millisecond more for the last
+    /// commands of a load. `Duration::ZERO` turns pacing off. Default: the microseconds in the environment variable
+    /// `RINGRAFT_MAX_BATCH_INTERVAL_US`, or 2 ms. The interval is never longer than that of the heartbeats.
+    pub fn max_batch_interval(mut self, interval: Duration) -> Self {
+        self.max_batch_interval = Some(interval);
+        self
+    }
+
     /// Tells this group from earlier ones with the same number ([`Host::delete_group`](crate::Host::delete_group)). Members of different
     /// generations refuse each other, so a replica that has missed its deletion cannot affect the new group. Give the same generation to
     /// every new member, also to one that joins. The host records it. Default: the recorded one, or 0; an empty directory that asks for its seat
@@ -84,5 +99,47 @@ impl StartOptions {
     pub fn deployment(mut self, deployment: Deployment) -> Self {
         self.deployment = deployment;
         self
+    }
+
+    /// Takes an option that the program has not set from its environment `variable`.
+    pub(crate) fn or_environment(
+        self,
+        variable: impl Fn(&'static str) -> Option<OsString>,
+    ) -> Result<Self, StartError> {
+        let option = "RINGRAFT_MAX_BATCH_INTERVAL_US";
+        let Some(text) = variable(option).filter(|_| self.max_batch_interval.is_none()) else {
+            return Ok(self);
+        };
+        match text.to_str().and_then(|text| text.trim().parse().ok()) {
+            Some(us) => Ok(self.max_batch_interval(Duration::from_micros(us))),
+            None => Err(StartError::Config {
+                option,
+                problem: format!("{text:?} is no number of microseconds; 0 turns pacing off"),
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_environment_bounds_the_interval_unless_the_program_does() {
+        let interval = |options: StartOptions, text: &str| {
+            options
+                .or_environment(|_| Some(text.into()))
+                .map(|it| it.max_batch_interval)
+                .ok()
+        };
+        let off = StartOptions::new().max_batch_interval(Duration::ZERO);
+        assert_eq!(interval(off, "500"), Some(Some(Duration::ZERO)));
+        assert_eq!(
+            interval(StartOptions::new(), "500"),
+            Some(Some(Duration::from_micros(500)))
+        );
+        for text in ["", "1ms", "-1", "off"] {
+            assert_eq!(interval(StartOptions::new(), text), None);
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! The append stage: writes batches to the log and flushes them. Reads ring 3.
 //!
 //! A turn writes everything that waits in the ring and then starts one flush for all of it. Entries that arrive while a flush
-//! runs are written at once, so that the network stage can send them from the mapped log, and join the next flush: group commit
-//! without a timer. A failed write or flush is final: the node stops.
+//! runs are written at once, so that the network stage can send them from the mapped log, and join the next flush: group commit.
+//! A failed write or flush is final: the node stops.
 //!
 //! Invariant: `durable_write` reaches `n` only after finished flushes have covered every write up to `n`.
 

@@ -1,21 +1,31 @@
 //! Proposes many commands with one call.
 //!
-//! The commands go in runs. A run takes its slots of the request table together, and its slots of the propose ring with one claim.
+//! Short commands go in runs. A run takes one slot of the request table and one of the propose ring, and counts in the limits of both
+//! with the number of its commands. Several runs are sent with one claim of the ring.
 //!
 //! Invariants: the accepted commands are a prefix, and exactly these get an answer. The caller's `AsRef` runs before a run takes
 //! anything, so its panic leaves no slot behind.
 
+use std::sync::PoisonError;
+
+use storage::entries::{self, MAX_COMMAND_IN_RUN, PACKED_PREFIX};
+
 use crate::error::ProposeError;
-use crate::flow::rings::ProposalKind;
+use crate::flow::rings::{MAX_RUN_BYTES, Proposal, ProposalKind, batch_bytes_of_run};
 use crate::flow::shared::Stop;
 use crate::node::Node;
 use crate::request::completion_queue::QueueId;
 use crate::request::failure::Failure;
 use crate::request::table::Caller;
+use crate::request::table::run::MAX_RUN;
 use crate::request::token::Token;
 
-/// The most commands of a run. Their addresses and tokens are on the stack.
-const RUN: usize = 128;
+/// The most commands and runs of one claim. Their addresses and tokens are on the stack.
+const CLAIM_COMMANDS: usize = 128;
+const CLAIM_RUNS: usize = 8;
+
+/// Commands with their tags.
+type Tagged<'a> = &'a [(u64, &'a [u8])];
 
 impl Node {
     /// Proposes commands in their order, each with its tag, like as many calls of [`propose_to`](Node::propose_to), but at a fraction
@@ -50,14 +60,13 @@ impl Node {
         }
         let caller = self.caller(queue, 0, false)?;
         let now_us = self.inner.shared.clock.now_us();
-        let mut run: [(u64, &[u8]); RUN] = [(0, &[]); RUN];
+        let mut tagged: [(u64, &[u8]); CLAIM_COMMANDS] = [(0, &[]); CLAIM_COMMANDS];
         let mut accepted = 0;
-        for commands in commands.chunks(RUN) {
-            for (place, (tag, command)) in run.iter_mut().zip(commands) {
+        for commands in commands.chunks(CLAIM_COMMANDS) {
+            for (place, (tag, command)) in tagged.iter_mut().zip(commands) {
                 *place = (*tag, command.as_ref());
             }
-            let run = &run[..commands.len()];
-            match self.submit_many(caller, now_us, run, &mut accepted) {
+            match self.submit_many(caller, now_us, &tagged[..commands.len()], &mut accepted) {
                 Ok(()) => {}
                 Err(_) if accepted > 0 => break,
                 Err(failure) => {
@@ -69,62 +78,108 @@ impl Node {
         Ok(accepted)
     }
 
-    /// Submits up to [`RUN`] commands until one is refused, and adds the number of the others to `accepted`.
+    /// Submits commands until one is refused, and adds the number of the others to `accepted`.
     fn submit_many(
         &self,
         caller: Caller,
         now_us: u64,
-        mut commands: &[(u64, &[u8])],
+        mut commands: Tagged<'_>,
         accepted: &mut usize,
     ) -> Result<(), Failure> {
-        let (inner, table) = (&*self.inner, &*self.inner.shared.table);
-        let short_bytes = inner.inline_bytes.min(inner.max_entry_bytes);
-        let mut tokens = [Token(0); RUN];
-        while let [(_, first), ..] = commands {
+        while let [(tag, first), ..] = *commands {
             self.check(ProposalKind::Command, first)?;
-            if inner.shared.stop() != Stop::No {
+            if self.inner.shared.stop() != Stop::No {
                 return Err(Failure::Stopped);
             }
-            // A long command is a run of its own.
-            let is_short = |(_, command): &&(u64, &[u8])| command.len() <= short_bytes;
-            let short = commands.iter().take_while(is_short).count();
-            let (run, rest) = commands.split_at(short.max(1));
-            let caller = |at: usize| Caller {
-                tag: run[at].0,
-                ..caller
+            let count = match self.fitting_run(&commands[..1]) {
+                0 => self
+                    .try_submit(ProposalKind::Command, Caller { tag, ..caller }, first)
+                    .map(|_| 1)?,
+                _ => self.submit_runs(caller, now_us, commands),
             };
-            let taken = table.take_many(
-                caller,
-                now_us,
-                self.limits.timeout_us,
-                &mut tokens[..run.len()],
-            );
-            let sent = match &tokens[..taken] {
-                [token] => usize::from(self.send(ProposalKind::Command, *token, first)),
-                tokens => self.send_short(tokens, run),
-            };
-            *accepted += sent + table.untake_many(&tokens[sent..taken]);
-            if table.ended() {
-                let sent = tokens[..sent].iter();
-                sent.for_each(|token| self.answer_if_ended(*token));
-            }
-            if sent < run.len() {
+            if count == 0 {
                 return Err(Failure::Busy);
             }
-            commands = rest;
+            *accepted += count;
+            commands = &commands[count..];
         }
         Ok(())
     }
 
-    /// Writes a short command for each token into the ring, as far as it has room. Returns their number.
-    fn send_short(&self, tokens: &[Token], commands: &[(u64, &[u8])]) -> usize {
-        let ring = &self.inner.ingress.propose;
-        ring.try_send_many(tokens.len(), |at, slot| {
-            slot.kind = ProposalKind::Command;
-            slot.token = tokens[at].0;
-            slot.is_large = false;
-            slot.inline.clear();
-            slot.inline.extend_from_slice(commands[at].1);
-        })
+    /// How many of the first commands can be one run. A batch takes a run whole, so that its replies follow each other.
+    fn fitting_run(&self, commands: Tagged<'_>) -> usize {
+        let inner = &*self.inner;
+        let short_bytes = MAX_COMMAND_IN_RUN
+            .min(inner.inline_bytes)
+            .min(inner.max_entry_bytes);
+        // Their headers may take half of a batch.
+        let most = MAX_RUN
+            .min(inner.max_batch_bytes / 2 / batch_bytes_of_run(1, 0))
+            .min(commands.len());
+        let (most_bytes, mut bytes) = (MAX_RUN_BYTES.min(inner.max_batch_bytes / 2), 0);
+        let is_beyond = |(_, command): &(u64, &[u8])| {
+            bytes += PACKED_PREFIX + command.len();
+            command.len() > short_bytes || bytes > most_bytes
+        };
+        commands[..most].iter().position(is_beyond).unwrap_or(most)
+    }
+
+    /// Submits the first short commands with one claim of the ring, as far as there is room. Returns their number.
+    fn submit_runs(&self, caller: Caller, now_us: u64, commands: Tagged<'_>) -> usize {
+        let (shared, table) = (&*self.inner.shared, &*self.inner.shared.table);
+        let commands = &commands[..commands.len().min(shared.room_for_proposals())];
+        // Run `n` has the commands `bounds[n]..bounds[n + 1]`.
+        let (mut tokens, mut bounds, mut runs) = ([Token(0); CLAIM_RUNS], [0; CLAIM_RUNS + 1], 0);
+        while runs < CLAIM_RUNS {
+            let from = bounds[runs];
+            let tags = commands[from..][..self.fitting_run(&commands[from..])]
+                .iter()
+                .map(|(tag, _)| *tag);
+            let Some((token, count)) =
+                table.take_run(caller.sink, tags, now_us, self.limits.timeout_us)
+            else {
+                break;
+            };
+            (tokens[runs], bounds[runs + 1]) = (token, from + count);
+            runs += 1;
+        }
+        let fill = |at: usize, slot: &mut Proposal| {
+            self.fill_run(slot, tokens[at], &commands[bounds[at]..bounds[at + 1]])
+        };
+        let wakes = || shared.intake.arrive(bounds[runs], || now_us);
+        let sent = self
+            .inner
+            .ingress
+            .propose
+            .try_send_many_waking_if(runs, fill, wakes);
+        let answered = table.untake_many(&tokens[sent..runs]);
+        if table.ended() {
+            tokens[..sent]
+                .iter()
+                .for_each(|token| self.answer_if_ended(*token));
+        }
+        bounds[sent + answered]
+    }
+
+    fn fill_run(&self, slot: &mut Proposal, token: Token, commands: Tagged<'_>) {
+        let shared = &self.inner.shared;
+        let bytes: usize = commands
+            .iter()
+            .map(|(_, command)| PACKED_PREFIX + command.len())
+            .sum();
+        shared.intake.add_run(commands.len());
+        slot.kind = ProposalKind::Run {
+            count: commands.len() as u8,
+        };
+        (slot.token, slot.is_large) = (token.0, bytes > self.inner.inline_bytes);
+        slot.inline.clear();
+        let large = slot.large.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let run = match slot.is_large {
+            true => large.insert(shared.large_commands.buffer(bytes)),
+            false => &mut slot.inline,
+        };
+        commands
+            .iter()
+            .for_each(|(_, command)| entries::pack(run, command));
     }
 }

@@ -21,7 +21,8 @@ use crate::error::{
 };
 use crate::event::members_of;
 use crate::flow::handoff::Call;
-use crate::flow::rings::{Ingress, ProposalKind, ReadLevel};
+use crate::flow::rings::{Ingress, Proposal, ProposalKind, ReadLevel};
+use crate::flow::shared::intake;
 use crate::flow::shared::{Shared, Stop};
 use crate::node::committed::{Committed, ReadCommittedError};
 use crate::node::events::Events;
@@ -101,6 +102,7 @@ struct Inner {
     takes_commands: bool,
     max_entry_bytes: usize,
     inline_bytes: usize,
+    max_batch_bytes: usize,
     /// The threads and connections that end with this node; `None` in a simulator.
     host: Option<Box<HostThreads>>,
 }
@@ -126,6 +128,7 @@ impl Node {
             takes_commands,
             max_entry_bytes: config.group.max_entry_bytes,
             inline_bytes: config.group.inline_bytes,
+            max_batch_bytes: config.group.max_batch_bytes,
             host: host.map(Box::new),
         };
         Self {
@@ -741,6 +744,10 @@ impl Node {
 
     /// Writes a proposal into the ring. `false`: there is no room.
     fn send(&self, kind: ProposalKind, token: Token, command: &[u8]) -> bool {
+        let shared = &*self.inner.shared;
+        if shared.intake.beyond_slots() > 0 && shared.room_for_proposals() == 0 {
+            return false;
+        }
         let is_large = command.len() > self.inner.inline_bytes;
         let mut large = None;
         if is_large {
@@ -749,7 +756,7 @@ impl Node {
                 return false;
             }
         }
-        let sent = self.inner.ingress.propose.try_send(|slot| {
+        let fill = |slot: &mut Proposal| {
             slot.kind = kind;
             slot.token = token.0;
             slot.is_large = is_large;
@@ -760,7 +767,13 @@ impl Node {
             } else {
                 slot.inline.extend_from_slice(command);
             }
-        });
+        };
+        let wakes = || {
+            shared
+                .intake
+                .arrive(intake::weight(command), || shared.clock.now_us())
+        };
+        let sent = self.inner.ingress.propose.try_send_waking_if(fill, wakes);
         if sent.is_err() {
             if let Some(buffer) = large {
                 self.inner.shared.large_commands.give_back(buffer);
@@ -825,7 +838,7 @@ impl Node {
     fn answer_if_ended(&self, token: Token) {
         let table = &self.inner.shared.table;
         if table.ended() {
-            table.complete(token, Err(Failure::Stopped), &[]);
+            table.fail(token, Failure::Stopped);
         }
     }
 

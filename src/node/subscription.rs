@@ -238,7 +238,7 @@ impl Subscription {
         // A state on disk may be ahead of what the log has, or knows to be committed.
         let applied = watermarks.applied.get().min(watermarks.committed.get());
         let last = applied.min(self.reader.written());
-        let slice = self.reader.slice(self.next, last, BATCH_BYTES);
+        let slice = self.reader.slice_as_stored(self.next, last, BATCH_BYTES);
         let skipped = slice
             .as_ref()
             .map(|slice| subscribers.skipped(self.next, slice.last()));
@@ -262,7 +262,8 @@ impl Subscription {
     /// Verifies the checksums, and that it is known of each timer's entry whether it was applied.
     fn verify(&self, slice: &Slice) -> Result<(), SubscribeError> {
         let (mut rest, first) = (slice.as_ref(), self.shared.subscribers.known_from());
-        for index in slice.first()..=slice.last() {
+        let mut index = slice.first();
+        while index <= slice.last() {
             let (record, len) = record::decode(rest).map_err(|error| {
                 let detail = error.to_string();
                 SubscribeError::Damaged { index, detail }
@@ -270,7 +271,7 @@ impl Subscription {
             if record.header.kind == KIND_TIMER && index < first {
                 return Err(SubscribeError::Compacted { first });
             }
-            rest = &rest[len..];
+            (rest, index) = (&rest[len..], record.last().saturating_add(1));
         }
         Ok(())
     }
@@ -298,8 +299,8 @@ impl fmt::Debug for AppliedBatch {
 impl AppliedBatch {
     /// The entries. [`Entry::local`] is always false.
     pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        let records = self.slice.records();
-        records.filter_map(|record| self.entry(&record.header, record.payload))
+        let entries = self.slice.entries();
+        entries.filter_map(|(header, payload)| self.entry(&header, payload))
     }
 
     fn entry<'a>(&self, header: &Header, payload: &'a [u8]) -> Option<Entry<'a>> {

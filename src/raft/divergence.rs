@@ -10,6 +10,8 @@
 //! - **The copy itself**, if it was the only voter then and leads again, in a term that the group has given to a later voter.
 //! - **A follower with entries of a term that the copy has led again.** The core cannot tell these from the leader's, see
 //!   `flow/network/term_check.rs`.
+//! - **A follower whose leader has only the front of one of its records.** Logs take records whole, so the leader has either led a
+//!   term again, or has a snapshot inside a committed record whose rest a majority has lost.
 //!
 //! A conflict with a committed entry alone proves nothing: a deposed leader may still send entries that were never committed
 //! (figure 3.7). So such an append is ignored, and the node stops only if its sender has committed the conflicting entry too.
@@ -17,7 +19,7 @@
 //! Tests: `tests/divergence.rs`.
 
 use crate::raft::message::Append;
-use crate::raft::{Core, DataLoss, MAX_INDEX, Output};
+use crate::raft::{Core, DataLoss, EntrySizes, MAX_INDEX, Output};
 
 impl Core {
     /// Whether another log, with an entry of `term` at `index`, contradicts what is committed here. Terms never fall along a log, so a
@@ -64,6 +66,24 @@ impl Core {
             self.diverge(leader, index.min(self.commit));
         }
         has_diverged
+    }
+
+    /// Whether an append that follows this log replaces only the rest of a record. Then this node excludes itself.
+    pub(super) fn rejects_cut_record(
+        &mut self,
+        from: u64,
+        append: &Append,
+        sizes: &impl EntrySizes,
+    ) -> bool {
+        let (first, last) = (
+            append.prev_index.max(self.commit) + 1,
+            append.last.min(self.log.last()),
+        );
+        let differs = self
+            .log
+            .first_difference(first, last, append.runs.as_slice());
+        let inside = differs.filter(|index| sizes.continues_record(*index));
+        inside.inspect(|index| self.diverge(from, *index)).is_some()
     }
 
     /// Another node leads this node's term, so a voter has forgotten its vote. If the other one is no voter here, the members have

@@ -9,7 +9,7 @@
 //! `tests/exact.rs` checks [`Core::on_append`] against a slow definition, for every small pair of logs.
 
 use crate::raft::message::{Append, Outcome};
-use crate::raft::{Core, MAX_INDEX, Membership, Message, Output, Role};
+use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output, Role};
 
 impl Core {
     /// Follows the leader of `term` that sent a message. Returns false if the term has ended, or if the sender cannot lead
@@ -47,6 +47,7 @@ impl Core {
         from: u64,
         append: &Append,
         memberships: &[(u64, Membership)],
+        sizes: &impl EntrySizes,
     ) {
         if !self.accept_leader(from, append.term) {
             if append.term < self.term {
@@ -58,7 +59,9 @@ impl Core {
             return;
         }
         let (write, outcome) = if self.matches(append.prev_index, append.prev_term) {
-            if !self.take_entries(append, memberships) {
+            if self.rejects_cut_record(from, append, sizes)
+                || !self.take_entries(append, memberships)
+            {
                 return;
             }
             self.follow_commit(append.commit.min(append.last));

@@ -104,8 +104,13 @@ const MAX_INDEX: u64 = 1 << 62;
 /// The sizes of the log's entries, which the core does not store.
 pub(crate) trait EntrySizes {
     /// The last of the entries `first ..= last` that fits into `max_bytes` together with those before it, at least `first`,
-    /// and their total size.
+    /// and their total size. Entries that are stored as one record are not divided.
     fn fit(&self, first: u64, last: u64, max_bytes: u64) -> (u64, u64);
+
+    /// Whether entry `index` is stored in one record with the entry before it.
+    fn continues_record(&self, _index: u64) -> bool {
+        false
+    }
 }
 
 /// The core's limits and times.
@@ -403,7 +408,7 @@ impl Core {
             Message::VoteReply { term, pre, granted } => {
                 self.on_vote_reply(from, term, pre, granted, sizes);
             }
-            Message::Append(ref append) => self.on_append(from, append, memberships),
+            Message::Append(ref append) => self.on_append(from, append, memberships, sizes),
             Message::AppendReply {
                 term,
                 round,

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use ringbuf::{Notify, Sleeper};
 
 use crate::error::RequestError;
+use crate::request::failure::Failure;
 use crate::request::sinks::{PLACE, SinkId};
-use crate::request::table::Table;
+use crate::request::table::run::Unread;
+use crate::request::table::{Caller, Table};
 use crate::types::Index;
 
 /// The answers to many requests, read by one thread.
@@ -21,8 +23,10 @@ pub struct CompletionQueue {
     table: Arc<Table>,
     /// `None` only while it is being dropped.
     sleeper: Option<Sleeper>,
-    /// The next slot of the run that was taken from the list last.
+    /// The next of the slots that were taken from the list last.
     next: Option<u32>,
+    /// The answers of a run that come before that slot.
+    unread: Unread,
     id: SinkId,
 }
 
@@ -59,6 +63,7 @@ impl CompletionQueue {
             table,
             sleeper: Some(sleeper),
             next: None,
+            unread: Unread::default(),
             id,
         })
     }
@@ -75,17 +80,10 @@ impl CompletionQueue {
     /// answer counts as taken.
     pub fn drain(&mut self, limit: usize, mut each: impl FnMut(Completion<'_>)) -> usize {
         let (table, id) = (&*self.table, self.id);
-        let (mut heard, mut is_new_run) = (0, false);
+        let (mut heard, mut has_taken) = (0, false);
         while heard < limit {
-            let Some(slot) = self.next else {
-                // One new run at most: answers may arrive as fast as `each` takes them.
-                if std::mem::replace(&mut is_new_run, true) {
-                    break;
-                }
-                self.next = table.sinks().list(id).take(|slot| table.link(slot));
-                continue;
-            };
-            table.consume_linked(slot, &mut self.next, |request, outcome, reply| {
+            let left = limit - heard;
+            let hear = |request: Caller, outcome: Result<Index, Failure>, reply: &[u8]| {
                 // An answer for the previous queue in this place has no reader.
                 if request.sink == id {
                     heard += 1;
@@ -95,7 +93,14 @@ impl CompletionQueue {
                         reply,
                     });
                 }
-            });
+            };
+            match self.next {
+                _ if !self.unread.is_empty() => table.consume_run(&mut self.unread, left, hear),
+                Some(slot) => self.unread = table.consume_linked(slot, &mut self.next, hear),
+                // The list is taken once at most: answers may arrive as fast as `each` takes them.
+                None if std::mem::replace(&mut has_taken, true) => break,
+                None => self.next = table.sinks().list(id).take(|slot| table.link(slot)),
+            }
         }
         heard
     }
@@ -106,17 +111,19 @@ impl CompletionQueue {
     pub fn sleep(&mut self, sleep: impl FnOnce()) -> bool {
         let sleeper = self.sleeper.as_ref().expect("taken only by drop");
         let list = self.table.sinks().list(self.id);
-        self.next.is_none() && sleeper.sleep(|| !list.is_empty(), sleep)
+        self.unread.is_empty() && self.next.is_none() && sleeper.sleep(|| !list.is_empty(), sleep)
     }
 }
 
 impl Drop for CompletionQueue {
     fn drop(&mut self) {
         let (table, sinks) = (&*self.table, self.table.sinks());
-        let last_run = sinks.list(self.id).close(|slot| table.link(slot));
-        for mut next in [self.next, last_run] {
+        table.consume_run(&mut self.unread, usize::MAX, |_, _, _| ());
+        let listed = sinks.list(self.id).close(|slot| table.link(slot));
+        for mut next in [self.next, listed] {
             while let Some(slot) = next {
-                table.consume_linked(slot, &mut next, |_, _, _| ());
+                let mut unread = table.consume_linked(slot, &mut next, |_, _, _| ());
+                table.consume_run(&mut unread, usize::MAX, |_, _, _| ());
             }
         }
         if let Some(sleeper) = self.sleeper.take() {

@@ -46,17 +46,26 @@ impl LargeCommands {
             self.waiting.fetch_sub(command.len(), Ordering::Relaxed);
             return None;
         }
-        let class = CLASSES.iter().position(|class| command.len() <= class.0);
-        let kept = class.and_then(|class| self.kept(class).pop());
-        let len = class.map_or(command.len(), |class| CLASSES[class].0);
-        let mut buffer = kept.unwrap_or_else(|| Vec::with_capacity(len));
+        let mut buffer = self.buffer(command.len());
         buffer.extend_from_slice(command);
         Some(buffer)
     }
 
+    /// An empty buffer for `len` bytes, outside of the budget: for a run of short commands, which the ring's capacity limits.
+    pub(crate) fn buffer(&self, len: usize) -> Vec<u8> {
+        let class = CLASSES.iter().position(|class| len <= class.0);
+        let kept = class.and_then(|class| self.kept(class).pop());
+        kept.unwrap_or_else(|| Vec::with_capacity(class.map_or(len, |class| CLASSES[class].0)))
+    }
+
     /// Returns the buffer of a command that no longer waits.
-    pub(crate) fn give_back(&self, mut buffer: Vec<u8>) {
+    pub(crate) fn give_back(&self, buffer: Vec<u8>) {
         self.waiting.fetch_sub(buffer.len(), Ordering::Relaxed);
+        self.reuse(buffer);
+    }
+
+    /// Returns a [`buffer`](Self::buffer).
+    pub(crate) fn reuse(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         let class = CLASSES
             .iter()

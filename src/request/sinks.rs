@@ -3,8 +3,8 @@
 //! The reply stage reads sink 0. Every other sink is a [`CompletionQueue`](crate::CompletionQueue), read by the embedder; the stage that
 //! answers calls its `notify`, or leaves that to the reply stage.
 //!
-//! A queue gets each answer at once, and takes all that have gathered as one run, for one wake-up. If the apply stage collected the
-//! runs instead, a slow command would hold back the answers before it. Sink 0 cannot be such a list: a caller may take its answer and
+//! A queue gets each answer at once, and takes all that have gathered together, for one wake-up. If the apply stage collected the
+//! answers instead, a slow command would hold back the answers before it. Sink 0 cannot be such a list: a caller may take its answer and
 //! free the slot before the reply stage gets there.
 //!
 //! Invariant: a thread that must not wait for user code ([`own_thread`]) runs none of it while the node runs: no waker, no callback, no

@@ -1,7 +1,7 @@
 //! The slots of the table of requests. They are made when all others are taken.
 //!
 //! A slot never moves: slots are made in chunks, each of which doubles their number. A bit for each slot says whether it is free, so
-//! one atomic operation takes up to 64 slots. The search for free slots continues where the last one ended, so that all are used in
+//! one atomic operation takes up to 64 adjacent slots. The search for free slots continues where the last one ended, so that all are used in
 //! turn, and the slots of consecutive requests lie side by side.
 
 use std::ops::Index;
@@ -14,7 +14,7 @@ use ringbuf::Link;
 /// Slots that are made for the first request.
 const FIRST: usize = 4;
 
-const BITS: usize = u64::BITS as usize;
+pub(super) const BITS: usize = u64::BITS as usize;
 
 pub(super) struct Slots<T> {
     chunks: Box<[OnceLock<Box<Chunk<T>>>]>,
@@ -49,11 +49,29 @@ impl<'a, T> Found<'a, T> {
         &self.chunk.links[self.at]
     }
 
+    /// The number of the slot.
+    #[inline]
+    pub(super) fn number(&self) -> usize {
+        self.chunk.first + self.at
+    }
+
+    /// The `count` slots that were taken together, of which this one is the last.
+    #[inline]
+    pub(super) fn span(&self, count: usize) -> &'a [T] {
+        &self.chunk.slots[self.at + 1 - count..self.at + 1]
+    }
+
     #[inline]
     pub(super) fn free(&self) {
-        let bit = 1 << (self.at % BITS);
-        let before = self.chunk.free[self.at / BITS].fetch_or(bit, Ordering::Release);
-        assert!(before & bit == 0, "a slot was freed twice");
+        self.free_in_span(1, 1);
+    }
+
+    /// Frees those slots of [`span`](Self::span) whose bit is set in `which`.
+    #[inline]
+    pub(super) fn free_in_span(&self, count: usize, which: u64) {
+        let bits = which << ((self.at + 1 - count) % BITS);
+        let before = self.chunk.free[self.at / BITS].fetch_or(bits, Ordering::Release);
+        assert!(before & bits == 0, "a slot was freed twice");
     }
 }
 
@@ -63,12 +81,10 @@ fn chunk_of(slot: usize) -> usize {
     ((slot | (FIRST - 1)).ilog2() + 1 - FIRST.ilog2()) as usize
 }
 
-/// The lowest `count` of the bits that are set.
-fn lowest(bits: u64, count: usize) -> u64 {
-    match count {
-        BITS.. => bits,
-        _ => bits ^ (0..count).fold(bits, |rest, _| rest & rest.wrapping_sub(1)),
-    }
+/// The lowest `count` bits, at least one.
+#[inline]
+pub(super) fn low_bits(count: usize) -> u64 {
+    u64::MAX >> BITS.saturating_sub(count)
 }
 
 impl<T> Slots<T> {
@@ -83,14 +99,14 @@ impl<T> Slots<T> {
         }
     }
 
-    /// Takes `count` slots, or all that are free, and passes each with its number to `each`. Returns how many it took.
+    /// Takes adjacent slots: at least one, and at most `most`. Returns the last of them, and their count.
     #[inline]
-    pub(super) fn take(&self, count: usize, mut each: impl FnMut(usize, &T)) -> usize {
-        let (mut taken, mut is_last_search) = (0, false);
+    pub(super) fn take(&self, most: usize) -> Option<(Found<'_, T>, usize)> {
+        let mut is_last_search = false;
         loop {
             let made = self.made.load(Ordering::Acquire);
-            taken += self.take_free(made, count - taken, &mut each);
-            if taken == count || is_last_search {
+            let taken = self.take_free(made, most);
+            if taken.is_some() || is_last_search {
                 return taken;
             }
             // A search misses a slot that is freed behind it, so a full table gets a second one.
@@ -103,39 +119,38 @@ impl<T> Slots<T> {
 
     /// Searches the first `made` slots once.
     #[inline]
-    fn take_free(&self, made: usize, count: usize, each: &mut impl FnMut(usize, &T)) -> usize {
+    fn take_free(&self, made: usize, most: usize) -> Option<(Found<'_, T>, usize)> {
         let hint = self.next();
-        let (mut next, mut passed, mut taken) = (hint.load(Ordering::Relaxed), 0, 0);
-        while taken < count && passed < made {
+        let (mut next, mut passed) = (hint.load(Ordering::Relaxed), 0);
+        while passed < made {
             if next >= made {
                 next = 0;
             }
             let Found { chunk, at, .. } = self.find(next).expect("it was made");
             let (word, base) = (&chunk.free[at / BITS], at - at % BITS);
-            let wanted = lowest(
-                word.load(Ordering::Relaxed) & u64::MAX << (at % BITS),
-                count - taken,
-            );
-            if wanted == 0 {
+            let free = word.load(Ordering::Relaxed);
+            let ahead = free & u64::MAX << (at % BITS);
+            if ahead == 0 {
                 let later = chunk.free[at / BITS + 1..].iter();
                 let in_use = later.take_while(|word| word.load(Ordering::Relaxed) == 0);
                 let step = (base + (1 + in_use.count()) * BITS).min(chunk.slots.len()) - at;
                 (next, passed) = (next + step, passed + step);
                 continue;
             }
-            // Another thread may have taken some of them meanwhile.
-            let mut got = word.fetch_and(!wanted, Ordering::Acquire) & wanted;
-            while got != 0 {
-                let at = base + got.trailing_zeros() as usize;
-                each(chunk.first + at, &chunk.slots[at]);
-                got &= got - 1;
-                taken += 1;
+            let first = ahead.trailing_zeros() as usize;
+            let count = most.min((ahead >> first).trailing_ones() as usize);
+            let left = free & !(low_bits(count) << first);
+            if word
+                .compare_exchange(free, left, Ordering::Acquire, Ordering::Relaxed)
+                .is_ok()
+            {
+                let at = base + first + count - 1;
+                hint.store(chunk.first + at + 1, Ordering::Relaxed);
+                let slot = &chunk.slots[at];
+                return Some((Found { slot, chunk, at }, count));
             }
-            let step = base + wanted.ilog2() as usize + 1 - at;
-            (next, passed) = (next + step, passed + step);
         }
-        hint.store(next, Ordering::Relaxed);
-        taken
+        None
     }
 
     fn next(&self) -> &AtomicUsize {
@@ -150,7 +165,7 @@ impl<T> Slots<T> {
             return;
         }
         let len = first.max(FIRST);
-        let all_free = |_| AtomicU64::new(lowest(u64::MAX, len));
+        let all_free = |_| AtomicU64::new(low_bits(len));
         let chunk = Chunk {
             first,
             slots: (0..len).map(|_| make()).collect(),
@@ -221,13 +236,15 @@ mod tests {
         Slots::new(capacity, move || numbers.next().expect("endless"))
     }
 
-    fn take(slots: &Slots<usize>, count: usize) -> Vec<usize> {
+    fn take<T>(slots: &Slots<T>, count: usize) -> Vec<usize> {
         let mut taken = Vec::new();
-        let count = slots.take(count, |at, slot| {
-            assert_eq!(at, *slot);
-            taken.push(at);
-        });
-        assert_eq!(count, taken.len());
+        while taken.len() < count
+            && let Some((last, count)) = slots.take(count - taken.len())
+        {
+            let first = last.number() + 1 - count;
+            assert!(std::ptr::eq(&last.span(count)[0], &slots[first]));
+            taken.extend(first..first + count);
+        }
         taken
     }
 
@@ -272,11 +289,10 @@ mod tests {
         let slots = Slots::new(256, || AtomicUsize::new(0));
         let work = |count: usize| {
             for _ in 0..300 {
-                let mut taken = Vec::new();
-                slots.take(count, |at, owners| {
-                    assert_eq!(owners.fetch_add(1, Ordering::Relaxed), 0, "slot {at}");
-                    taken.push(at);
-                });
+                let taken = take(&slots, count);
+                for &at in &taken {
+                    assert_eq!(slots[at].fetch_add(1, Ordering::Relaxed), 0, "slot {at}");
+                }
                 for found in taken.into_iter().map(|at| slots.known(at)) {
                     found.slot.store(0, Ordering::Relaxed);
                     found.free();

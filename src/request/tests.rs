@@ -275,13 +275,12 @@ fn a_request_that_expires_before_its_run_is_refused_leaves_no_gap() {
     let (table, _replied) = table();
     let mut queue = CompletionQueue::open(table.clone(), || ()).expect("a place is free");
     let sink = queue.id().sink;
-    let caller = |at: usize| Caller {
-        sink,
-        tag: at as u64,
-        is_read: false,
-    };
-    let mut tokens = [Token(0); 4];
-    assert_eq!(table.take_many(caller, 0, 10, &mut tokens), 4);
+    let tokens = [0, 1, 2, 3].map(|tag| {
+        table
+            .take_run(sink, [tag].into_iter(), 0, 10)
+            .expect("a free slot")
+            .0
+    });
     assert_eq!(table.next_expiry_us(), 10);
     table.complete(tokens[1], Err(Failure::TimedOut), &[]);
     assert_eq!(table.untake_many(&tokens), 2);
@@ -318,4 +317,118 @@ fn a_queue_is_notified_of_the_answers_at_the_end_and_after_it() {
     let late = take();
     queue.sleep(|| table.complete(late, Err(Failure::TimedOut), &[]));
     assert_eq!(count.load(Ordering::Relaxed), 2);
+}
+
+/// A table whose next run may be long, and a queue.
+fn for_runs() -> (Arc<Table>, CompletionQueue) {
+    let (table, _replied) = table();
+    let all = Vec::from_iter(
+        (0..SLOTS).map(|_| table.take(Caller::default(), 0, u64::MAX, b"").unwrap()),
+    );
+    assert_eq!(table.untake_many(&all), 0);
+    let queue = CompletionQueue::open(table.clone(), || ()).expect("a place is free");
+    (table, queue)
+}
+
+fn run_of_four(table: &Table, queue: &CompletionQueue, tag: u64) -> Token {
+    let tags = [0, 1, 2, 3].into_iter().map(|at| tag + at);
+    let (token, count) = table.take_run(queue.id().sink, tags, 0, 10).unwrap();
+    assert_eq!(count, 4);
+    token
+}
+
+fn answers(queue: &mut CompletionQueue, limit: usize) -> Vec<(u64, Option<u64>)> {
+    let mut answers = Vec::new();
+    queue.drain(limit, |it| answers.push((it.tag, it.result.ok())));
+    answers
+}
+
+#[test]
+fn a_slow_command_of_a_run_delays_no_earlier_answer_and_expires_with_the_later_ones() {
+    let (table, mut queue) = for_runs();
+    let run = run_of_four(&table, &queue, 0);
+    assert_eq!(table.taken(), 4);
+    for (at, index) in [(0, 7), (1, 8), (1, 99)] {
+        table.complete(run.at(at), Ok(index), b"");
+    }
+    assert_eq!(
+        (answers(&mut queue, 1), table.taken()),
+        (vec![(0, Some(7))], 3)
+    );
+    assert!(!queue.sleep(|| ()));
+    table.expire(10);
+    table.complete(run.at(2), Ok(9), b"");
+    assert_eq!(
+        (answers(&mut queue, 9), table.taken()),
+        (vec![(1, Some(8)), (2, None), (3, None)], 0)
+    );
+}
+
+#[test]
+fn a_late_answer_to_a_run_reaches_no_later_request() {
+    let (table, mut queue) = for_runs();
+    let old = run_of_four(&table, &queue, 0);
+    table.expire(10);
+    assert_eq!(answers(&mut queue, 9).len(), 4);
+    (0..SLOTS / 4).for_each(|_| _ = run_of_four(&table, &queue, 0));
+    (0..4).for_each(|at| table.complete(old.at(at), Ok(1), b""));
+    table.fail(old, Failure::Busy);
+    assert_eq!(answers(&mut queue, 9), []);
+}
+
+#[test]
+fn a_refused_command_does_not_let_the_replies_of_its_run_overtake() {
+    let (table, mut queue) = for_runs();
+    let [first, second] = [0, 10].map(|tag| run_of_four(&table, &queue, tag));
+    table.complete(second, Err(Failure::TooLarge { max: 1 }), b"");
+    table.complete(first.at(3), Ok(7), b"");
+    table.complete(second.at(1), Ok(8), b"");
+    assert_eq!(
+        answers(&mut queue, 9),
+        [(3, Some(7)), (10, None), (11, Some(8))]
+    );
+}
+
+#[test]
+fn a_run_is_freed_after_a_panic_of_its_reader_and_without_its_queue() {
+    let (table, mut queue) = for_runs();
+    let run = run_of_four(&table, &queue, 0);
+    (0..2).for_each(|at| table.complete(run.at(at), Ok(1), b""));
+    assert!(catch_unwind(AssertUnwindSafe(|| queue.drain(9, |_| panic!("on purpose")))).is_err());
+    table.complete(run.at(2), Ok(1), b"");
+    assert_eq!(table.taken(), 3);
+    drop(queue);
+    table.complete(run.at(3), Ok(1), b"");
+    assert_eq!(table.taken(), 0);
+}
+
+#[test]
+fn each_command_of_a_run_gets_one_answer_while_two_threads_answer() {
+    let (table, mut queue) = for_runs();
+    for _ in 0..200 {
+        let runs = Vec::from_iter(
+            (0..SLOTS as u64)
+                .step_by(4)
+                .map(|tag| run_of_four(&table, &queue, tag)),
+        );
+        let mut tags = Vec::new();
+        std::thread::scope(|scope| {
+            let applies = scope.spawn(|| {
+                (0..SLOTS)
+                    .for_each(|at| table.complete(runs[at / 4].at(at % 4), Ok(at as u64), b""))
+            });
+            let expires = scope.spawn(|| table.expire(10));
+            while !(applies.is_finished() && expires.is_finished()) {
+                tags.extend(answers(&mut queue, 3));
+                std::thread::yield_now();
+            }
+        });
+        tags.extend(answers(&mut queue, SLOTS));
+        tags.sort_unstable();
+        assert!(
+            tags.iter()
+                .all(|(tag, index)| index.is_none_or(|it| it == *tag))
+        );
+        assert!(tags.iter().map(|it| it.0).eq(0..SLOTS as u64) && table.taken() == 0);
+    }
 }

@@ -29,6 +29,9 @@ pub(crate) const MAX_SLOTS: usize = 1 << SLOT_BITS;
 pub(crate) struct Token(pub(crate) u64);
 
 impl Token {
+    /// The difference between the tokens of two consecutive commands of a run.
+    pub(crate) const STEP: u64 = 1 << SLOT_BITS;
+
     #[inline]
     pub(super) fn slot(self) -> usize {
         (self.0 & (MAX_SLOTS as u64 - 1)) as usize
@@ -38,6 +41,12 @@ impl Token {
     #[inline]
     pub(super) fn of(state: u64, slot: usize) -> Self {
         Self((state >> 8) << SLOT_BITS | slot as u64)
+    }
+
+    /// The token of the command at `position` of the run that begins with this token. Each command uses up a round of the slot.
+    #[inline]
+    pub(crate) fn at(self, position: usize) -> Self {
+        Self(self.0.wrapping_add(position as u64 * Self::STEP))
     }
 
     #[inline]

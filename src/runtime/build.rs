@@ -248,6 +248,7 @@ pub(crate) fn open_group(
     mut machine: Box<dyn StateMachine>,
 ) -> Result<Handles, StartError> {
     service::check_name(machine.as_ref())?;
+    let options = &options.clone().or_environment(std::env::var_os)?;
     let founds = !config.group.members.is_empty() && !config.group.rejoin_with_empty_dir;
     let generation = generation::begin(&*host.directory()?, config.group.id, options, founds)?;
     let has_generation = options.generation.is_some();

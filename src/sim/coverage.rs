@@ -98,6 +98,8 @@ pub(crate) const EXPECTED: &[&str] = &[
     "path: request refused as busy",
     "path: limit of uncommitted bytes reached",
     "path: log compacted",
+    "path: run written",
+    "path: batch paced",
     "path: log ahead of the term on disk",
     "path: power cut during recovery",
     "path: log truncated during a flush",

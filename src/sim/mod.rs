@@ -17,6 +17,8 @@
 //! println!("{} s simulated in {} polls", report.simulated.as_secs(), report.steps);
 //! ```
 
+#[cfg(test)]
+mod batch_tests;
 mod clients;
 mod cluster;
 mod connections;

@@ -1,9 +1,11 @@
 //! The batches in which a state machine gets committed commands.
 
-use storage::record::{Encoded, Header};
+use storage::entries::EntryReader;
+use storage::record::Header;
 
 use crate::entry::{KIND_COMMAND, KIND_TIMER};
 use crate::request::table::Table;
+use crate::request::table::run::Replies;
 use crate::request::token::Token;
 use crate::state_machine::timers::{TimerError, Timers};
 use crate::types::{Index, NodeId, Term};
@@ -89,6 +91,7 @@ pub struct EntryStamp {
 /// ```
 pub struct Batch<'a>(Source<'a>);
 
+#[allow(clippy::large_enum_variant)] // A batch is on the stack, and allocates nothing.
 enum Source<'a> {
     Log(Records<'a>),
     /// Entries passed on by a state machine that wraps another.
@@ -128,14 +131,16 @@ pub(crate) struct Effects {
 
 /// Records in the log, which were encoded on this node or verified when they were received.
 struct Records<'a> {
-    /// Those after the last command taken.
-    rest: &'a [u8],
-    /// The last command taken.
-    last: Option<Encoded<'a>>,
+    /// Stands at the last command taken.
+    entries: EntryReader<'a>,
+    /// The index before the batch.
+    after: Index,
     /// That command was proposed by this process, and is not answered yet.
     owes_answer: bool,
+    /// The last entry taken is a command, and the batch goes on after it.
+    is_at_command: bool,
     reply: &'a mut Vec<u8>,
-    table: &'a Table,
+    replies: Replies<'a>,
     own_origin: u64,
     effects: &'a mut Effects,
     on_first_timer: &'a dyn Fn(),
@@ -150,7 +155,7 @@ impl std::fmt::Debug for Batch<'_> {
                 f,
                 "Batch {{ taken to {}, {} bytes left }}",
                 self.taken(),
-                log.rest.len()
+                log.entries.bytes_left()
             ),
             Source::Lent(_) => f.write_str("Batch { lent by a state machine }"),
         }
@@ -159,7 +164,7 @@ impl std::fmt::Debug for Batch<'_> {
 
 impl<'a> Batch<'a> {
     pub(crate) fn new(
-        records: &'a [u8],
+        entries: EntryReader<'a>,
         reply: &'a mut Vec<u8>,
         table: &'a Table,
         own_origin: u64,
@@ -167,11 +172,12 @@ impl<'a> Batch<'a> {
         on_first_timer: &'a dyn Fn(),
     ) -> Self {
         Self(Source::Log(Records {
-            rest: records,
-            last: None,
+            after: entries.header().index,
+            entries,
             owes_answer: false,
+            is_at_command: false,
             reply,
-            table,
+            replies: Replies::new(table),
             own_origin,
             effects,
             on_first_timer,
@@ -248,24 +254,17 @@ impl<'a> Batch<'a> {
     /// The index of the last command taken; 0 before the first.
     pub(crate) fn taken(&self) -> Index {
         match &self.0 {
-            Source::Log(log) => log.last.map_or(0, |last| last.header().index),
+            Source::Log(log) => log.last().map_or(0, |last| last.index),
             Source::Lent(_) => 0,
         }
     }
 
-    /// Ends a batch that came from the log.
-    pub(crate) fn finish(self) -> Taken {
+    /// Ends a batch that came from the log. Returns whether a snapshot of exactly this state was requested.
+    pub(crate) fn finish(self) -> bool {
         match self.0 {
             Source::Log(mut log) => {
                 log.answer();
-                let last = log.last.map(|last| last.header());
-                Taken {
-                    bytes_left: log.rest.len(),
-                    last: last.map_or(0, |last| last.index),
-                    term: last.map_or(0, |last| last.term),
-                    time_us: last.map_or(0, |last| last.time_us),
-                    snapshot: log.snapshot,
-                }
+                log.snapshot
             }
             Source::Lent(_) => unreachable!("the wrapping state machine ends its own batch"),
         }
@@ -273,7 +272,7 @@ impl<'a> Batch<'a> {
 }
 
 impl Lend for Batch<'_> {
-    #[inline]
+    #[inline(always)]
     fn advance(&mut self) -> bool {
         match &mut self.0 {
             Source::Log(log) => log.advance(),
@@ -291,14 +290,17 @@ impl Lend for Batch<'_> {
 
     fn snapshot_here(&mut self) {
         match &mut self.0 {
-            Source::Log(log) => log.snapshot = log.last.is_some(),
+            Source::Log(log) => (log.snapshot, log.is_at_command) = (log.last().is_some(), false),
             Source::Lent(lender) => lender.snapshot_here(),
         }
     }
 
     fn timers(&mut self) -> Option<(&mut Timers, u64)> {
         match &mut self.0 {
-            Source::Log(log) => Some((&mut log.effects.timers, log.last?.header().time_us)),
+            Source::Log(log) => {
+                let time_us = log.last()?.time_us;
+                Some((&mut log.effects.timers, time_us))
+            }
             Source::Lent(lender) => lender.timers(),
         }
     }
@@ -320,71 +322,61 @@ impl Lend for Batch<'_> {
 }
 
 impl Records<'_> {
+    /// The last command taken.
     #[inline]
+    fn last(&self) -> Option<&Header> {
+        Some(self.entries.header()).filter(|last| last.index != self.after)
+    }
+
+    #[inline(always)]
     fn answer(&mut self) {
         if self.owes_answer {
-            self.answer_caller();
+            let header = self.entries.header();
+            self.replies
+                .reply(Token(header.token), header.index, self.reply);
         }
         self.reply.clear();
     }
 
-    fn answer_caller(&mut self) {
-        self.owes_answer = false;
-        let header = self.last.expect("a command was taken").header();
-        self.table
-            .complete(Token(header.token), Ok(header.index), self.reply);
-    }
-
-    #[inline]
+    #[inline(always)]
     fn advance(&mut self) -> bool {
         self.answer();
-        let Some((record, rest)) = Encoded::split(self.rest) else {
-            return false;
-        };
-        let header = record.header();
-        if header.kind != KIND_COMMAND || self.snapshot {
-            return header.kind == KIND_TIMER && !self.snapshot && self.advance_over_timers();
+        self.is_at_command && self.entries.advance_in_run() || self.advance_to_record()
+    }
+
+    /// Moves to the next entry, which may be of another kind or origin.
+    fn advance_to_record(&mut self) -> bool {
+        (self.owes_answer, self.is_at_command) = (false, false);
+        let kind = self.entries.next_kind();
+        if kind != Some(KIND_COMMAND) || self.snapshot {
+            return kind == Some(KIND_TIMER) && !self.snapshot && self.advance_over_timers();
         }
-        (self.rest, self.last) = (rest, Some(record));
-        self.owes_answer = header.origin == self.own_origin;
-        true
+        self.is_at_command = self.entries.advance();
+        self.owes_answer = self.is_at_command && self.entries.header().origin == self.own_origin;
+        self.is_at_command
     }
 
     /// Moves to the next timer that fires, or to the command after those that do not.
     #[cold]
     fn advance_over_timers(&mut self) -> bool {
-        let is_timer = |(record, _): &(Encoded<'_>, _)| record.header().kind == KIND_TIMER;
-        while let Some((record, rest)) = Encoded::split(self.rest).filter(is_timer) {
-            (self.rest, self.last) = (rest, Some(record));
-            let (header, effects) = (record.header(), &mut *self.effects);
+        while self.entries.next_kind() == Some(KIND_TIMER) && self.entries.advance() {
+            let (header, effects) = (self.entries.header(), &mut *self.effects);
             effects.timer_entries += 1;
             if effects.timers.fire(header.token, header.time_us) {
                 return true;
             }
             effects.skipped.push(header.index);
         }
-        self.advance()
+        self.advance_to_record()
     }
 
     #[inline]
     fn current(&mut self) -> (Entry<'_>, &mut Vec<u8>) {
-        let record = self.last.expect("advance found a command");
+        let header = self.last().expect("advance found a command");
         let entry = Entry {
             local: self.owes_answer,
-            ..Entry::of(&record.header(), record.payload)
+            ..Entry::of(header, self.entries.payload())
         };
         (entry, self.reply)
     }
-}
-
-/// The part of a batch that was taken.
-pub(crate) struct Taken {
-    /// Bytes of the records after it.
-    pub(crate) bytes_left: usize,
-    /// Index, term and time of the last command; 0 if none was taken.
-    pub(crate) last: Index,
-    pub(crate) term: Term,
-    pub(crate) time_us: u64,
-    /// A snapshot of exactly this state was requested.
-    pub(crate) snapshot: bool,
 }

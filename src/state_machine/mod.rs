@@ -12,7 +12,7 @@ use std::io;
 use storage::{MachineFormat, ServiceName};
 
 pub use self::batch::{Batch, Entry, EntryStamp};
-pub(crate) use self::batch::{Effects, Lend, Taken};
+pub(crate) use self::batch::{Effects, Lend};
 pub use self::checkpoint::{Checkpoint, CheckpointFlush, DurableState};
 use crate::types::{Index, StateDigest, Term};
 

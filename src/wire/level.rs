@@ -24,8 +24,10 @@ impl Level {
     pub(crate) const LOG_TIME: Self = Self(3);
     /// Members with seats and a drawn number, and announcements that are amended.
     pub(crate) const SEATS: Self = Self(4);
+    /// Records that hold a run of commands.
+    pub(crate) const RUNS: Self = Self(5);
     /// What this build reads.
-    pub(crate) const OWN: Self = Self::SEATS;
+    pub(crate) const OWN: Self = Self::RUNS;
 
     /// An announcement has room for this many bits.
     const BITS: u32 = 5;

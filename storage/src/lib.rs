@@ -7,7 +7,7 @@
 //!             └── published: written() ─────▶ Reader ─▶ Slice, from any thread
 //! ```
 //!
-//! - [`record`]: the one encoding of an entry.
+//! - [`record`]: the one encoding of an entry, or of a run of commands. `entries.rs` writes and reads both.
 //! - [`Log`] (`log/`): append, truncate, save the vote, flush, purge. [`Reader`] reads the log while it grows.
 //! - `files/`: the small files beside the log: identity, term and vote, known peers, data loss, exclusion. `files/host.rs`:
 //!   the directory of a process with many groups.
@@ -63,6 +63,8 @@ mod buffer;
 mod checksum;
 mod damage;
 pub mod decision;
+#[doc(hidden)]
+pub mod entries;
 mod env;
 mod error;
 mod files;
@@ -75,6 +77,7 @@ pub mod migration;
 mod options;
 pub mod record;
 mod recovery;
+mod run_payload;
 pub mod scrub;
 pub mod snapshot;
 

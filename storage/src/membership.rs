@@ -401,8 +401,14 @@ impl Membership {
     /// # Errors
     /// As [`decode`](Self::decode), or the membership is that of another record.
     pub fn of_record(record: &Record<'_>) -> Result<Self, MembershipError> {
-        let membership = Self::decode(record.payload)?;
-        match membership.index == record.header.index {
+        Self::of_entry(record.header.index, record.payload)
+    }
+
+    /// The same for the payload of entry `index`.
+    #[doc(hidden)]
+    pub fn of_entry(index: u64, payload: &[u8]) -> Result<Self, MembershipError> {
+        let membership = Self::decode(payload)?;
+        match membership.index == index {
             true => Ok(membership),
             false => Err(MembershipError::Malformed("it names another record")),
         }

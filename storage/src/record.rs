@@ -1,10 +1,10 @@
-//! The one encoding of an entry. The same bytes are on the leader's disk, on the wire, on the follower's disk and in
-//! the state machine's input.
+//! The one encoding of an entry, or of a run of commands (`run_payload.rs`). The same bytes are on the leader's disk, on the wire, on
+//! the follower's disk and in the state machine's input.
 //!
 //! ```text
 //!  0        4        8                16               24               32
 //!  ├ crc32c ┼─ len ──┼──── index ─────┼───── term ─────┼──── time_us ───┤
-//!  ├──── origin ─────┼──── token ─────┼kind┼ver┼─ zero ─┼─ payload … ─ 0 ┤
+//!  ├──── origin ─────┼──── token ─────┼kind┼ver┼count, 0┼─ payload … ─ 0 ┤
 //!  32                40               48   49  50       56         8-aligned
 //! ```
 //!
@@ -15,13 +15,16 @@
 
 use std::fmt;
 
-use crate::checksum;
+use crate::{checksum, run_payload};
 
 /// Length of the header before the payload, in bytes.
 pub const HEADER_LEN: usize = 56;
 
-/// The version of the encoding that this library reads and writes.
+/// The version of a record with one entry.
 pub const VERSION: u8 = 1;
+
+/// The version of a run. Its header is that of its first command, with the number of commands.
+pub(crate) const RUN_VERSION: u8 = 2;
 
 /// The kind of a command for the state machine.
 pub const KIND_COMMAND: u8 = 1;
@@ -71,6 +74,15 @@ pub struct Record<'a> {
     pub bytes: &'a [u8],
 }
 
+impl Record<'_> {
+    /// The index of the last entry in the record.
+    #[doc(hidden)]
+    #[inline]
+    pub fn last(&self) -> u64 {
+        self.header.index.saturating_add(count_of(self.bytes) - 1)
+    }
+}
+
 /// Why bytes do not decode as a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -98,7 +110,7 @@ pub enum RecordError {
     },
     /// An intact record of an encoding that this library does not read.
     Version(u8),
-    /// The checksum is right, but the kind is 0 or a reserved byte is not zero. No writer does that.
+    /// The checksum is right, but the kind is 0, a reserved byte is not zero, or the commands of a run do not fill it. No writer does that.
     Malformed,
 }
 
@@ -119,10 +131,13 @@ impl fmt::Display for RecordError {
             RecordError::Version(v) => {
                 write!(
                     f,
-                    "record has version {v}, this build reads version {VERSION}"
+                    "record has version {v}, this build reads versions {VERSION} and {RUN_VERSION}"
                 )
             }
-            RecordError::Malformed => write!(f, "record has kind 0 or nonzero reserved bytes"),
+            RecordError::Malformed => write!(
+                f,
+                "record has kind 0, nonzero reserved bytes, or commands that do not fit its count and length"
+            ),
         }
     }
 }
@@ -165,6 +180,19 @@ pub fn encode_to(out: &mut [u8], header: &Header, payload: &[u8]) -> usize {
     total
 }
 
+/// Completes the record of `count` entries at offset `at`, whose payload ends `out`.
+pub(crate) fn complete(out: &mut Vec<u8>, at: usize, header: &Header, count: u16) {
+    let len = out.len() - at - HEADER_LEN;
+    let mut head = encode_header(header, len);
+    if count > 1 {
+        head[49] = RUN_VERSION;
+        head[50..52].copy_from_slice(&count.to_le_bytes());
+    }
+    out[at..at + HEADER_LEN].copy_from_slice(&head);
+    out.resize(at + encoded_len(len), 0);
+    store_checksum(&mut out[at..]);
+}
+
 /// The header of a record with a payload of `len` bytes, still without its checksum.
 #[inline]
 fn encode_header(header: &Header, len: usize) -> [u8; HEADER_LEN] {
@@ -186,7 +214,7 @@ fn encode_header(header: &Header, len: usize) -> [u8; HEADER_LEN] {
 }
 
 #[inline]
-fn store_checksum(record: &mut [u8]) {
+pub(crate) fn store_checksum(record: &mut [u8]) {
     let crc = checksum::of_record(record);
     record[..4].copy_from_slice(&crc.to_le_bytes());
 }
@@ -203,10 +231,12 @@ pub fn decode(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
     if stored != computed {
         return Err(RecordError::Checksum { stored, computed });
     }
-    if bytes[49] != VERSION {
-        return Err(RecordError::Version(bytes[49]));
-    }
-    if bytes[48] == 0 || bytes[50..56] != [0; 6] {
+    let is_valid = match bytes[49] {
+        VERSION => is_header(bytes),
+        RUN_VERSION => is_header(bytes) && run_payload::is_valid(record.payload, count_of(bytes)),
+        version => return Err(RecordError::Version(version)),
+    };
+    if !is_valid {
         return Err(RecordError::Malformed);
     }
     Ok((record, record.bytes.len()))
@@ -248,6 +278,24 @@ pub fn peek(bytes: &[u8]) -> Result<Record<'_>, RecordError> {
     })
 }
 
+/// Whether kind, version and reserved bytes are those of a record.
+#[inline]
+pub(crate) fn is_header(head: &[u8]) -> bool {
+    matches!(
+        head[48..HEADER_LEN],
+        [1..=u8::MAX, VERSION, 0, 0, 0, 0, 0, 0] | [KIND_COMMAND, RUN_VERSION, _, _, 0, 0, 0, 0]
+    )
+}
+
+/// The number of entries in the record with this header; at least 1.
+#[inline]
+pub(crate) fn count_of(head: &[u8]) -> u64 {
+    match head[49] {
+        RUN_VERSION => u16_at(head, 50).max(1).into(),
+        _ => 1,
+    }
+}
+
 #[inline]
 fn header_of(bytes: &[u8]) -> Header {
     Header {
@@ -284,6 +332,12 @@ impl<'a> Encoded<'a> {
     #[inline]
     pub fn header(&self) -> Header {
         header_of(self.head)
+    }
+
+    /// The number of entries in the record.
+    #[inline]
+    pub(crate) fn count(&self) -> u64 {
+        count_of(self.head)
     }
 }
 
@@ -340,6 +394,7 @@ impl<'a> Iterator for Walk<'a> {
     }
 }
 
+#[inline]
 pub(crate) fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
@@ -463,10 +518,10 @@ mod tests {
     #[test]
     fn a_record_of_another_version_is_not_damage() {
         let mut bytes = encoded(b"x");
-        bytes[49] = 2;
+        bytes[49] = 3;
         let crc = crc32c::crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(decode(&bytes), Err(RecordError::Version(2)));
+        assert_eq!(decode(&bytes), Err(RecordError::Version(3)));
     }
 
     #[test]

@@ -22,8 +22,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use ringbuf::{Receiver, Take, Waker};
-use storage::record::{self, Header, Record};
-use storage::{Membership, Reader, SnapshotMeta};
+use storage::entries::EntryReader;
+use storage::record::Header;
+use storage::{Membership, Reader, Slice, SnapshotMeta};
 
 use crate::entry::{
     KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TERM_START,
@@ -46,7 +47,7 @@ use crate::request::latency::Stamp;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
 use crate::state_machine::timers::Timers;
-use crate::state_machine::{Batch, Effects, StateMachine, Taken};
+use crate::state_machine::{Batch, Effects, StateMachine};
 use crate::types::{Index, Term};
 use crate::util::log_limiter::LogLimiter;
 use crate::util::panic::{self, text};
@@ -264,6 +265,7 @@ impl Apply {
             let first = self.applied + 1;
             let checkpoint = self.digests.next_checkpoint(self.applied);
             let last = self.digest_between_seconds(target)?.min(checkpoint);
+            let last = last.min(self.applied + self.budget.entries());
             // SAFETY: committed entries are never truncated, and a snapshot replaces the log by other files. Only entries up to the
             // watermark `applied` are repaired, which rises after the last look at these. This stage keeps the directory locked.
             let slice = unsafe { self.reader.slice_in_place(first, last, self.budget.bytes()) };
@@ -274,10 +276,9 @@ impl Apply {
                 );
                 break; // A snapshot replaces the log, and will replace the state.
             };
-            let had_commands = self.apply_records(slice.as_ref(), now_us)?;
-            let bytes = slice.len() as u64;
+            let (bytes, had_commands) = self.apply_entries(&slice, now_us)?;
             self.trigger.applied(bytes);
-            assert_eq!(self.applied, slice.last(), "the whole slice is applied");
+            assert_eq!(self.applied, slice.last(), "the log is damaged in memory");
             self.watermarks.set_applied(self.applied);
             self.shared.hops.pass(Stamp::Applied, self.applied);
             if self.applied == checkpoint {
@@ -291,7 +292,9 @@ impl Apply {
             let times = (now_us - took_us, now_us);
             let slow_calls = &self.shared.report.slow_calls;
             slow_calls.took(MachineCall::Apply, self.applied, times, self.shared.ids());
-            let goes_on = self.budget.took(bytes, now_us);
+            let goes_on = self
+                .budget
+                .took(budget::weight(slice.last() + 1 - first, bytes), now_us);
             if !goes_on || self.applied - before > 16 << 10 {
                 break; // Reads and the other stages of this thread are next.
             }
@@ -299,80 +302,59 @@ impl Apply {
         Ok((self.applied - before) as usize)
     }
 
-    /// Returns whether there were commands or queries among them.
-    fn apply_records(&mut self, mut records: &[u8], now_us: u64) -> Result<bool, Fault> {
-        let mut had_commands = false;
-        while !records.is_empty() {
-            let record = record::peek(records).unwrap_or_else(|error| {
-                panic!(
-                    "the log after {} is damaged in memory: {error}",
-                    self.applied
-                )
-            });
-            let header = record.header;
+    /// Returns the bytes of the entries, and whether there were commands or queries among them.
+    fn apply_entries(&mut self, slice: &Slice, now_us: u64) -> Result<(u64, bool), Fault> {
+        let (mut entries, mut had_commands) = (slice.entries(), false);
+        let bytes = entries.bytes_left();
+        while let Some(kind) = entries.next_kind() {
             assert_eq!(
-                header.index,
-                self.applied + 1,
+                entries.header().index,
+                self.applied,
                 "entries are applied in order"
             );
-            had_commands |= matches!(header.kind, KIND_COMMAND | KIND_QUERY | KIND_TIMER);
-            let taken = match header.kind {
-                KIND_COMMAND | KIND_TIMER => self.apply_commands(records, now_us)?,
-                KIND_TERM_START => {
-                    if header.index == 1 {
-                        self.apply_founding_settings(&record)?;
-                    }
-                    let machine = here(&mut self.machine);
-                    let Header {
-                        term,
-                        index,
-                        time_us,
-                        ..
-                    } = header;
-                    guard("new_term", index, || machine.new_term(term, index, time_us))?;
-                    // Every entry of an earlier term that is in the log is applied by now.
-                    self.shared.table.replace_before(term);
-                    (self.applied, self.term, self.time_us) = (index, term, time_us);
-                    record.bytes.len()
-                }
-                KIND_QUERY => {
-                    self.answer_query(&header, record.payload);
-                    let Header {
-                        index,
-                        term,
-                        time_us,
-                        ..
-                    } = header;
-                    (self.applied, self.term, self.time_us) = (index, term, time_us);
-                    record.bytes.len()
-                }
-                KIND_SKIPPED | KIND_SKIPPED_TIMER => {
-                    if header.kind == KIND_SKIPPED_TIMER {
-                        self.effects.timers.fire(header.token, header.time_us);
-                    }
-                    (self.applied, self.term, self.time_us) =
-                        (header.index, header.term, header.time_us);
-                    record.bytes.len()
-                }
-                KIND_MEMBERSHIP => {
-                    self.apply_membership(&record)?;
-                    record.bytes.len()
-                }
-                kind => {
-                    let index = header.index;
-                    return Err(Fault::UnknownEntry { index, kind });
-                }
-            };
-            records = &records[taken..];
+            had_commands |= matches!(kind, KIND_COMMAND | KIND_QUERY | KIND_TIMER);
+            if matches!(kind, KIND_COMMAND | KIND_TIMER) {
+                self.apply_commands(&mut entries, now_us)?;
+            } else if let Some((header, payload)) = entries.next() {
+                self.apply_other(&header, payload)?;
+            }
         }
-        Ok(had_commands)
+        Ok(((bytes - entries.bytes_left()) as u64, had_commands))
     }
 
-    /// Gives the commands at the start of `records` to the state machine. Returns their size in bytes.
-    fn apply_commands(&mut self, records: &[u8], now_us: u64) -> Result<usize, Fault> {
+    /// Applies an entry that the state machine does not get as a command.
+    fn apply_other(&mut self, header: &Header, payload: &[u8]) -> Result<(), Fault> {
+        let Header {
+            index,
+            term,
+            time_us,
+            ..
+        } = *header;
+        match header.kind {
+            KIND_TERM_START => {
+                if index == 1 {
+                    self.apply_founding_settings(header, payload)?;
+                }
+                let machine = here(&mut self.machine);
+                guard("new_term", index, || machine.new_term(term, index, time_us))?;
+                // Every entry of an earlier term that is in the log is applied by now.
+                self.shared.table.replace_before(term);
+            }
+            KIND_QUERY => self.answer_query(header, payload),
+            KIND_SKIPPED => {}
+            KIND_SKIPPED_TIMER => _ = self.effects.timers.fire(header.token, time_us),
+            KIND_MEMBERSHIP => self.apply_membership(header, payload)?,
+            kind => return Err(Fault::UnknownEntry { index, kind }),
+        }
+        (self.applied, self.term, self.time_us) = (index, term, time_us);
+        Ok(())
+    }
+
+    /// Gives the next commands of `entries` to the state machine.
+    fn apply_commands(&mut self, entries: &mut EntryReader<'_>, now_us: u64) -> Result<(), Fault> {
         let on_first_timer = || self.shared.exports.record_use_of_timers(self.shared.ids());
         let mut batch = Batch::new(
-            records,
+            entries.clone(),
             &mut self.reply,
             &self.shared.table,
             self.shared.origin,
@@ -384,19 +366,18 @@ impl Apply {
         let taken = batch.taken();
         let at = if taken == 0 { after + 1 } else { taken };
         outcome.map_err(|failure| machine_fault("apply", at, failure))?;
-        let Taken {
-            bytes_left,
-            last,
+        let snapshot = batch.finish();
+        entries.skip_to(taken);
+        let Header {
+            index: last,
             term,
             time_us,
-            snapshot,
-        } = batch.finish();
-        let bytes = records.len() - bytes_left;
-        let next = record::peek(&records[bytes..]);
-        let untaken = next.is_ok_and(|next| matches!(next.header.kind, KIND_COMMAND | KIND_TIMER));
+            ..
+        } = *entries.header();
+        let untaken = matches!(entries.next_kind(), Some(KIND_COMMAND | KIND_TIMER));
         if untaken && !snapshot {
             let failure = StateMachineFailure::CommandsLeft;
-            return Err(machine_fault("apply", last.max(after), failure));
+            return Err(machine_fault("apply", last, failure));
         }
         (self.applied, self.term, self.time_us) = (last, term, time_us);
         if !self.effects.timers.is_unused() || self.effects.timer_entries > 0 {
@@ -409,17 +390,16 @@ impl Apply {
         if snapshot && !self.shared.handoff.is_taking() && self.can_capture() {
             self.capture(now_us, None)?;
         }
-        Ok(bytes)
+        Ok(())
     }
 
     /// Gives the settings in the first entry of the log to the state machine.
-    fn apply_founding_settings(&mut self, record: &Record<'_>) -> Result<(), Fault> {
-        let list = match record.payload {
+    fn apply_founding_settings(&mut self, header: &Header, payload: &[u8]) -> Result<(), Fault> {
+        let list = match payload {
             [] => &self.settings.first,
             list => list,
         };
-        let mut settings =
-            Founding::new(record.header, list, &mut self.effects.timers, &self.shared);
+        let mut settings = Founding::new(*header, list, &mut self.effects.timers, &self.shared);
         if settings.is_empty() {
             return Ok(());
         }
@@ -428,26 +408,24 @@ impl Apply {
             true => Ok(()),
             false => Err(StateMachineFailure::CommandsLeft),
         });
-        outcome.map_err(|failure| machine_fault("apply", record.header.index, failure))
+        outcome.map_err(|failure| machine_fault("apply", header.index, failure))
     }
 
     /// Notes the members for the next snapshot, and answers the request for a change that ends here, if it was made on this node.
-    fn apply_membership(&mut self, record: &Record<'_>) -> Result<(), Fault> {
+    fn apply_membership(&mut self, header: &Header, payload: &[u8]) -> Result<(), Fault> {
         let Header {
             index,
-            term,
-            time_us,
             origin,
             token,
             kind,
-        } = record.header;
-        let membership =
-            Membership::of_record(record).map_err(|_| Fault::UnknownEntry { index, kind })?;
+            ..
+        } = *header;
+        let membership = Membership::of_entry(index, payload)
+            .map_err(|_| Fault::UnknownEntry { index, kind })?;
         // Mostly these are the members in force, and one copy serves both stages.
         let in_force = Some(self.shared.report.members.get()).filter(|it| **it == membership);
         let membership = in_force.unwrap_or_else(|| Arc::new(membership));
         let before = std::mem::replace(&mut self.membership, membership);
-        (self.applied, self.term, self.time_us) = (index, term, time_us);
         if origin == self.shared.origin && token != 0 {
             let outcome = match is_taken_back(&before, &self.membership) {
                 true => Err(Failure::NotChanged(ChangeError::TakenBack)),

@@ -1,28 +1,36 @@
-//! Sizes of the entries in the log, so that the core can fill a message to its limit without reading them. Those of entries that are
+//! Sizes of the records in the log, so that the core can fill a message to its limit without reading them. Those of records that are
 //! not committed and written yet are kept here as running sums; the log's reader knows the others.
 
-use storage::record::encoded_len;
+use std::collections::VecDeque;
+
+use storage::record::{self, encoded_len};
 use storage::{Extent, Reader};
 
 use crate::flow::shared::watermarks::Watermarks;
 use crate::raft;
 
-/// Entries whose sizes are kept at first. A group with little traffic needs no more.
-const FIRST_KEPT: usize = 4;
-/// The most entries whose sizes are kept: far more than the rings hold, so older ones are certainly written.
+/// The most records whose sizes are kept: far more than the rings hold, so older ones are certainly written.
 const MOST_KEPT: usize = 64 << 10;
 
 pub(crate) struct LogSizes {
     reader: Reader,
     /// Entries up to `committed` are that, and no truncation of them is under way: what the log holds there is final.
     watermarks: Watermarks,
-    /// `sums[i % sums.len()]`: bytes of all entries up to and including `i`, from an arbitrary start. The length is a power of two.
-    sums: Vec<u64>,
-    /// The sums of `low ..= last` are valid; that of `low` only as the base of `low + 1`.
-    low: u64,
-    last: u64,
+    /// The end of the records that only the reader knows.
+    low: End,
+    /// The end of each later record.
+    ends: VecDeque<End>,
     /// The log had the final form of all entries up to here when the stage last looked.
     in_log: u64,
+}
+
+/// The end of a record.
+#[derive(Clone, Copy)]
+struct End {
+    /// The record's last entry.
+    index: u64,
+    /// Bytes of all records up to and including it, from an arbitrary start.
+    sum: u64,
 }
 
 impl LogSizes {
@@ -30,9 +38,11 @@ impl LogSizes {
         Self {
             reader,
             watermarks,
-            sums: vec![0; FIRST_KEPT],
-            low: last,
-            last,
+            low: End {
+                index: last,
+                sum: 0,
+            },
+            ends: VecDeque::new(),
             in_log: 0,
         }
     }
@@ -41,93 +51,95 @@ impl LogSizes {
         self.reader.extent()
     }
 
-    fn place(&self, index: u64) -> usize {
-        index as usize & (self.sums.len() - 1)
-    }
-
-    fn sum(&self, index: u64) -> u64 {
-        // An entry that the core has decided on and that is not encoded yet is the first of a term, which is empty.
-        let known = index.min(self.last);
-        self.sums[self.place(known)] + (index - known) * encoded_len(0) as u64
-    }
-
-    /// Records the encoded size of the entry after the last one.
-    #[inline]
-    pub(crate) fn push(&mut self, index: u64, bytes: u64) {
-        assert_eq!(index, self.last + 1, "sizes are recorded in order");
-        let sum = self.sum(self.last) + bytes;
-        if index - self.low == self.sums.len() as u64 {
-            self.drop_oldest();
+    /// Notes the sizes of records that follow the last one.
+    pub(crate) fn push(&mut self, records: &[u8]) {
+        let mut end = self.end_of(self.ends.len());
+        for record in record::walk(records) {
+            assert_eq!(
+                record.header.index,
+                end.index + 1,
+                "sizes are recorded in order"
+            );
+            if self.ends.len() == self.ends.capacity() {
+                self.drop_oldest();
+            }
+            end = End {
+                index: record.last(),
+                sum: end.sum + record.bytes.len() as u64,
+            };
+            self.ends.push_back(end);
         }
-        let at = self.place(index);
-        self.sums[at] = sum;
-        self.last = index;
     }
 
-    /// Makes room for one more sum. The reader has to know the size of the entry after `low`, which is dropped.
+    /// Drops the size of the oldest record, if the reader knows it.
     fn drop_oldest(&mut self) {
-        let dropped = self.low + 1;
-        if dropped > self.in_log {
+        let Some(&oldest) = self.ends.front() else {
+            return;
+        };
+        if oldest.index > self.in_log {
             self.in_log = self.watermarks.committed.get().min(self.reader.written());
         }
-        if dropped > self.in_log && self.sums.len() < MOST_KEPT {
-            let few = std::mem::take(&mut self.sums);
-            self.sums = vec![0; 2 * few.len()];
-            for index in self.low..=self.last {
-                let at = self.place(index);
-                self.sums[at] = few[index as usize & (few.len() - 1)];
-            }
-            return;
+        if oldest.index <= self.in_log || self.ends.len() >= MOST_KEPT {
+            self.low = oldest;
+            self.ends.pop_front();
         }
-        self.low = dropped;
     }
 
     /// Frees the sizes, if the log has all entries in their final form.
     pub(crate) fn release_memory(&mut self) {
-        let is_small = self.sums.len() == FIRST_KEPT;
-        if !is_small && self.watermarks.committed.get().min(self.reader.written()) >= self.last {
-            self.sums = vec![0; FIRST_KEPT];
-            self.low = self.last;
+        let last = self.end_of(self.ends.len());
+        if self.watermarks.committed.get().min(self.reader.written()) >= last.index {
+            (self.low, self.ends) = (last, VecDeque::new());
         }
     }
 
     /// The log is replaced by a snapshot of everything up to `last`.
     pub(crate) fn reset(&mut self, last: u64) {
-        (self.low, self.last) = (last, last);
-        let at = self.place(last);
-        self.sums[at] = 0;
+        self.ends.clear();
+        self.low.index = last;
     }
 
     pub(crate) fn truncate(&mut self, last: u64) {
-        self.last = last;
-        self.low = self.low.min(last);
-        if self.low == last {
-            let at = self.place(last);
-            self.sums[at] = 0;
-        }
+        self.ends.truncate(self.count_before(last + 1));
+        self.low.index = self.low.index.min(last);
+    }
+
+    /// The number of kept records that end before entry `index`.
+    fn count_before(&self, index: u64) -> usize {
+        self.ends.partition_point(|end| end.index < index)
+    }
+
+    /// The end of the first `count` kept records.
+    fn end_of(&self, count: usize) -> End {
+        count.checked_sub(1).map_or(self.low, |at| self.ends[at])
     }
 }
 
 impl raft::EntrySizes for LogSizes {
     fn fit(&self, first: u64, last: u64, max_bytes: u64) -> (u64, u64) {
         assert!(first <= last, "no entries in {first} ..= {last}");
-        if first <= self.low {
-            let (fits, bytes) = self
-                .reader
-                .fit(first, last.min(self.reader.written()), max_bytes);
+        if first <= self.low.index {
+            // Later records in the log may be about to be truncated.
+            let (fits, bytes) = self.reader.fit(first, last.min(self.low.index), max_bytes);
             return (fits.max(first), bytes);
         }
-        let base = self.sum(first - 1);
-        let (mut low, mut high) = (first, last);
-        while low < high {
-            let middle = low + (high - low).div_ceil(2);
-            if self.sum(middle) - base <= max_bytes {
-                low = middle;
-            } else {
-                high = middle - 1;
-            }
+        let before = self.count_before(first);
+        let base = self.end_of(before).sum;
+        let count = self
+            .ends
+            .partition_point(|end| end.index <= last && end.sum <= base.saturating_add(max_bytes));
+        match self.ends.get(count.max(before + 1) - 1) {
+            Some(end) => (end.index, end.sum - base),
+            // An entry that the core has decided on and that is not encoded yet is the first of a term, which is empty.
+            None => (first, encoded_len(0) as u64),
         }
-        (low, self.sum(low) - base)
+    }
+
+    fn continues_record(&self, index: u64) -> bool {
+        match index <= self.low.index {
+            true => self.reader.continues_run(index),
+            false => self.end_of(self.count_before(index)).index + 1 < index,
+        }
     }
 }
 
@@ -149,28 +161,30 @@ mod tests {
         let (watermarks, mut writers) = watermarks();
         let mut sizes = LogSizes::new(log.reader(), watermarks, 0);
         let bytes = encoded_len(0) as u64;
-        let push = |sizes: &mut LogSizes, index| sizes.push(index, bytes);
-        let most = FIRST_KEPT as u64 * 4 - 1;
-        writers.consensus.set_committed(most);
-        (1..=most).for_each(|index| push(&mut sizes, index));
-        assert_eq!(sizes.fit(1, most, 10 * bytes), (10, 10 * bytes));
-        assert_eq!((sizes.low, sizes.sums.len() as u64), (0, most + 1));
-        let mut records = Vec::new();
-        for index in 1..=most {
+        let encode = |index| {
+            let (mut record, kind) = (Vec::new(), KIND_TERM_START);
             let header = Header {
                 index,
                 term: 1,
                 time_us: 0,
                 origin: 0,
                 token: 0,
-                kind: KIND_TERM_START,
+                kind,
             };
-            record::encode_into(&mut records, &header, &[]);
-        }
+            record::encode_into(&mut record, &header, &[]);
+            record
+        };
+        let push = |sizes: &mut LogSizes, index| sizes.push(&encode(index));
+        let most = 16;
+        writers.consensus.set_committed(most);
+        (1..=most).for_each(|index| push(&mut sizes, index));
+        assert_eq!(sizes.fit(1, most, 10 * bytes), (10, 10 * bytes));
+        assert_eq!((sizes.low.index, sizes.ends.len() as u64), (0, most));
+        let records = Vec::from_iter((1..=most).flat_map(encode));
         log.append(&records, 1, most).expect("there is room");
         (most + 1..=most + 5).for_each(|index| push(&mut sizes, index));
-        assert_eq!((sizes.low, sizes.sums.len() as u64), (5, most + 1));
-        assert_eq!(sizes.fit(3, most + 5, 10 * bytes), (12, 10 * bytes));
+        assert_eq!((sizes.low.index, sizes.ends.len() as u64), (5, most));
+        assert_eq!(sizes.fit(3, most + 5, 10 * bytes), (5, 3 * bytes));
         assert_eq!(sizes.fit(9, most + 5, 10 * bytes), (18, 10 * bytes));
         assert_eq!(
             sizes.fit(most + 1, most + 5, u64::MAX),

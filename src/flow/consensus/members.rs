@@ -110,6 +110,7 @@ impl Engine {
         self.members.commit(self.core.commit());
         self.follow_members(&current);
         self.shared.report.members.publish(current);
+        self.follow_levels();
         self.network.wake(); // It tells the connections whom to dial.
     }
 
@@ -262,7 +263,7 @@ impl Engine {
         };
         record::encode_into(&mut self.batch, &header, &membership.encode());
         let bytes = self.batch.len() as u64;
-        self.sizes.push(index, bytes);
+        self.sizes.push(&self.batch);
         self.members.learn(Arc::new(membership));
         bytes
     }

@@ -8,7 +8,7 @@
 //! Order of a turn, each step with a bound: the clock, small messages, reads, the disk, entries from the leader, proposals. Small
 //! messages and reads still find room on ring 3 when entries and proposals do not: a slow disk holds up no read.
 //!
-//! This file has the inputs and [`act`](Engine::act); `proposals.rs` makes batches, `reads.rs` finds the index of each read,
+//! This file has the inputs and [`act`](Engine::act); `proposals.rs` makes batches, `pacing.rs` times them, `reads.rs` finds the index of each read,
 //! `members.rs` changes the members, `seats.rs` and `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
 //! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened.
@@ -21,6 +21,7 @@ pub(crate) mod log_sizes;
 mod lost_forwards;
 pub(crate) mod member_list;
 mod members;
+mod pacing;
 mod proposals;
 mod publish;
 mod reads;
@@ -33,8 +34,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use ringbuf::{Receiver, RingSet, Sender, Take, Waker};
-use storage::Membership;
 use storage::record::{self, Header};
+use storage::{Membership, entries};
 
 use crate::config::Config;
 use crate::entry::KIND_TERM_START;
@@ -48,6 +49,7 @@ use crate::flow::consensus::log_sizes::LogSizes;
 use crate::flow::consensus::lost_forwards::LostForwards;
 use crate::flow::consensus::member_list::{Follower, MemberList};
 use crate::flow::consensus::members::KnownMembers;
+use crate::flow::consensus::pacing::{Appended, Pacer};
 use crate::flow::consensus::publish::Publisher;
 use crate::flow::consensus::reads::Unconfirmed;
 use crate::flow::consensus::reset_members::Reset;
@@ -118,6 +120,8 @@ pub(crate) struct Start {
     pub(crate) first_read: u64,
     /// `StartOptions::catch_up_bytes`.
     pub(crate) catch_up_bytes: u64,
+    /// `StartOptions::max_batch_interval`.
+    pub(crate) max_batch_interval_us: u64,
     /// The last entry in the state machine's own files, if the log ends before it.
     pub(crate) state_ahead: Option<u64>,
     /// The entries that the apply stage will pass over.
@@ -156,6 +160,11 @@ struct Engine {
     held: HeldWrites,
     /// The batch being encoded; swapped with the buffer of a ring slot.
     batch: Vec<u8>,
+    /// All members read runs of commands.
+    writes_runs: bool,
+    pacer: Pacer,
+    /// The commands of this turn; none between two turns.
+    appended: Appended,
     /// Proposals being gathered for the leader; likewise.
     forwards: Vec<u8>,
     lost_forwards: Option<LostForwards>,
@@ -251,6 +260,12 @@ impl Consensus {
             network: start.network,
             held: HeldWrites::default(),
             batch: Vec::new(),
+            writes_runs: false,
+            pacer: Pacer::new(
+                &config.group,
+                start.max_batch_interval_us.min(limits.heartbeat_us),
+            ),
+            appended: Appended::default(),
             forwards: Vec::new(),
             lost_forwards: None,
             refused: Vec::new(),
@@ -273,6 +288,7 @@ impl Consensus {
         engine.publish_role();
         engine.publish_commit();
         engine.follow_seats();
+        engine.follow_levels();
         engine.publish_standing();
         Self { inputs, engine }
     }
@@ -287,10 +303,18 @@ impl Consensus {
         if !engine.core.is_resting() {
             engine.list.tick(now_us);
         }
+        let rings = &inputs.rings;
+        if engine.pacer.is_waiting()
+            && engine
+                .pacer
+                .end_wait(now_us, !engine.may_pace(), &engine.shared.intake)
+        {
+            rings.mark(bit::PROPOSE);
+            work += 1;
+        }
         if !engine.has_room() {
             return work;
         }
-        let rings = &inputs.rings;
         work += rings.visit(bit::IN_SMALL, &mut inputs.small, |ring| {
             ring.drain_while(TURN, |slot| engine.small(now_us, slot))
         });
@@ -315,10 +339,19 @@ impl Consensus {
         work += rings.visit(bit::PROPOSE, &mut inputs.propose, |ring| {
             engine.proposals(now_us, ring)
         });
+        let appended = std::mem::take(&mut engine.appended);
+        if appended.commands > 0 && engine.may_pace() {
+            engine.pacer.on_batch(
+                now_us,
+                appended,
+                engine.core.last_index(),
+                &engine.shared.intake,
+            );
+        }
         work += engine.continue_change(now_us);
         work += engine.finish_reset(now_us);
         work += engine.review_members(now_us);
-        if !rings.has_slots(bit::PROPOSE, &inputs.propose) {
+        if !engine.pacer.is_waiting() && !rings.has_slots(bit::PROPOSE, &inputs.propose) {
             work += engine.leave(now_us);
         }
         engine.finish_transfer();
@@ -333,7 +366,9 @@ impl Consensus {
         let engine = &self.engine;
         let trim_due_us = engine.trim_entry.due_us().min(engine.trim_bulk.due_us());
         let due_us = engine.lost_forwards_due_us().min(trim_due_us);
-        let due_us = due_us.min(engine.retention_due_us());
+        let due_us = due_us
+            .min(engine.retention_due_us())
+            .min(engine.pacer.deadline_us());
         // Nothing is under way in a group that rests, and whatever wakes it leads to a review of the members.
         let review_us = match engine.core.is_resting() {
             true => u64::MAX,
@@ -346,6 +381,7 @@ impl Consensus {
         let Self { inputs, engine } = self;
         let rings = &inputs.rings;
         engine.can_write_held()
+            || engine.pacer.is_waiting() && (engine.shared.intake.is_open() || !engine.may_pace())
             || engine.has_room()
                 && (rings.has_slots(bit::IN_SMALL, &inputs.small)
                     || rings.has_slots(bit::READ, &inputs.read)
@@ -358,7 +394,7 @@ impl Consensus {
                     || engine.can_trim()
                     || (engine.has_bulk_room()
                         && (rings.has_slots(bit::IN_BULK, &inputs.bulk)
-                            && !engine.seats.holds_proposals
+                            && !engine.holds_proposals()
                             || engine.core.due_membership().is_some()
                             || engine.is_reset_due()
                             || engine.list.is_due
@@ -415,7 +451,7 @@ impl Consensus {
     pub(crate) fn close(&mut self) {
         self.engine.shared.end_consensus();
         let table = &self.engine.shared.table;
-        let stop = |token| table.complete(Token(token), Err(Failure::Stopped), &[]);
+        let stop = |token| table.fail(Token(token), Failure::Stopped);
         self.inputs
             .propose
             .drain(usize::MAX, |slot| stop(slot.token));
@@ -603,6 +639,7 @@ impl Engine {
             return 0;
         }
         self.durable_write = durable;
+        self.pacer.on_durable(now_us, durable);
         self.core.persisted(now_us, durable, &self.sizes);
         self.act(now_us, None);
         if self.publisher.is_truncating() {
@@ -613,7 +650,7 @@ impl Engine {
 
     fn bulk(&mut self, now_us: u64, slot: &InBulk) -> Take {
         // Forwarded proposals wait like this node's own. A later leader's heartbeats end that.
-        if !self.has_bulk_room() || self.seats.holds_proposals {
+        if !self.has_bulk_room() || self.holds_proposals() {
             return Take::Stop;
         }
         if let Some(reset) = &mut self.reset {
@@ -823,6 +860,7 @@ impl Engine {
                 }
                 Output::Send { to, message } => self.send(to, message),
                 Output::Commit { index } => {
+                    self.pacer.on_commit(index, &self.shared.intake);
                     self.publisher.committed = index;
                     self.list.is_due |= self.seats.awaits_commit;
                     self.publish_commit();
@@ -838,10 +876,11 @@ impl Engine {
         self.publish_members();
         if self.list.is_due {
             self.follow_seats();
+            self.follow_levels();
         }
     }
 
-    /// Appends records of a leader, verbatim. Those before `first` are in the log already.
+    /// Appends records of a leader, verbatim. The entries before `first` are in the log already, or in its snapshot.
     fn append_received(
         &mut self,
         now_us: u64,
@@ -850,14 +889,6 @@ impl Engine {
         received: &InBulk,
     ) {
         let InBulk { body, records, .. } = received;
-        let new = (last + 1 - first) as usize;
-        let known = records.sizes.len().checked_sub(new);
-        let (known, new) = records
-            .sizes
-            .split_at(known.expect("the message carried the entries it named"));
-        for (index, size) in (first..).zip(new) {
-            self.sizes.push(index, u64::from(*size));
-        }
         let changes = records.memberships.iter();
         for membership in changes.filter(|one| one.index >= first) {
             self.members.learn(membership.clone());
@@ -866,10 +897,10 @@ impl Engine {
         if !self.seats.has_commands {
             self.look_for_commands(body);
         }
-        let known_bytes: usize = known.iter().map(|size| *size as usize).sum();
-        self.send_write(seq, LogOperation::Append { first, last }, |bytes| {
-            bytes.extend_from_slice(&body[known_bytes..]);
-        });
+        self.batch.clear();
+        entries::cut_before(&mut self.batch, body, first);
+        self.sizes.push(&self.batch);
+        self.write_batch(seq, first, last);
     }
 
     /// Appends the entry with which a term begins.
@@ -889,7 +920,7 @@ impl Engine {
             &[]
         };
         record::encode_into(&mut self.batch, &header, settings);
-        self.sizes.push(index, self.batch.len() as u64);
+        self.sizes.push(&self.batch);
         self.write_batch(seq, index, index);
     }
 

@@ -1,24 +1,26 @@
 //! Batches of proposals: a leader appends them, a follower forwards them to the leader, and either may refuse them.
 
 use ringbuf::{Receiver, Take};
-use storage::record::{self, Header};
+use storage::entries::{self, EntryWriter};
+use storage::record;
 
 use crate::config::group::MAX_FRAME_BATCH;
 use crate::entry::{KIND_COMMAND, KIND_QUERY, KIND_TIMER};
+use crate::flow::consensus::pacing::FULL_BYTES;
 use crate::flow::consensus::{Engine, TURN};
-use crate::flow::rings::{BulkMessage, Proposal, ProposalKind};
+use crate::flow::rings::{BulkMessage, Proposal, ProposalKind, batch_bytes_of_run};
+use crate::flow::shared::Stop;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::NodeId;
 use crate::wire::forward::{self, Forwarded};
+use crate::wire::level::Level;
 
 /// A batch of proposals in the making.
 struct Batch {
     term: u64,
-    time_us: u64,
-    /// Index of the first entry, if this node leads.
-    first: u64,
-    count: u64,
+    /// Encodes the entries, if this node leads.
+    writer: EntryWriter,
     leads: bool,
     forward_to: Option<u64>,
     max_bytes: usize,
@@ -32,8 +34,34 @@ impl Engine {
     pub(super) fn takes_proposals(&self) -> bool {
         let is_leader = self.core.is_leader();
         let may_append =
-            || self.has_room_for_proposals() && self.core.votes() && !self.seats.holds_proposals;
+            || self.has_room_for_proposals() && self.core.votes() && !self.holds_proposals();
         !self.core.is_paused() && (!is_leader || may_append())
+    }
+
+    /// Whether a leader leaves all proposals in their rings for now, also forwarded ones.
+    pub(super) fn holds_proposals(&self) -> bool {
+        self.seats.holds_proposals || self.pacer.is_waiting()
+    }
+
+    /// Whether this node leads, and is to go on leading.
+    pub(super) fn may_pace(&self) -> bool {
+        self.core.is_leader() && !self.core.is_paused() && self.shared.stop() == Stop::No
+    }
+
+    /// Decides whether to write runs, after the members or their connections have changed.
+    pub(super) fn follow_levels(&mut self) {
+        self.writes_runs = self.shared.check_level(Level::RUNS).is_ok();
+    }
+
+    /// A writer for the next entries of this leader.
+    fn writer(&self, time_us: u64, origin: u64) -> EntryWriter {
+        EntryWriter::new(
+            self.core.last_index() + 1,
+            self.core.term(),
+            time_us,
+            origin,
+            self.writes_runs,
+        )
     }
 
     /// Whether a leader may append more: not while too much is uncommitted.
@@ -56,11 +84,10 @@ impl Engine {
         }
         // A draining node takes what is in the ring, too: its handles refuse new requests.
         let leads = self.core.is_leader();
+        let time_us = if leads { self.stamp(now_us) } else { 0 };
         let mut batch = Batch {
             term: self.core.term(),
-            time_us: if leads { self.stamp(now_us) } else { 0 },
-            first: self.core.last_index() + 1,
-            count: 0,
+            writer: self.writer(time_us, self.shared.origin),
             leads,
             forward_to: self.core.leader().filter(|_| !leads && !self.is_out()),
             max_bytes: match leads {
@@ -71,10 +98,9 @@ impl Engine {
         };
         self.batch.clear();
         self.forwards.clear();
+        let first = batch.writer.next_index();
         let taken = propose.drain_while(8 * TURN, |slot| self.proposal(now_us, &mut batch, slot));
-        if batch.count > 0 {
-            self.append(now_us, batch.count);
-        }
+        self.append(now_us, first, batch.writer);
         if let Some(leader) = batch.forward_to.filter(|_| !self.forwards.is_empty()) {
             let mut forwards = std::mem::take(&mut self.forwards);
             let message = BulkMessage::Forward { term: batch.term };
@@ -88,12 +114,7 @@ impl Engine {
 
     /// Reads the payload of a request that is no command.
     pub(super) fn with_payload<T>(&self, slot: &Proposal, read: impl FnOnce(&[u8]) -> T) -> T {
-        let mut large = None;
-        if slot.is_large
-            && let Ok(mut place) = slot.large.try_lock()
-        {
-            large = place.take();
-        }
+        let large = slot.take_large();
         let value = read(large.as_deref().unwrap_or(&slot.inline));
         if let Some(buffer) = large {
             self.shared.large_commands.give_back(buffer);
@@ -129,22 +150,38 @@ impl Engine {
         if slot.kind == ProposalKind::Timer {
             return self.timer(batch, slot.token);
         }
-        let mut large = None;
-        if slot.is_large
-            && let Ok(mut place) = slot.large.try_lock()
-        {
-            large = place.take();
-        }
+        let large = slot.take_large();
         let command = large.as_deref().unwrap_or(&slot.inline);
         let gathered = self.batch.len() + self.forwards.len();
-        let bytes = record::encoded_len(command.len());
+        let bytes = match slot.kind {
+            ProposalKind::Run { count } => batch_bytes_of_run(count.into(), command.len()),
+            _ => record::encoded_len(command.len()),
+        };
         if gathered > 0 && gathered + bytes > batch.max_bytes {
             // It opens the next batch: put it back.
             if let Ok(mut place) = slot.large.try_lock() {
                 *place = large;
             }
+            self.appended.is_full = true;
             return Take::Stop;
         }
+        self.dispatch(now_us, batch, slot, command);
+        if let ProposalKind::Run { count } = slot.kind {
+            self.shared.intake.remove_run(count.into());
+            large
+                .into_iter()
+                .for_each(|buffer| self.shared.large_commands.reuse(buffer));
+        } else {
+            large
+                .into_iter()
+                .for_each(|buffer| self.shared.large_commands.give_back(buffer));
+        }
+        Take::Taken
+    }
+
+    /// Appends, forwards or refuses the command or the run of a slot.
+    #[inline]
+    fn dispatch(&mut self, now_us: u64, batch: &mut Batch, slot: &Proposal, command: &[u8]) {
         let token = Token(slot.token);
         let what = match slot.kind {
             ProposalKind::Query => Forwarded::Query,
@@ -159,35 +196,31 @@ impl Engine {
             }
         } else if batch.leads {
             self.shared.table.sent(token, batch.term);
-            let index = batch.first + batch.count;
-            if batch.count == 0 && self.shared.hops.is_free(now_us) {
+            if self.batch.is_empty() && self.shared.hops.is_free(now_us) {
                 let proposed_us = self.shared.table.since_us(token);
                 let hops = &self.shared.hops;
-                hops.begin(slot.token, index, proposed_us, now_us);
+                hops.begin(slot.token, batch.writer.next_index(), proposed_us, now_us);
             }
-            let header = Header {
-                index,
-                term: batch.term,
-                time_us: batch.time_us,
-                origin: self.shared.origin,
-                token: slot.token,
-                kind: kind_of(what),
-            };
-            record::encode_into(&mut self.batch, &header, command);
-            self.sizes.push(index, bytes as u64);
-            batch.count += 1;
+            let (writer, out) = (&mut batch.writer, &mut self.batch);
+            match slot.kind {
+                ProposalKind::Run { count } => {
+                    writer.push_packed(out, command, count.into(), (token.0, Token::STEP))
+                }
+                _ => writer.push(out, kind_of(what), token.0, command),
+            }
         } else if forwards && slot.kind != ProposalKind::LeaderCommand {
             if what != Forwarded::Message {
                 self.shared.table.sent(token, batch.term);
             }
-            forward::push(&mut self.forwards, slot.token, what, command);
+            let mut push =
+                |(at, command)| forward::push(&mut self.forwards, token.at(at).0, what, command);
+            match slot.kind {
+                ProposalKind::Run { .. } => entries::unpack(command).enumerate().for_each(push),
+                _ => push((0, command)),
+            }
         } else {
             self.refuse(token);
         }
-        if let Some(buffer) = large {
-            self.shared.large_commands.give_back(buffer);
-        }
-        Take::Taken
     }
 
     /// Adds the entry of a timer to a leader's batch.
@@ -197,26 +230,24 @@ impl Engine {
         if !batch.leads {
             return Take::Taken;
         }
-        if batch.count > 0 && self.batch.len() + bytes > batch.max_bytes {
+        if !self.batch.is_empty() && self.batch.len() + bytes > batch.max_bytes {
             return Take::Stop;
         }
-        let header = Header {
-            index: batch.first + batch.count,
-            term: batch.term,
-            time_us: batch.time_us,
-            origin: self.shared.origin,
-            token: key,
-            kind: KIND_TIMER,
-        };
-        record::encode_into(&mut self.batch, &header, &[]);
-        self.sizes.push(header.index, bytes as u64);
-        batch.count += 1;
+        batch.writer.push(&mut self.batch, KIND_TIMER, key, &[]);
         Take::Taken
     }
 
-    /// Decides on the batch in `self.batch`, which is encoded for the next indexes, and hands it to the append stage.
-    fn append(&mut self, now_us: u64, count: u64) {
-        let first = self.core.last_index() + 1;
+    /// Decides on the batch that `writer` has encoded into `self.batch`, from entry `first` on, and hands it to the append stage. Returns
+    /// whether there was one.
+    fn append(&mut self, now_us: u64, first: u64, mut writer: EntryWriter) -> bool {
+        let count = writer.next_index() - first;
+        if count == 0 {
+            return false;
+        }
+        writer.finish(&mut self.batch);
+        self.sizes.push(&self.batch);
+        self.appended.commands += count as u32;
+        self.appended.is_full |= self.batch.len() >= FULL_BYTES;
         let proposed = self
             .core
             .propose(now_us, count, self.batch.len() as u64, &self.sizes)
@@ -225,39 +256,29 @@ impl Engine {
             proposed.first, first,
             "the batch was encoded for this index"
         );
+        self.pacer.on_write(now_us, proposed.write);
         self.write_batch(proposed.write, proposed.first, proposed.last);
         if !self.seats.has_commands {
             self.note_commands();
         }
         self.act(now_us, None);
+        true
     }
 
     /// Appends proposals that the process `origin` has forwarded.
     pub(super) fn append_forwarded(&mut self, now_us: u64, origin: u64, body: &[u8]) {
-        let first = self.core.last_index() + 1;
-        let (term, time_us) = (self.core.term(), self.stamp(now_us));
+        let time_us = self.stamp(now_us);
+        let mut writer = self.writer(time_us, origin);
+        let first = writer.next_index();
         self.batch.clear();
-        let mut count = 0;
         for (token, what, command) in forward::commands(body) {
             if what == Forwarded::Message {
                 self.shared.messages.push((origin >> 32) as u32, command);
                 continue;
             }
-            let header = Header {
-                index: first + count,
-                term,
-                time_us,
-                origin,
-                token,
-                kind: kind_of(what),
-            };
-            record::encode_into(&mut self.batch, &header, command);
-            self.sizes
-                .push(header.index, record::encoded_len(command.len()) as u64);
-            count += 1;
+            writer.push(&mut self.batch, kind_of(what), token, command);
         }
-        if count > 0 {
-            self.append(now_us, count);
+        if self.append(now_us, first, writer) {
             self.core.expedite_commit();
         }
     }
@@ -277,28 +298,30 @@ impl Engine {
     /// `limit`: they are longer than that, unless it is 0.
     pub(super) fn refused(&self, by: u64, limit: u64, tokens: &[u8]) {
         let leads = self.core.leader() == Some(by) && !self.core.is_paused();
+        let failure = match leads {
+            _ if limit > 0 => Failure::TooLarge {
+                max: limit as usize,
+            },
+            true => Failure::Busy,
+            false => self.not_leading(),
+        };
         for token in forward::tokens(tokens).map(Token) {
-            match leads {
-                _ if limit > 0 => {
-                    let too_large = Failure::TooLarge {
-                        max: limit as usize,
-                    };
-                    self.shared.table.complete(token, Err(too_large), &[]);
-                }
-                true => self.shared.table.complete(token, Err(Failure::Busy), &[]),
-                false => self.refuse(token),
-            }
+            self.shared.table.complete(token, Err(failure.clone()), &[]);
         }
     }
 
+    /// Answers a request, or a whole run, that only a leader takes.
     pub(super) fn refuse(&self, token: Token) {
+        self.shared.table.fail(token, self.not_leading());
+    }
+
+    fn not_leading(&self) -> Failure {
         let leader = self.core.leader().filter(|_| !self.core.is_paused());
         let leader = leader.map(|leader| NodeId(leader as u32));
-        let failure = match self.is_out() {
+        match self.is_out() {
             true => Failure::Removed,
             false => Failure::NotLeader { leader },
-        };
-        self.shared.table.complete(token, Err(failure), &[]);
+        }
     }
 }
 

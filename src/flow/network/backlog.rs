@@ -10,10 +10,9 @@
 use std::collections::VecDeque;
 
 use ringbuf::Sender;
-use storage::record;
 
 use crate::config::group::GroupConfig;
-use crate::flow::rings::trim::{KEEP_BYTES, Trim};
+use crate::flow::rings::trim::Trim;
 use crate::flow::rings::{InBulk, InBulkMessage, InSmall, PeerEvent, RecordSummary};
 
 /// Maximum small messages that wait. Changes of connections come on top.
@@ -89,6 +88,11 @@ impl Backlog {
         }
     }
 
+    /// Whether the bulk ring has room for one more message at most.
+    pub(super) fn is_nearly_full(&mut self) -> bool {
+        !self.bulk.has_room(2)
+    }
+
     /// Passes a bulk message on, now or later; there is room for it. `records` describes the entries of an append.
     pub(super) fn bulk(
         &mut self,
@@ -104,11 +108,7 @@ impl Backlog {
             slot.body.clear();
             slot.body.extend_from_slice(body);
             std::mem::swap(&mut slot.records, records);
-            if trim.sends(&mut slot.body) {
-                slot.records
-                    .sizes
-                    .shrink_to(KEEP_BYTES / record::HEADER_LEN);
-            }
+            trim.sends(&mut slot.body);
         };
         if self.waiting_bulk.is_empty() && self.bulk.try_send(&mut fill).is_ok() {
             return;

@@ -22,6 +22,7 @@ use crate::flow::network::standings::{Outranked, Standings};
 use crate::flow::network::term_check::TermCheck;
 use crate::flow::rings::{InBulkMessage, InTransfer, PeerEvent, RecordSummary};
 use crate::flow::shared::Shared;
+use crate::flow::shared::intake::weight;
 use crate::flow::shared::members::Own;
 use crate::life_cycle::History;
 use crate::raft::{Append, MAX_RUNS, Message};
@@ -311,6 +312,15 @@ impl Inbound {
             return self.forward(peer, (term, origin), &short);
         }
         if self.backlog.has_room(body.len()) {
+            // Before the ring wakes the consensus stage. Frames that find it full would need buffers of their own.
+            let (intake, clock) = (&self.shared.intake, &self.shared.clock);
+            match intake.is_open() || self.backlog.is_nearly_full() {
+                true => intake.open(),
+                false => {
+                    let weights = forward::commands(body).map(|(.., command)| weight(command));
+                    intake.arrive(weights.sum(), || clock.now_us());
+                }
+            }
             let forward = InBulkMessage::Forward { term, origin };
             self.backlog.bulk(peer, forward, body, &mut self.records);
         } else {
@@ -361,20 +371,22 @@ fn promises(kind: u8, head: &[u8]) -> bool {
     }
 }
 
-/// Checks that the body holds the entries that the message names, complete and undamaged. Fills in their terms, and their sizes
-/// and log time in `records`.
+/// Checks that the body holds the entries that the message names, complete and undamaged. The first record may be a run that
+/// begins earlier. Fills in their terms, and their log time and members in `records`.
 fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Result<(), String> {
     let mut index = append.prev_index;
     let mut term = append.prev_term;
     append.runs.clear();
-    records.sizes.clear();
     records.memberships.clear();
     let mut time_us = 0;
     for record in record::Records::new(body) {
-        index += 1;
+        index = index.saturating_add(1);
         let record = record.map_err(|error| undecodable(index, error))?;
         let header = record.header;
-        if header.index != index || header.term < term || header.term > append.term {
+        let overlaps = append.runs.is_empty()
+            && header.term == term
+            && (header.index.max(1)..=record.last()).contains(&index);
+        if header.index != index && !overlaps || header.term < term || header.term > append.term {
             return Err(out_of_order(
                 (header.index, header.term),
                 (index, term),
@@ -394,7 +406,7 @@ fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Resu
                 .memberships
                 .push(membership_in(record.bytes, index)?);
         }
-        records.sizes.push(record.bytes.len() as u32);
+        index = record.last();
         time_us = time_us.max(header.time_us);
     }
     records.time_us = time_us;
@@ -455,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn verification_tells_the_sizes_and_the_time_of_the_records() {
+    fn verification_tells_the_time_of_the_records() {
         let mut body = Vec::new();
         for (index, payload) in [(4, &b"four"[..]), (5, b""), (6, &[6; 100])] {
             let header = record::Header {
@@ -480,10 +492,37 @@ mod tests {
         };
         let mut records = RecordSummary::default();
         assert_eq!(verify(&mut append, &body, &mut records), Ok(()));
-        let sizes = [4, 0, 100].map(|len| record::encoded_len(len) as u32);
-        assert_eq!((&records.sizes[..], records.time_us), (&sizes[..], 60));
+        assert_eq!(records.time_us, 60);
         append.last = 7;
         assert!(verify(&mut append, &body, &mut records).is_err());
+    }
+
+    #[test]
+    fn an_append_may_begin_inside_a_run_and_ends_with_a_record() {
+        let (mut run, mut writer) = (
+            Vec::new(),
+            storage::entries::EntryWriter::new(4, 2, 0, 1, true),
+        );
+        (4..=6).for_each(|token| writer.push(&mut run, 1, token, b"x"));
+        writer.finish(&mut run);
+        let is_taken = |body: &[u8], (prev_index, prev_term), last| {
+            let mut append = Append {
+                term: 2,
+                prev_index,
+                prev_term,
+                last,
+                commit: 0,
+                round: 0,
+                bytes: 0,
+                runs: Default::default(),
+            };
+            verify(&mut append, body, &mut RecordSummary::default()).is_ok()
+        };
+        assert!(is_taken(&run, (3, 1), 6) && is_taken(&run, (5, 2), 6));
+        for (prev, last) in [((2, 1), 6), ((4, 1), 6), ((3, 1), 5), ((6, 2), 7)] {
+            assert!(!is_taken(&run, prev, last), "{prev:?} {last}");
+        }
+        assert!(!is_taken(&run.repeat(2), (3, 1), 6));
     }
 
     /// Nobody would know who votes.

@@ -26,7 +26,7 @@ pub(crate) mod trim;
 use std::sync::{Arc, Mutex};
 
 use ringbuf::ManySender;
-use storage::{Membership, SnapshotId, record};
+use storage::{Membership, SnapshotId};
 
 use crate::raft::Message;
 use crate::wire::time::TimeMessage;
@@ -57,6 +57,8 @@ pub(crate) struct Ingress {
 pub(crate) enum ProposalKind {
     /// A command. A follower forwards it to the leader.
     Command,
+    /// Commands of one call, which share a slot of the request table too (`entries::pack`). A follower forwards them.
+    Run { count: u8 },
     /// A command. A follower refuses it.
     LeaderCommand,
     /// A command with a setting of this node. A follower forwards it even if it forwards nothing else.
@@ -88,7 +90,7 @@ pub(crate) struct Proposal {
     pub(crate) token: u64,
     /// The command, unless it is large. The buffer grows to `GroupConfig::inline_bytes`, which it has from the start in larger groups.
     pub(crate) inline: Vec<u8>,
-    /// The command is longer than `GroupConfig::inline_bytes` and in `large`.
+    /// The command or the run is longer than `GroupConfig::inline_bytes` and in `large`.
     pub(crate) is_large: bool,
     /// The lock is free whenever it is taken: the writer has left the slot before the reader sees it.
     pub(crate) large: Mutex<Option<Vec<u8>>>,
@@ -104,6 +106,20 @@ impl Proposal {
             large: Mutex::new(None),
         }
     }
+
+    /// Takes the buffer of a large proposal.
+    pub(crate) fn take_large(&self) -> Option<Vec<u8>> {
+        self.is_large.then(|| self.large.try_lock().ok()?.take())?
+    }
+}
+
+/// The most bytes of a run in a slot: the shortest buffer of `LargeCommands`.
+pub(crate) const MAX_RUN_BYTES: usize = 4 << 10;
+
+/// The most bytes that a run takes in a batch: each command may become a record.
+#[inline]
+pub(crate) fn batch_bytes_of_run(count: usize, bytes: usize) -> usize {
+    bytes + count * storage::record::encoded_len(1)
 }
 
 /// Which writes a read must see.
@@ -331,23 +347,10 @@ pub(crate) struct InBulk {
 /// What the verification of an append has learned about its records, so that no later stage decodes them again.
 #[derive(Debug, Default)]
 pub(crate) struct RecordSummary {
-    /// Encoded bytes of each record, in order.
-    pub(crate) sizes: Vec<u32>,
     /// The latest log time among them.
     pub(crate) time_us: u64,
     /// The memberships among them.
     pub(crate) memberships: Vec<Arc<Membership>>,
-}
-
-impl RecordSummary {
-    /// With room for as many records as a batch of this length can have, so that it does not grow later.
-    pub(crate) fn for_batch(batch_bytes: usize) -> Self {
-        Self {
-            sizes: Vec::with_capacity(batch_bytes / record::HEADER_LEN),
-            time_us: 0,
-            memberships: Vec::new(),
-        }
-    }
 }
 
 impl InBulk {
@@ -356,7 +359,7 @@ impl InBulk {
             from: 0,
             message: InBulkMessage::Nothing,
             body: Vec::with_capacity(batch_bytes),
-            records: RecordSummary::for_batch(batch_bytes),
+            records: RecordSummary::default(),
         }
     }
 }

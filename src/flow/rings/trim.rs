@@ -57,19 +57,15 @@ impl Trim {
         self.left()
     }
 
-    /// Called with the buffer of each slot before it is sent. True when the slot's buffers are to shrink; this one did.
-    pub(crate) fn sends(&mut self, buffer: &mut Vec<u8>) -> bool {
+    /// Called with the buffer of each slot before it is sent.
+    pub(crate) fn sends(&mut self, buffer: &mut Vec<u8>) {
         if buffer.len() > KEEP_BYTES {
             // The other slots keep their buffers until the next quiet period.
             (self.is_large, self.left) = (true, 0);
-            return false;
-        }
-        let shrinks = self.left > 0;
-        if shrinks {
+        } else if self.left > 0 {
             self.left -= 1;
             shrink(buffer);
         }
-        shrinks
     }
 }
 

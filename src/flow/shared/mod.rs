@@ -5,6 +5,7 @@ pub(crate) mod ack_metadata;
 pub(crate) mod digests;
 pub(crate) mod exports;
 pub(crate) mod gap;
+pub(crate) mod intake;
 pub(crate) mod leader_inbox;
 pub(crate) mod members;
 pub(crate) mod peer_levels;
@@ -30,6 +31,7 @@ use crate::flow::life_cycle::published::LifeCycle;
 use crate::flow::shared::ack_metadata::AckMetadata;
 use crate::flow::shared::digests::Digests;
 use crate::flow::shared::exports::Exports;
+use crate::flow::shared::intake::Intake;
 use crate::flow::shared::leader_inbox::Messages;
 use crate::flow::shared::peer_levels::PeerLevels;
 use crate::flow::shared::report::Report;
@@ -76,6 +78,7 @@ pub(crate) struct Shared {
     pub(crate) rejected: Arc<AtomicU64>,
     pub(crate) table: Arc<Table>,
     pub(crate) hops: Arc<Hops>,
+    pub(crate) intake: Intake,
     pub(crate) large_commands: LargeCommands,
     pub(crate) watermarks: Watermarks,
     pub(crate) handoff: Handoff,
@@ -172,6 +175,7 @@ impl Shared {
         Self {
             id,
             cluster: AtomicU64::new(cluster),
+            intake: Intake::default(),
             group,
             machine,
             unproven_state,

@@ -11,6 +11,13 @@ use crate::types::NodeId;
 use crate::wire::level::Level;
 
 impl Shared {
+    /// How many more commands the propose ring takes. A run has one slot, and counts with all its commands.
+    pub(crate) fn room_for_proposals(&self) -> usize {
+        let ring = &self.rings[0];
+        ring.capacity()
+            .saturating_sub(ring.depth() + self.intake.beyond_slots())
+    }
+
     /// The highest format level that all members in force have announced.
     pub(crate) fn common_level(&self) -> Level {
         let members = self.report.members.get();

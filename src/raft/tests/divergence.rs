@@ -65,6 +65,28 @@ fn a_node_stops_whose_committed_entry_conflicts_with_its_leaders() {
 }
 
 #[test]
+fn a_node_stops_whose_leader_has_only_the_front_of_a_record() {
+    /// The entries 3 to 5 are one record.
+    struct WithRun;
+    impl crate::raft::EntrySizes for WithRun {
+        fn fit(&self, _: u64, last: u64, _: u64) -> (u64, u64) {
+            (last, 1)
+        }
+        fn continues_record(&self, index: u64) -> bool {
+            (4..=5).contains(&index)
+        }
+    }
+    for (prev, stops) in [(2, false), (3, true), (4, true), (5, false)] {
+        let mut core = with_log(5, 1);
+        core.receive(1, 2, &append((prev, 1), 9, 1), &[], &WithRun);
+        assert_eq!(
+            (core.is_excluded(), core.last_index()),
+            (stops, if stops { 5 } else { 9 })
+        );
+    }
+}
+
+#[test]
 fn a_compacted_entry_conflicts_with_one_of_a_later_term() {
     let mut core = with_log(5, 5);
     core.compact(1, 5, &NoSizes);

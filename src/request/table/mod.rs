@@ -15,12 +15,16 @@
 //! Invariants: only the thread that moves a slot to FILLING writes its answer, and it runs no user code in that phase, because other
 //! threads spin meanwhile. After DONE only the holder of the `Pending`, or the reader of the completion queue, accesses the answer. A
 //! slot is freed exactly once per round.
+//!
+//! The commands of one call can share a slot (`run.rs`).
+
+pub(crate) mod run;
 
 use std::cell::UnsafeCell;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 
 use atomic_waker::AtomicWaker;
 use crossbeam_utils::CachePadded;
@@ -31,7 +35,8 @@ use crate::request::latency::Hops;
 use crate::request::own_thread::HostNumber;
 use crate::request::room::WaitingTasks;
 use crate::request::sinks::{SinkId, Sinks};
-use crate::request::slots::{Found, Slots};
+use crate::request::slots::{Found, Slots, low_bits};
+use crate::request::table::run::{Replies, RunProgress, Unread};
 use crate::request::token::{ROUND_MASK, Reply, SLOT_BITS, Token};
 use crate::types::Index;
 use crate::util::panic;
@@ -63,7 +68,11 @@ pub(crate) struct Caller {
     pub(crate) is_read: bool,
 }
 
+#[repr(C)] // The first two fields are all that a command in a run uses, and share a cache line.
 pub(super) struct Slot {
+    answer: UnsafeCell<Answer>,
+    /// [`Caller::tag`].
+    tag: AtomicU64,
     pub(super) state: AtomicU64,
     /// The term of the leader that got the request; `NOT_SENT` before. A read keeps `NOT_SENT`: a new term does not end it.
     term: AtomicU64,
@@ -71,30 +80,32 @@ pub(super) struct Slot {
     since_us: AtomicU64,
     /// When its time limit expires, by the same clock.
     deadline_us: AtomicU64,
-    /// The [`Caller`].
+    /// The requests that share the slot: 1, unless they are a run.
+    count: AtomicUsize,
+    run: RunProgress,
+    /// The rest of the [`Caller`].
     sink: AtomicU64,
-    tag: AtomicU64,
     is_read: AtomicBool,
     /// User code: a task's waker, or a callback in the form of one.
     pub(super) waker: AtomicWaker,
     /// Unparks the thread in `Pending::wait`; no user code, so any thread may call it.
     pub(super) unpark: AtomicWaker,
-    answer: UnsafeCell<Answer>,
 }
 
 type FoundSlot<'a> = Found<'a, CachePadded<Slot>>;
 
 impl Slot {
-    /// Begins the next round of slot `at`, which this thread has just taken.
+    /// Begins the next round of slot `at`, which this thread has just taken for `count` requests.
     #[inline]
     fn open(
         &self,
-        at: usize,
+        (at, count): (usize, usize),
         caller: Caller,
         (now_us, deadline_us): (u64, u64),
         query: &[u8],
     ) -> Token {
         let round = ((self.state.load(Ordering::Acquire) >> 8) + 1) & ROUND_MASK;
+        self.count.store(count, Ordering::Release);
         self.term.store(NOT_SENT, Ordering::Relaxed);
         self.since_us.store(now_us, Ordering::Relaxed);
         self.deadline_us.store(deadline_us, Ordering::Relaxed);
@@ -122,8 +133,19 @@ struct Answer {
     bytes: Vec<u8>,
 }
 
+impl Answer {
+    /// Frees a buffer that a long reply has grown.
+    #[inline]
+    fn shrink(&mut self, keep_bytes: usize) {
+        if self.bytes.capacity() > 4 * keep_bytes {
+            self.bytes = Vec::with_capacity(keep_bytes);
+        }
+    }
+}
+
 // SAFETY: one thread at a time accesses `answer`, in the phases described at the head of this file: the one that took the slot until
 // OPEN, the one that moved it to FILLING until DONE, then the holder of the `Pending` or the reader of the queue until FREE.
+// `run.rs` has the same order for each command of a run.
 unsafe impl Sync for Slot {}
 
 /// The table of requests under way.
@@ -177,6 +199,8 @@ impl Table {
                 deadline_us: AtomicU64::new(NO_LIMIT),
                 sink: AtomicU64::new(WAITING_CALLER),
                 tag: AtomicU64::new(0),
+                count: AtomicUsize::new(1),
+                run: RunProgress::default(),
                 is_read: AtomicBool::new(false),
                 waker: AtomicWaker::new(),
                 unpark: AtomicWaker::new(),
@@ -244,31 +268,12 @@ impl Table {
         query: &[u8],
     ) -> Option<Token> {
         let deadline_us = now_us.saturating_add(limit_us);
-        let mut token = None;
-        self.slots.take(1, |at, slot| {
-            token = Some(slot.open(at, caller, (now_us, deadline_us), query));
-        });
-        token.inspect(|_| self.announce(deadline_us))
-    }
-
-    /// Takes a slot for each of `tokens`, as far as slots are free, and returns their number. `caller` gets the numbers from 0 on.
-    pub(crate) fn take_many(
-        &self,
-        caller: impl Fn(usize) -> Caller,
-        now_us: u64,
-        limit_us: u64,
-        tokens: &mut [Token],
-    ) -> usize {
-        let deadline_us = now_us.saturating_add(limit_us);
-        let mut count = 0;
-        self.slots.take(tokens.len(), |at, slot| {
-            tokens[count] = slot.open(at, caller(count), (now_us, deadline_us), &[]);
-            count += 1;
-        });
-        if count > 0 {
-            self.announce(deadline_us);
-        }
-        count
+        let (found, _) = self.slots.take(1)?;
+        let token = found
+            .slot
+            .open((found.number(), 1), caller, (now_us, deadline_us), query);
+        self.announce(deadline_us);
+        Some(token)
     }
 
     /// Tells the `limits` thread the deadline of slots that were just opened, unless it knows an earlier one.
@@ -292,25 +297,26 @@ impl Table {
         self.next_expiry_us.load(Ordering::Acquire)
     }
 
-    /// Frees the slot of a request that was not sent. False: the request has expired meanwhile, or the node has ended, so it has
+    /// Frees the slot of a request or a run that was not sent. False: the request has expired meanwhile, or the node has ended, so it has
     /// its answer already, and its caller must take that.
     #[must_use]
     pub(crate) fn untake(&self, token: Token) -> bool {
         let Some(found) = self.claim(token) else {
             return false;
         };
-        release(&found, token);
+        let count = found.slot.count.load(Ordering::Relaxed);
+        run::release(&found, token, count, low_bits(count));
         true
     }
 
-    /// Frees the slots of consecutive requests for which there was no room. Returns how many of them, from the first on, get an answer
+    /// Frees the slots of consecutive requests or runs for which there was no room. Returns how many of them, from the first on, get an answer
     /// all the same: a request that has expired meanwhile has one already, so those before it are answered `Busy`.
     pub(crate) fn untake_many(&self, tokens: &[Token]) -> usize {
         let Some(answered) = tokens.iter().rposition(|token| !self.untake(*token)) else {
             return 0;
         };
         for token in &tokens[..answered] {
-            self.complete(*token, Err(Failure::Busy), &[]);
+            self.fail(*token, Failure::Busy);
         }
         answered + 1
     }
@@ -326,9 +332,32 @@ impl Table {
         }
     }
 
-    /// Answers a request. Has no effect if that was done before.
+    /// Answers a request, or one command of a run. Has no effect if that was done before.
     pub(crate) fn complete(&self, token: Token, outcome: Result<Index, Failure>, reply: &[u8]) {
-        let Some(found) = self.claim(token) else {
+        Replies::new(self).find_and_complete(token, outcome, reply);
+    }
+
+    /// Answers a request, or all unanswered commands of the run that begins with `token`.
+    pub(crate) fn fail(&self, token: Token, failure: Failure) {
+        let Some(slot) = self.slots.find(token.slot()).map(|found| found.slot) else {
+            return;
+        };
+        // The count is that of this round if the round is still open afterwards.
+        let count = slot.count.load(Ordering::Acquire);
+        if self.is_open(token) {
+            (0..count).for_each(|at| self.complete(token.at(at), Err(failure.clone()), &[]));
+        }
+    }
+
+    #[inline]
+    fn complete_single(
+        &self,
+        found: FoundSlot<'_>,
+        token: Token,
+        outcome: Result<Index, Failure>,
+        reply: &[u8],
+    ) {
+        let Some(found) = claim(found, token) else {
             return;
         };
         let slot = found.slot;
@@ -373,34 +402,8 @@ impl Table {
         true
     }
 
-    /// Moves an open slot to FILLING; frees the slot of a dropped request.
-    #[inline]
     fn claim(&self, token: Token) -> Option<FoundSlot<'_>> {
-        let found = self.slots.find(token.slot())?;
-        let mut from = token.state(OPEN);
-        let claimed = loop {
-            match found.slot.state.compare_exchange(
-                from,
-                token.state(FILLING),
-                Ordering::AcqRel,
-                Ordering::Acquire,
-            ) {
-                Ok(phase) => break phase & PHASE,
-                // The `Pending` was dropped meanwhile.
-                Err(now) if now == token.state(LEFT) => from = now,
-                Err(now) if now == token.state(FILLING) => {
-                    // Its query is being taken, or it is being answered.
-                    std::hint::spin_loop();
-                    from = token.state(OPEN);
-                }
-                Err(_) => return None,
-            }
-        };
-        if claimed == LEFT {
-            release(&found, token);
-            return None;
-        }
-        Some(found)
+        claim(self.slots.find(token.slot())?, token)
     }
 
     /// Wakes the waiter of an answered slot; a callback is a waker too. Called by the reply stage.
@@ -433,18 +436,23 @@ impl Table {
         self.consume(self.slots.known(token.slot()), token, |_, _, _| ());
     }
 
-    /// Consumes a slot of a run that a completion queue has taken. Before that it stores the slot that follows in `next`.
+    /// Consumes a slot that a completion queue has taken from its list. Before that it stores the slot that follows in `next`. For a run
+    /// it returns the new answers instead, which the caller passes to [`consume_run`](Table::consume_run).
     #[inline]
     pub(super) fn consume_linked(
         &self,
         slot: u32,
         next: &mut Option<u32>,
         each: impl FnOnce(Caller, Result<Index, Failure>, &[u8]),
-    ) {
+    ) -> Unread {
         let found = self.slots.known(slot as usize);
         *next = found.link().next();
+        if found.slot.count.load(Ordering::Relaxed) > 1 {
+            return Unread::take(&found);
+        }
         let token = Token::of(found.slot.state.load(Ordering::Relaxed), slot as usize);
         self.consume(found, token, each);
+        Unread::default()
     }
 
     /// Reads an answered slot in place and frees it, also when `each` panics.
@@ -470,10 +478,7 @@ impl Table {
         };
         let seen = catch_unwind(AssertUnwindSafe(|| each(caller, outcome, &answer.bytes)));
         self.hops.answered(token.0);
-        answer.bytes.clear();
-        if answer.bytes.capacity() > 4 * self.keep_bytes {
-            answer.bytes = Vec::with_capacity(self.keep_bytes);
-        }
+        answer.shrink(self.keep_bytes);
         release(&found, token);
         if let Err(panic) = seen {
             resume_unwind(panic);
@@ -535,7 +540,7 @@ impl Table {
             let deadline_us = slot.deadline_us.load(Ordering::Relaxed);
             if deadline_us <= now_us {
                 let token = Token::of(state, at);
-                self.complete(token, Err(Failure::TimedOut), &[]);
+                self.fail(token, Failure::TimedOut);
                 slot.unpark.wake();
                 expired += 1;
             } else {
@@ -622,12 +627,13 @@ impl Table {
         }
         for (at, slot) in self.slots.iter().enumerate() {
             let state = slot.state.load(Ordering::Acquire);
-            if !matches!(state & PHASE, OPEN | LEFT) {
+            // A run is FILLING for one of its commands, and open for the others.
+            if !matches!(state & PHASE, OPEN | LEFT | FILLING) {
                 continue;
             }
             if let Some(failure) = verdict(slot) {
                 let token = Token::of(state, at);
-                self.complete(token, Err(failure), &[]);
+                self.fail(token, failure);
             }
         }
     }
@@ -638,4 +644,33 @@ impl Table {
 fn release(found: &FoundSlot<'_>, token: Token) {
     found.slot.state.store(token.state(FREE), Ordering::Release);
     found.free();
+}
+
+/// Moves an open slot to FILLING; frees the slot of a dropped request.
+#[inline]
+fn claim(found: FoundSlot<'_>, token: Token) -> Option<FoundSlot<'_>> {
+    let mut from = token.state(OPEN);
+    let claimed = loop {
+        match found.slot.state.compare_exchange(
+            from,
+            token.state(FILLING),
+            Ordering::AcqRel,
+            Ordering::Acquire,
+        ) {
+            Ok(phase) => break phase & PHASE,
+            // The `Pending` was dropped meanwhile.
+            Err(now) if now == token.state(LEFT) => from = now,
+            Err(now) if now == token.state(FILLING) => {
+                // Its query is being taken, or it is being answered.
+                std::hint::spin_loop();
+                from = token.state(OPEN);
+            }
+            Err(_) => return None,
+        }
+    };
+    if claimed == LEFT {
+        release(&found, token);
+        return None;
+    }
+    Some(found)
 }

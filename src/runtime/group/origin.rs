@@ -2,6 +2,7 @@
 //! exists (`flow/life_cycle`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use storage::{Author, Dir, ExclusionCause, Log, Membership, Recovered, StartList, StorageError};
 
@@ -24,6 +25,8 @@ pub(crate) struct Beginning {
     pub(crate) founds_with_all: bool,
     /// [`StartOptions::catch_up_bytes`]
     pub(crate) catch_up_bytes: u64,
+    /// [`StartOptions::max_batch_interval`]
+    pub(crate) max_batch_interval: Duration,
     /// [`StartOptions::generation`]
     pub(crate) generation: u16,
     pub(crate) set_generation: Option<SetGeneration>,
@@ -176,6 +179,9 @@ impl Beginning {
         Ok(Self {
             asks: standing.replaces,
             founds_with_all: options.found_with_all,
+            max_batch_interval: options
+                .max_batch_interval
+                .unwrap_or(StartOptions::MAX_BATCH_INTERVAL),
             catch_up_bytes: options
                 .catch_up_bytes
                 .unwrap_or(StartOptions::CATCH_UP_BYTES),

@@ -93,6 +93,9 @@ impl World<'_> {
             self.counts
                 .add("path: log of a single group in its journal");
         }
+        if process.reader.continues_run(process.reader.written()) {
+            self.counts.add("path: run written");
+        }
         if followed.replaced {
             self.counts.add("path: snapshot replaced a log");
             trace!(self, at => "replaces its log by a snapshot up to {base}");
@@ -193,6 +196,9 @@ impl World<'_> {
         };
         let moved = committed > process.committed;
         let start = process.stages.consensus.core().term_start();
+        if !process.shared.intake.is_open() {
+            self.counts.add("path: batch paced");
+        }
         if process.stages.consensus.is_held_back() {
             self.counts.add("path: input held back by a full ring");
         }

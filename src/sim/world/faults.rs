@@ -544,14 +544,18 @@ impl World<'_> {
             return false;
         }
         let index = rng.between(first, certain - 1);
-        let Some(record) = process.reader.slice(index, index, 1) else {
+        let record = process.reader.slice_as_stored(index, u64::MAX, 1);
+        let Some(record) = record.filter(|record| record.last() < certain) else {
             return false;
         };
+        let is_run = record
+            .records()
+            .any(|record| record.last() > record.header.index);
         let record = record.as_ref().to_vec();
         let log = node.disk.list("log").unwrap_or_default();
         let bit = rng.below(record.len() as u64 * 8) as usize;
-        // Keep length and index intact: readers need them to find the next record until this one is repaired.
-        let byte = if (4..16).contains(&(bit / 8)) {
+        // Keep length, index and count intact: readers need them to find the next record until this one is repaired.
+        let byte = if (4..16).contains(&(bit / 8)) || is_run && (49..52).contains(&(bit / 8)) {
             0
         } else {
             bit / 8

@@ -142,7 +142,7 @@ fn copy_records(part: &mut PartReader<Source>, log: &mut Log<Disk>) -> Result<()
     let mut records = Records::new(part);
     let (mut batch, mut last) = (Vec::new(), log.last());
     while let Some(record) = records.next()? {
-        last = record.header.index;
+        last = record.last();
         match record.header.kind {
             // The members of the old group.
             KIND_MEMBERSHIP => {

@@ -100,7 +100,7 @@ impl Backup {
                 let detail = format!("record {} follows record {last}", header.index);
                 return Err(records.part.bad(detail));
             }
-            last = header.index;
+            last = record.last();
             self.longest_record = self.longest_record.max(record.payload.len());
         }
         match last == end {

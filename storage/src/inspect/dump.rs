@@ -3,11 +3,12 @@
 use std::ops::{ControlFlow, RangeInclusive};
 
 use crate::damage::Damage;
+use crate::entries::EntryReader;
 use crate::error::{Doing, StorageError};
 use crate::log::segment::{RECORDS_AT, State};
 use crate::log::tail_marker::{MARKER_LEN, TailMarker};
 use crate::medium::{Dir, File};
-use crate::record::{Record, RecordError};
+use crate::record::{self, Record, RecordError};
 use crate::recovery::segment_reader::{BadRecord, SegmentReader};
 use crate::recovery::segments::{MAX_INDEX, open_segment, seq_of};
 use crate::recovery::tail_scan::IntactRecords;
@@ -31,11 +32,48 @@ pub enum Dumped<'a> {
 }
 
 /// Passes all records with these indexes to `visit`, in the order of the files. `visit` may stop the dump. After a
-/// damaged place, the rest of the file is searched for intact records.
+/// damaged place, the rest of the file is searched for intact records. Each command of a run is passed as a record of its own, with
+/// the offset of the run.
 ///
 /// # Errors
 /// An error of the operating system.
 pub fn dump<D: Dir>(
+    dir: &D,
+    indexes: RangeInclusive<u64>,
+    visit: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
+) -> Result<(), StorageError> {
+    let mut bytes = Vec::new();
+    dump_as_stored(dir, indexes.clone(), &mut |dumped| match dumped {
+        Dumped::Record {
+            file,
+            offset,
+            record: run,
+            after_damage,
+        } if run.last() > run.header.index => {
+            EntryReader::new(run.bytes, *indexes.start(), *indexes.end()).try_for_each(
+                |(header, payload)| {
+                    bytes.clear();
+                    record::encode_into(&mut bytes, &header, payload);
+                    let record = Record {
+                        header,
+                        payload,
+                        bytes: &bytes,
+                    };
+                    visit(Dumped::Record {
+                        file,
+                        offset,
+                        record,
+                        after_damage,
+                    })
+                },
+            )
+        }
+        dumped => visit(dumped),
+    })
+}
+
+/// Like [`dump`], with each run as one record.
+pub(super) fn dump_as_stored<D: Dir>(
     dir: &D,
     indexes: RangeInclusive<u64>,
     visit: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
@@ -105,7 +143,7 @@ fn segment<F: File>(
             record,
             after_damage: true,
         };
-        if indexes.contains(&record.header.index) && visit(dumped).is_break() {
+        if has_any(&record, indexes) && visit(dumped).is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }
@@ -131,10 +169,10 @@ fn intact_front<F: File>(
                     record,
                     after_damage: false,
                 };
-                if indexes.contains(&next) && visit(dumped).is_break() {
+                if has_any(&record, indexes) && visit(dumped).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
-                (at, next) = (at + len as u64, next + 1);
+                (at, next) = (at + len as u64, record.last() + 1);
             }
             Ok((found, _)) => {
                 let index = found.header.index;
@@ -161,4 +199,8 @@ fn intact_front<F: File>(
         detail,
     };
     Ok(ControlFlow::Continue(Some((damage, next))))
+}
+
+fn has_any(record: &Record<'_>, indexes: &RangeInclusive<u64>) -> bool {
+    record.header.index.max(*indexes.start()) <= record.last().min(*indexes.end())
 }

@@ -209,7 +209,7 @@ impl SegmentReport {
                     {
                         self.term_runs.push((record.header.term, next));
                     }
-                    (at, next, term) = (at + len as u64, next + 1, record.header.term);
+                    (at, next, term) = (at + len as u64, record.last() + 1, record.header.term);
                 }
                 Ok((record, _)) => {
                     let record::Header { index, term, .. } = record.header;
@@ -256,7 +256,7 @@ fn highest<F: File>(
 ) -> Result<u64, StorageError> {
     let (mut intact, mut highest) = (IntactRecords::new(source, from, base), 0);
     while let Some((_, record)) = intact.next()? {
-        highest = highest.max(record.header.index);
+        highest = highest.max(record.last());
     }
     Ok(highest)
 }

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
+use crate::entries::EntryReader;
 use crate::error::StorageError;
-use crate::inspect::dump::{Dumped, dump};
+use crate::inspect::dump::{Dumped, dump_as_stored};
 use crate::inspect::{Inspection, Outcome};
 use crate::medium::Dir;
 use crate::record::{KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER};
@@ -137,18 +138,19 @@ pub fn skippable<D: Dir>(
         .map(|snapshot| NotSkippable::Applied { snapshot });
     // Without a record, a snapshot has replaced it.
     let mut found = Err(applied.clone().unwrap_or(NotSkippable::NoLog));
-    dump(dir, index..=index, &mut |what| {
+    dump_as_stored(dir, index..=index, &mut |what| {
         if let Dumped::Record {
             file,
             offset,
             record,
             after_damage: false,
         } = what
+            && let Some((header, payload)) = EntryReader::new(record.bytes, index, index).next()
         {
-            found = match (record.header.kind, seq_of(file.trim_start_matches("log/"))) {
+            found = match (header.kind, seq_of(file.trim_start_matches("log/"))) {
                 (KIND_COMMAND | KIND_TIMER, Some(seq)) => {
-                    order.record = Some(SkippedRecord::new(seq, offset, &record));
-                    Ok(Some((record.header.term, record.payload.to_vec())))
+                    order.record = Some(SkippedRecord::new(seq, offset, &record, index));
+                    Ok(Some((header.term, payload.to_vec())))
                 }
                 (KIND_SKIPPED | KIND_SKIPPED_TIMER, _) => Ok(None),
                 (kind, _) => Err(NotSkippable::NoCommand { kind }),

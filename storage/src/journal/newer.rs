@@ -19,6 +19,7 @@ use crate::journal::overlay::{OverlayFile, Patch, Patches};
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
 use crate::medium::{Dir, File};
+use crate::record;
 use crate::recovery::segment_reader::SegmentReader;
 
 /// What a file has that is newer than its patches.
@@ -121,24 +122,27 @@ fn in_segment<F: File>(
     loop {
         let found = own.record(at).ok()?.ok();
         let found = found.filter(|(record, _)| record.header.index == index);
-        let length = match (at < end, found) {
+        let record = match (at < end, found) {
             (true, found) => {
-                let Ok((record, length)) = replayed.record(at).ok()? else {
+                let Ok((record, _)) = replayed.record(at).ok()? else {
                     (at, index) = (end, last.end_index + 1); // Damaged before the entries.
                     continue;
                 };
                 if found.is_some_and(|(found, _)| found.bytes != record.bytes) {
                     return Some(Newer::Flushed(at));
                 }
-                length
+                record
             }
-            (false, Some((_, length))) => {
+            (false, Some((record, _))) => {
                 newer = Newer::From(end);
-                length
+                record
             }
             (false, None) => break,
         };
-        (at, index) = (at + length as u64, index + 1);
+        (at, index) = (
+            at + record.bytes.len() as u64,
+            index + record::count_of(record.bytes),
+        );
     }
     let progress = |marker: &TailMarker| (marker.kind == MarkerKind::Seal, marker.flushed_index);
     Some(match marker_in(own.bytes(at, MARKER_LEN).ok()?) {

@@ -39,7 +39,9 @@ use crate::log::loaded::{Loaded, Parts};
 use crate::log::origin::OriginFiles;
 use crate::log::preallocate::{Preallocator, Segment};
 use crate::log::reader::{Extent, Published, Reader};
-use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State, segment_name};
+use crate::log::segment::{
+    MAX_ENTRIES, RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State, segment_name,
+};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
 use crate::medium::{Dir, File, Flusher};
 use crate::record::{self, Encoded};
@@ -202,7 +204,9 @@ impl<D: Dir> Log<D> {
         loop {
             let (segment, base) = self.active();
             let len = segment.view.map.len();
-            let room = (len - self.tail as usize) - MARKER_LEN;
+            // An entry takes at least one byte.
+            let entries_left = (MAX_ENTRIES - (self.last + 1 - base)) as usize;
+            let room = entries_left.min(len - self.tail as usize - MARKER_LEN);
             let (taken, index, term) = self.index_records(records, room);
             segment
                 .view
@@ -273,7 +277,7 @@ impl<D: Dir> Log<D> {
                 positions.note(index - base, offset);
                 unnoted = positions.unnoted();
             }
-            (rest, index, term) = (after, index + 1, header.term);
+            (rest, index, term) = (after, index + record.count(), header.term);
         }
         let taken = fitting.len() - rest.len();
         if taken < records.len() {

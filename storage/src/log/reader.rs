@@ -13,8 +13,9 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use crate::entries::EntryReader;
 use crate::log::segment::View;
-use crate::record::Records;
+use crate::record::{self, Records};
 
 type List = Arc<[Arc<View>]>;
 
@@ -54,12 +55,14 @@ impl Published {
     fn has_written(&self, copy: &Slice) -> bool {
         fence(Ordering::Acquire);
         let last_term = self.closed_in_term.load(Ordering::SeqCst);
-        let mut records = Records::new(copy.as_ref());
+        let follow = |next: u64, record: Result<record::Record<'_>, _>| {
+            let record = record.ok().filter(|it| it.header.term <= last_term)?;
+            (record.header.index..=record.last())
+                .contains(&next)
+                .then(|| record.last().saturating_add(1))
+        };
         last_term == OPEN
-            || (copy.first..=copy.last).all(|index| {
-                let header = records.next().and_then(Result::ok).map(|it| it.header);
-                header.is_some_and(|header| header.index == index && header.term <= last_term)
-            })
+            || Records::new(copy.as_ref()).try_fold(copy.first, follow) > Some(copy.last)
     }
 
     /// Publishes the records up to `index`. After a truncation, the records after `index` are no longer readable.
@@ -101,7 +104,7 @@ struct CachedList {
     list: Weak<[Arc<View>]>,
 }
 
-/// A run of records of one segment. Its bytes never change, whatever becomes of the log.
+/// Consecutive records of one segment. Its bytes never change, whatever becomes of the log.
 #[derive(Clone, Debug)]
 pub struct Slice {
     bytes: Bytes,
@@ -140,7 +143,46 @@ impl Slice {
     /// The records. They were verified when they were written here. If they were truncated while they were read, the
     /// iterator may end early, or return records that fail their checksums.
     pub fn records(&self) -> crate::record::Walk<'_> {
-        crate::record::walk(self.as_ref())
+        record::walk(self.as_ref())
+    }
+
+    /// The entries from [`first`](Self::first) to [`last`](Self::last), however they are stored.
+    #[doc(hidden)]
+    pub fn entries(&self) -> EntryReader<'_> {
+        EntryReader::new(self.as_ref(), self.first, self.last)
+    }
+
+    /// The same entries with a record for each, as many as fit into `max_bytes`. A damaged record stays as it is, so that it gets no
+    /// valid checksum.
+    fn without_runs(self, max_bytes: u64) -> Slice {
+        if self
+            .records()
+            .all(|record| record.last() == record.header.index)
+        {
+            return self;
+        }
+        let (mut bytes, mut rest, mut last) = (Vec::new(), self.as_ref(), self.first - 1);
+        'records: while last < self.last {
+            let Ok((record, len)) = record::decode(rest) else {
+                bytes.extend_from_slice(rest);
+                last = self.last;
+                break;
+            };
+            for (header, payload) in EntryReader::new(record.bytes, last + 1, self.last) {
+                let len = bytes.len() + record::encoded_len(payload.len());
+                if !bytes.is_empty() && len as u64 > max_bytes {
+                    break 'records;
+                }
+                record::encode_into(&mut bytes, &header, payload);
+                last += 1;
+            }
+            rest = &rest[len..];
+        }
+        Slice {
+            bytes: Bytes::Copied(bytes.into()),
+            first: self.first,
+            last,
+        }
     }
 }
 
@@ -155,8 +197,8 @@ impl AsRef<[u8]> for Slice {
     }
 }
 
-/// The position of a run of records.
-struct Run<'a> {
+/// The position of consecutive records.
+struct Span<'a> {
     view: &'a Arc<View>,
     range: Range<u64>,
     last: u64,
@@ -206,44 +248,63 @@ impl Reader {
 
     /// A copy of the records from `first` to at most `last`: as many as fit into `max_bytes` and are in one segment, but at least
     /// one. `None` if `first` is not written yet, was purged, or is after `last`; after the log was closed, also if they are damaged or
-    /// overwritten.
+    /// overwritten. Each entry is a record of its own, also where the log stores a run of commands as one.
     pub fn slice(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
-        let copy = self.find_run(first, last, max_bytes, |run| {
-            let mut bytes = vec![0; (run.range.end - run.range.start) as usize];
-            run.view.map.copy(run.range.start as usize, &mut bytes);
+        Some(
+            self.slice_as_stored(first, last, max_bytes)?
+                .without_runs(max_bytes),
+        )
+    }
+
+    /// Like [`Reader::slice`], with the records as they are stored. The first and the last one may be runs with further commands.
+    #[doc(hidden)]
+    pub fn slice_as_stored(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
+        let copy = self.find_span(first, last, max_bytes, |span| {
+            let mut bytes = vec![0; (span.range.end - span.range.start) as usize];
+            span.view.map.copy(span.range.start as usize, &mut bytes);
             Slice {
                 bytes: Bytes::Copied(bytes.into()),
                 first,
-                last: run.last,
+                last: span.last,
             }
         });
         copy.filter(|copy| self.published.has_written(copy))
     }
 
-    /// Like [`Reader::slice`], without a copy or an allocation. Drop the result soon: it keeps the segment's file from being reused.
+    /// Like [`Reader::slice_as_stored`], without a copy or an allocation. Drop the result soon: it keeps the segment's file from being reused.
     ///
     /// # Safety
     /// While a reference to the bytes of the result lives, the records are neither truncated nor repaired, and the directory is not
     /// opened again.
     #[doc(hidden)]
     pub unsafe fn slice_in_place(&self, first: u64, last: u64, max_bytes: u64) -> Option<Slice> {
-        self.find_run(first, last, max_bytes, |run| {
-            let range = run.range.start as usize..run.range.end as usize;
+        self.find_span(first, last, max_bytes, |span| {
+            let range = span.range.start as usize..span.range.end as usize;
             Slice {
-                bytes: Bytes::InPlace(run.view.clone(), range),
+                bytes: Bytes::InPlace(span.view.clone(), range),
                 first,
-                last: run.last,
+                last: span.last,
             }
         })
     }
 
     /// The end of the [`Reader::slice`] with the same arguments: its last index and its length in bytes. `(first - 1,
-    /// 0)` if there is none.
+    /// 0)` if there is none. A run of commands counts with the bytes that it takes in the log.
     pub fn fit(&self, first: u64, last: u64, max_bytes: u64) -> (u64, u64) {
-        self.find_run(first, last, max_bytes, |run| {
-            (run.last, run.range.end - run.range.start)
+        self.find_span(first, last, max_bytes, |span| {
+            (span.last, span.range.end - span.range.start)
         })
         .unwrap_or((first.saturating_sub(1), 0))
+    }
+
+    /// Whether entry `index` is in one record with the entry before it.
+    #[doc(hidden)]
+    pub fn continues_run(&self, index: u64) -> bool {
+        let segment = (index <= self.written())
+            .then(|| self.segment_of(index))
+            .flatten();
+        let border = segment.and_then(|(view, _)| view.seek(index, u64::MAX));
+        border.is_some_and(|(first, _)| first < index)
     }
 
     /// The present list of segments.
@@ -260,12 +321,12 @@ impl Reader {
         list.clone()
     }
 
-    fn find_run<T>(
+    fn find_span<T>(
         &self,
         first: u64,
         last: u64,
         max_bytes: u64,
-        make: impl FnOnce(Run<'_>) -> T,
+        make: impl FnOnce(Span<'_>) -> T,
     ) -> Option<T> {
         let written = self.written();
         if first > written || first > last {
@@ -282,21 +343,22 @@ impl Reader {
         let view = &list[at];
         let end_of_view = list.get(at + 1).map_or(u64::MAX, |next| next.base - 1);
         let last = last.min(written).min(end_of_view);
-        let (found, start) = view.seek(first, u64::MAX)?;
-        if found != first {
-            return None;
-        }
-        let (mut next, mut end) = view.seek(last + 1, start.saturating_add(max_bytes))?;
-        if next <= first {
-            // A single record longer than `max_bytes` is returned alone.
-            (next, end) = (first + 1, view.after(first, start)?);
+        let (_, start) = view.seek(first, u64::MAX)?;
+        let limit = start.saturating_add(max_bytes);
+        let (mut next, mut end) = view.seek(last + 1, limit)?;
+        if next <= last {
+            // The record there is too long, and is returned only alone. Or it is a run that goes on after `last`.
+            let after = view.after(next, end)?;
+            if next <= first || after.1 <= limit {
+                (next, end) = after;
+            }
         }
         // If the log was truncated meanwhile, the end may be before the start.
         (start < end).then(|| {
-            make(Run {
+            make(Span {
                 view,
                 range: start..end,
-                last: next - 1,
+                last: last.min(next - 1),
             })
         })
     }

@@ -1,4 +1,4 @@
-//! A segment: a file of fixed length with a run of records, and an index of their positions.
+//! A segment: a file of fixed length with consecutive records, and an index of their positions.
 //!
 //! ```text
 //!  0              64         4096                                             file length
@@ -25,6 +25,9 @@ pub(crate) const SEGMENT_HEADER_LEN: usize = 64;
 
 /// The format version of segment files that this build reads and writes.
 pub(crate) const SEGMENT_VERSION: u16 = 1;
+
+/// The most entries in a segment: its index counts them in 32 bits.
+pub(crate) const MAX_ENTRIES: u64 = u32::MAX as u64;
 
 /// Bytes of the file per index entry, in the segments that are read most.
 const BLOCK: u64 = 4096;
@@ -292,10 +295,10 @@ impl View {
         let (mut index, mut offset) = self.floor(index_limit, offset_limit);
         while index < index_limit {
             let next = self.after(index, offset)?;
-            if next > offset_limit {
+            if next.0 > index_limit || next.1 > offset_limit {
                 break;
             }
-            (index, offset) = (index + 1, next);
+            (index, offset) = next;
         }
         Some((index, offset))
     }
@@ -326,17 +329,18 @@ impl View {
         (self.base + last.0, last.1)
     }
 
-    /// Offset of the record after record `index`, which begins at `offset`.
+    /// Index and offset of the record after record `index`, which begins at `offset`.
     #[inline]
-    pub(crate) fn after(&self, index: u64, offset: u64) -> Option<u64> {
+    pub(crate) fn after(&self, index: u64, offset: u64) -> Option<(u64, u64)> {
         let (at, len) = (offset as usize, self.map.len());
         if at + HEADER_LEN > len {
             return None;
         }
-        let mut head = [0; 16];
+        let mut head = [0; HEADER_LEN];
         self.map.copy(at, &mut head);
         let next = at + record::encoded_len(u32_at(&head, 4) as usize);
-        (u64_at(&head, 8) == index && next <= len).then_some(next as u64)
+        (u64_at(&head, 8) == index && next <= len)
+            .then_some((index + record::count_of(&head), next as u64))
     }
 }
 

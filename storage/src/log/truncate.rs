@@ -36,7 +36,7 @@ impl<D: Dir> Log<D> {
     /// A write or flush failed, or the log failed earlier.
     ///
     /// # Panics
-    /// If `last_kept` was purged already.
+    /// If `last_kept` was purged already, or is inside a run of commands.
     pub fn truncate_after(&mut self, last_kept: u64) -> Result<(), StorageError> {
         self.check()?;
         let first = self.first();
@@ -47,6 +47,10 @@ impl<D: Dir> Log<D> {
         if last_kept >= self.last {
             return Ok(());
         }
+        assert!(
+            !self.reader().continues_run(last_kept + 1),
+            "truncating after {last_kept}, which is inside a run"
+        );
         let result = self.truncate(last_kept);
         self.poison_on_error(result)
     }
@@ -121,15 +125,12 @@ impl<D: Dir> Log<D> {
         Ok(())
     }
 
-    /// Offset of record `index` in the last segment, or of the place where it would begin.
+    /// Offset of the record with entry `index` in the last segment, or of the place where it would begin.
     fn offset_of(&self, index: u64) -> u64 {
         let view = &self.segments.back().expect("a log has a segment").view;
         match view.seek(index, u64::MAX) {
-            Some((found, offset)) if found == index => offset,
-            other => panic!(
-                "record {index} is missing from segment {}: {other:?}",
-                view.seq
-            ),
+            Some((_, offset)) => offset,
+            None => panic!("record {index} is missing from segment {}", view.seq),
         }
     }
 

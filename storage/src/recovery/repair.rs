@@ -182,11 +182,8 @@ fn rewrite_unflushed<F: File>(
         }
         let file = file.get()?;
         let offset_of = |index| match view.seek(index, u64::MAX) {
-            Some((found, offset)) if found == index => offset as usize,
-            other => panic!(
-                "record {index} of segment {} was just verified, now: {other:?}",
-                view.seq
-            ),
+            Some((_, offset)) => offset as usize,
+            None => panic!("record {index} of segment {} was just verified", view.seq),
         };
         // The header was written with the first records, so it is rewritten with them.
         let from = if view.base > flushed {

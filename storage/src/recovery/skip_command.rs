@@ -8,13 +8,14 @@
 //! steps, each durable before the next. A start that finds the file `skip` goes on with step 2:
 //!
 //! 1. Write the file `skip`: what the next two steps write, and where.
-//! 2. Overwrite the header of the record: its kind, and so its checksum. The payload stays.
+//! 2. Overwrite the header of the record: its kind, and so its checksum. The payload stays. In a run, set a bit of the command
+//!    in place of the kind; `at` is the offset of its byte in the record.
 //! 3. Write the new number of the group to the file `peers`.
 //! 4. Remove the file.
 //!
 //! ```text
 //!  0        8        12    14  16      24    32       40         48                  104
-//!  ├ magic ─┼ crc32c ┼ ver ┼ 0 ┼ index ┼ seq ┼ offset ┼ founding ┼ header of record ─┤
+//!  ├ magic ─┼ crc32c ┼ ver ┼ at┼ index ┼ seq ┼ offset ┼ founding ┼ header of record ─┤
 //! ```
 //!
 //! `tests/skip_command.rs` cuts the power before every single operation of this.
@@ -26,12 +27,15 @@ use crate::files::small_file;
 use crate::log::segment::segment_name;
 use crate::medium::{Dir, File};
 use crate::record::{
-    self, HEADER_LEN, Header, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record, u64_at,
+    self, HEADER_LEN, Header, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record, u16_at, u64_at,
 };
+use crate::run_payload::{self, IS_SKIPPED};
 
 const SKIP_NAME: &str = "skip";
 const LEN: usize = 48 + HEADER_LEN;
 const VERSION: u16 = 1;
+/// The version of an order for a command in a run.
+const RUN_VERSION: u16 = 2;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr skip\n");
 
 /// A command that is to be skipped, and everything that this changes in a directory.
@@ -51,6 +55,8 @@ pub(crate) struct SkippedRecord {
     pub(crate) seq: u64,
     pub(crate) offset: u64,
     pub(crate) header: [u8; HEADER_LEN],
+    /// In a run: the offset of the command in the record. 0 otherwise.
+    pub(crate) command_at: u16,
 }
 
 /// The number of a group that skips one more command. The order in which commands are skipped makes no difference.
@@ -63,23 +69,33 @@ pub(crate) fn founding_after(founding: u64, index: u64) -> u64 {
 }
 
 impl SkippedRecord {
-    /// The header that makes a state machine skip this record.
-    pub(crate) fn new(seq: u64, offset: u64, record: &Record<'_>) -> Self {
-        let kind = match record.header.kind {
-            KIND_TIMER => KIND_SKIPPED_TIMER,
-            _ => KIND_SKIPPED,
-        };
-        let skipped = Header {
-            kind,
-            ..record.header
-        };
-        let mut bytes = Vec::new();
-        record::encode_into(&mut bytes, &skipped, record.payload);
-        let header = bytes[..HEADER_LEN].try_into().expect("a whole header");
+    /// The change that makes a state machine skip entry `index` of this verified record.
+    pub(crate) fn new(seq: u64, offset: u64, record: &Record<'_>, index: u64) -> Self {
+        let (mut bytes, mut command_at) = (record.bytes.to_vec(), 0);
+        if record.last() > record.header.index {
+            let rest = run_payload::after(record.payload, index - record.header.index);
+            command_at = HEADER_LEN + record.payload.len() - rest.expect("it has the entry").len();
+            bytes[command_at] |= IS_SKIPPED;
+            record::store_checksum(&mut bytes);
+        } else {
+            let kind = match record.header.kind {
+                KIND_TIMER => KIND_SKIPPED_TIMER,
+                _ => KIND_SKIPPED,
+            };
+            record::encode_to(
+                &mut bytes,
+                &Header {
+                    kind,
+                    ..record.header
+                },
+                record.payload,
+            );
+        }
         Self {
             seq,
             offset,
-            header,
+            header: bytes[..HEADER_LEN].try_into().expect("a whole header"),
+            command_at: command_at as u16,
         }
     }
 }
@@ -106,12 +122,14 @@ impl SkipCommand {
         let mut out = [0; LEN];
         out[16..24].copy_from_slice(&self.index.to_le_bytes());
         if let Some(record) = &self.record {
+            out[14..16].copy_from_slice(&record.command_at.to_le_bytes());
             out[24..32].copy_from_slice(&record.seq.to_le_bytes());
             out[32..40].copy_from_slice(&record.offset.to_le_bytes());
             out[48..].copy_from_slice(&record.header);
         }
         out[40..48].copy_from_slice(&self.founding.to_le_bytes());
-        small_file::write_header(&mut out, MAGIC, VERSION);
+        let version = version_for(&out);
+        small_file::write_header(&mut out, MAGIC, version);
         out
     }
 
@@ -119,6 +137,7 @@ impl SkipCommand {
         let (index, founding, offset) = (u64_at(bytes, 16), u64_at(bytes, 40), u64_at(bytes, 32));
         let record = (offset > 0).then(|| SkippedRecord {
             seq: u64_at(bytes, 24),
+            command_at: u16_at(bytes, 14),
             offset,
             header: bytes[48..].try_into().expect("a whole header"),
         });
@@ -139,7 +158,7 @@ impl SkipCommand {
                 "a command was about to be skipped, and the record of it may be half written";
             return Err(StorageError::corrupt(&path, 0, detail));
         }
-        small_file::check_version(&bytes, VERSION, &path)?;
+        small_file::check_version(&bytes, version_for(&bytes), &path)?;
         Ok(Self::decode(&bytes))
     }
 
@@ -149,15 +168,28 @@ impl SkipCommand {
             seq,
             offset,
             header,
+            command_at,
         }) = &self.record
         {
             let name = segment_name(*seq);
             let path = dir.path(&name);
             let file = dir.open(&name).doing("open", &path)?;
             patch(&file, *offset, header)?;
+            if *command_at > 0 {
+                let (at, mut byte) = (offset + u64::from(*command_at), [0]);
+                file.read_at(at, &mut byte).doing_at("read", &path, at)?;
+                patch(&file, at, &[byte[0] | IS_SKIPPED])?;
+            }
             file.sync().doing("flush", &path)?;
         }
         peers.skip(self.founding, self.index)
+    }
+}
+
+fn version_for(file: &[u8; LEN]) -> u16 {
+    match u16_at(file, 14) {
+        0 => VERSION,
+        _ => RUN_VERSION,
     }
 }
 

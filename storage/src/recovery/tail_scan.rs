@@ -48,7 +48,7 @@ impl TailScan {
     ) -> Result<(), StorageError> {
         let mut intact = IntactRecords::new(source, offset, base);
         while let Some((_, record)) = intact.next()? {
-            self.written = self.written.max(record.header.index);
+            self.written = self.written.max(record.last());
             self.term = self.term.max(record.header.term);
         }
         Ok(())
@@ -71,7 +71,7 @@ impl<'a, F: File> IntactRecords<'a, F> {
         at: u64,
         base: u64,
     ) -> IntactRecords<'a, F> {
-        let most = source.len().saturating_sub(at) / record::HEADER_LEN as u64;
+        let most = source.len().saturating_sub(at); // An empty command in a run takes one byte.
         IntactRecords {
             source,
             at,
@@ -86,9 +86,7 @@ impl<'a, F: File> IntactRecords<'a, F> {
             let bytes = self.source.bytes(self.at, record::HEADER_LEN)?;
             let plausible = |at: &usize| {
                 let rest = &bytes[*at..];
-                rest[48] != 0
-                    && rest[49..56] == [record::VERSION, 0, 0, 0, 0, 0, 0]
-                    && self.indexes.contains(&record::u64_at(rest, 8))
+                record::is_header(rest) && self.indexes.contains(&record::u64_at(rest, 8))
             };
             let heads = (bytes.len() + 1).saturating_sub(record::HEADER_LEN);
             if heads == 0 {

@@ -61,7 +61,7 @@ pub(crate) fn walk<F: File>(
                         .map_err(|error| StorageError::membership(candidate.file.path(), error))?;
                     notes.memberships.push(membership);
                 }
-                at.offset += len as u64;
+                (at.offset, at.next) = (at.offset + len as u64, record.last() + 1);
                 record.header
             }
             Ok((record, _)) => {
@@ -73,7 +73,7 @@ pub(crate) fn walk<F: File>(
                 if let BadRecord::Invalid(RecordError::Version(found)) = error
                     && record::u64_at(source.bytes(at.offset, record::HEADER_LEN)?, 8) == at.next
                 {
-                    let (found, supported) = (found.into(), record::VERSION.into());
+                    let (found, supported) = (found.into(), record::RUN_VERSION.into());
                     return Err(StorageError::Version {
                         path: candidate.file.path().into(),
                         found,
@@ -89,7 +89,7 @@ pub(crate) fn walk<F: File>(
         if last.is_none_or(|&(term, _)| term != header.term) {
             notes.term_runs.push((header.term, header.index));
         }
-        (at.next, at.term, at.time_us) = (header.index + 1, header.term, header.time_us);
+        (at.term, at.time_us) = (header.term, header.time_us);
     }
     Ok(at)
 }

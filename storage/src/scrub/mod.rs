@@ -280,15 +280,20 @@ impl<D: Dir> Scrub<D> {
         let (mut index, mut offset) = view.floor(next, u64::MAX);
         let len = view.map.len() as u64;
         while index < next {
-            let mut head = [0; 16];
+            let mut head = [0; HEADER_LEN];
             let read = match offset + HEADER_LEN as u64 <= len {
                 true => file.read_at(offset, &mut head),
                 false => Err(io::ErrorKind::UnexpectedEof.into()),
             };
             let detail = match read {
                 Ok(()) if record::u64_at(&head, 8) == index => {
+                    let after = index + record::count_of(&head);
+                    if after > next {
+                        self.next = index; // A run is verified as a whole.
+                        break;
+                    }
                     offset += record::encoded_len(record::u32_at(&head, 4) as usize) as u64;
-                    index += 1;
+                    index = after;
                     continue;
                 }
                 Ok(()) => format!("found record {} instead", record::u64_at(&head, 8)),
@@ -324,7 +329,7 @@ impl<D: Dir> Scrub<D> {
             let offset = start + at as u64;
             match record::decode(&self.buffer[at..]) {
                 Ok((record, taken)) if record.header.index == next => {
-                    (next, at) = (next + 1, at + taken);
+                    (next, at) = (record.last() + 1, at + taken);
                 }
                 Ok((record, _)) => {
                     let detail = format!("found record {} instead", record.header.index);
@@ -334,7 +339,7 @@ impl<D: Dir> Scrub<D> {
                 Err(RecordError::Short { need, .. }) if offset + need as u64 <= len => {
                     if next == self.next {
                         return match self.read_long(offset, need) {
-                            Ok(()) => Ok((next + 1, need as u64)),
+                            Ok(count) => Ok((next + count, need as u64)),
                             Err(detail) => self.damaged(next, offset, detail),
                         };
                     }
@@ -362,7 +367,7 @@ impl<D: Dir> Scrub<D> {
             };
             let detail = match source.record(offset).map_err(failed)? {
                 Ok((record, len)) if record.header.index == next => {
-                    (next, offset) = (next + 1, offset + len as u64);
+                    (next, offset) = (record.last() + 1, offset + len as u64);
                     continue;
                 }
                 Ok((record, _)) => format!("found record {} instead", record.header.index),
@@ -373,8 +378,8 @@ impl<D: Dir> Scrub<D> {
         Ok((next, offset - start))
     }
 
-    /// Verifies a record that is longer than the buffer, piece by piece.
-    fn read_long(&mut self, offset: u64, len: usize) -> Result<(), String> {
+    /// Verifies a record that is longer than the buffer, piece by piece. Returns the number of its entries.
+    fn read_long(&mut self, offset: u64, len: usize) -> Result<u64, String> {
         let Some(OpenSegment { file, .. }) = self.open.as_deref() else {
             return Err("no segment is open".into());
         };
@@ -401,7 +406,7 @@ impl<D: Dir> Scrub<D> {
         if index != self.next {
             return Err(format!("found record {index} instead"));
         }
-        Ok(())
+        Ok(record::count_of(&head))
     }
 
     /// Reports record `index` as damaged. The records before it are intact.

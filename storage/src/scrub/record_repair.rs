@@ -10,9 +10,9 @@
 //! ```
 //!
 //! Invariants:
-//! - Only the damaged run is written, with exactly the bytes that belong there. So a stop in between leaves it damaged
+//! - Only the damaged range is written, with exactly the bytes that belong there. So a stop in between leaves it damaged
 //!   or repaired.
-//! - The run ends where the file is intact, so a record of another length is never written.
+//! - The range ends where the file is intact, so a record of another length is never written.
 //! - A repair is reported only after it was flushed and read back from the disk.
 //! - The segment's view is held during the repair, so the file is not reused. A purge may turn it into a spare
 //!   meanwhile; so the header is written only under the segment's lease.
@@ -27,11 +27,11 @@ use crate::log::segment::{SegmentHeader, State, View, segment_name};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
 use crate::medium::PAGE;
 use crate::medium::{Dir, File};
-use crate::record;
 use crate::recovery::segment_reader::SegmentReader;
+use crate::{entries, record};
 
-/// The longest run of damaged records that is repaired, in bytes. For a longer one, use a snapshot or restart the node.
-const MAX_RUN_BYTES: usize = 4 << 20;
+/// The longest range of damaged records that is repaired, in bytes. For a longer one, use a snapshot or restart the node.
+const MAX_RANGE_BYTES: usize = 4 << 20;
 
 /// Bytes to fetch at a time after the first answer.
 const NEXT_FETCH_BYTES: u64 = 64 << 10;
@@ -183,10 +183,10 @@ impl<D: Dir> RecordRepair<D> {
         let Some(offset) = self.place.offset else {
             return self.rewrite_header().map(|()| RepairedRecords::Done(0));
         };
-        self.verify(records)?;
+        self.next = self.verify(records)?;
         self.fetched.extend_from_slice(records);
-        let Some((count, len, seal)) = self.replaceable_run(offset)? else {
-            return match self.fetched.len() > MAX_RUN_BYTES || self.next > self.last {
+        let Some((count, len, seal)) = self.replaceable_range(offset)? else {
+            return match self.fetched.len() > MAX_RANGE_BYTES || self.next > self.last {
                 true => Err(RepairError::DoesNotFit(format!(
                     "records {}..{} do not fit between the intact records of {}",
                     self.place.index,
@@ -217,7 +217,8 @@ impl<D: Dir> RecordRepair<D> {
         Ok(RepairedRecords::Done(count))
     }
 
-    fn verify(&self, records: &[u8]) -> Result<(), RepairError> {
+    /// Returns the index after the records.
+    fn verify(&self, records: &[u8]) -> Result<u64, RepairError> {
         let wrong = |why| Err(RepairError::WrongRecords(why));
         let mut next = self.next;
         for found in record::Records::new(records) {
@@ -228,32 +229,32 @@ impl<D: Dir> RecordRepair<D> {
                         record.header.index
                     ));
                 }
-                Ok(_) if next > self.last => {
+                Ok(record) if record.last() > self.last => {
                     return wrong(format!("received record {next}, which was not requested"));
                 }
-                Ok(_) => next += 1,
+                Ok(record) => next = record.last() + 1,
                 Err(error) => return wrong(format!("received record {next} damaged: {error}")),
             }
         }
         match next == self.next {
             true => wrong(format!("record {next} was not received")),
-            false => Ok(()),
+            false => Ok(next),
         }
     }
 
-    /// Finds the end of the damaged run: the number of fetched records to write, their length, and the seal to write
+    /// Finds the end of the damaged range: the number of fetched records to write, their length, and the seal to write
     /// after them if it is damaged too. `None`: the file is damaged after them too.
-    fn replaceable_run(
-        &mut self,
+    fn replaceable_range(
+        &self,
         offset: u64,
     ) -> Result<Option<(u64, usize, Option<TailMarker>)>, RepairError> {
         let (view, incarnation) = (&self.place.view, self.owner.incarnation);
         let mut source = SegmentReader::new(self.file.clone(), view.map.len() as u64);
-        let (mut index, mut len, mut count) = (self.place.index, 0, 0);
+        let (mut len, mut count) = (0, 0);
         let mut found = None;
         for record in record::walk(&self.fetched) {
             (len, count) = (len + record.bytes.len(), count + 1);
-            let (end, term) = (offset + len as u64, record.header.term);
+            let (end, index, term) = (offset + len as u64, record.last(), record.header.term);
             let marker = source.marker(end, view.seq, incarnation)?;
             let marker = marker.filter(|marker| marker.end_index == index);
             if self.place.segment_end == Some(index) {
@@ -279,12 +280,10 @@ impl<D: Dir> RecordRepair<D> {
                 // The log ends here for now.
                 found = Some((count, len, None));
             }
-            index += 1;
             if found.is_some() {
                 break;
             }
         }
-        self.next = self.place.index + record::walk(&self.fetched).count() as u64;
         Ok(found)
     }
 
@@ -393,13 +392,15 @@ impl<D: Dir> RecordSource<D> {
             match source.record(offset) {
                 Ok(Ok((record, len))) if record.header.index == index => {
                     let given = (out.len() - begin) as u64;
-                    if index > first && given + len as u64 > max_bytes {
+                    if record.last() > last && given == 0 {
+                        return Err(NotFetched::Ahead);
+                    }
+                    if record.last() > last || given > 0 && given + len as u64 > max_bytes {
                         break;
                     }
-                    if index >= first {
-                        out.extend_from_slice(record.bytes);
-                    }
-                    (index, offset) = (index + 1, offset + len as u64);
+                    // The peer's log may begin inside a run.
+                    entries::cut_before(out, record.bytes, first);
+                    (index, offset) = (record.last() + 1, offset + len as u64);
                 }
                 _ => break,
             }

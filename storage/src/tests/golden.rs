@@ -16,7 +16,7 @@ use crate::medium::memory::Loss;
 use crate::{Disk, Exclusion, HostDirectory, HostIdentity};
 
 /// All versions, the newest last.
-const VERSIONS: [&str; 3] = ["v1", "v2", "v3"];
+const VERSIONS: [&str; 4] = ["v1", "v2", "v3", "v4"];
 
 /// The members of group 5, which node 2 founded with two others.
 fn founders() -> Membership {
@@ -70,7 +70,7 @@ fn written() -> Files {
     let bytes = fs::read(dir.path().join("host")).expect("read");
     files.insert("host".into(), bytes);
 
-    // Group 5: two segments, a vote, known peers, a snapshot.
+    // Group 5: two segments, a run, a vote, known peers, a snapshot.
     let memory = Memory::new(5);
     let options_5 = options(Some(founders()));
     let (mut log, _) =
@@ -78,7 +78,7 @@ fn written() -> Files {
     let mut peers = log.known_peers();
     peers.record(&[(1, 0x11), (3, 0x33)]).expect("written");
     log.append_some(6, 1, 500);
-    log.append_some(4, 2, 500);
+    log.append_runs(4, 2, 500);
     log.vote_for(3, 1);
     log.flush();
     take(&log.snapshots(), 5, 1, 700).expect("taken");

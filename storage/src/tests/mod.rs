@@ -20,6 +20,7 @@ mod replaced_directory;
 mod reset;
 mod reset_members;
 mod rot;
+mod runs;
 mod scrub;
 #[path = "../../../tests/support/src/skip.rs"]
 mod skip;
@@ -28,6 +29,7 @@ mod snapshot;
 mod truncate;
 mod unreadable;
 
+use crate::entries::EntryWriter;
 use crate::medium::Dir;
 use crate::record::{Header, Records, encode_into};
 use crate::{
@@ -42,6 +44,7 @@ pub(crate) use skip::skip;
 pub(crate) const CLUSTER: u64 = 0xC1;
 pub(crate) const GROUP: u32 = 5;
 pub(crate) const NODE: u64 = 2;
+const RUN_ORIGIN: u64 = 9;
 
 /// A group of one voter: a node without peers.
 pub(crate) fn alone() -> Membership {
@@ -103,10 +106,40 @@ pub(crate) fn batch(first: u64, last: u64, term: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
+/// The commands of a run have one time. Their tokens rise and fall.
+pub(crate) fn header_in_run(index: u64, term: u64) -> Header {
+    Header {
+        time_us: term,
+        origin: RUN_ORIGIN,
+        token: (index % 7) << (index / 7 % 3 * 30),
+        ..header(index, term)
+    }
+}
+
+/// Like [`batch`], in runs.
+pub(crate) fn batch_in_runs(first: u64, last: u64, term: u64, len: usize) -> Vec<u8> {
+    let (mut bytes, mut writer) = (
+        Vec::new(),
+        EntryWriter::new(first, term, term, RUN_ORIGIN, true),
+    );
+    for index in first..=last {
+        writer.push(
+            &mut bytes,
+            1,
+            header_in_run(index, term).token,
+            &payload(index, term, len),
+        );
+    }
+    writer.finish(&mut bytes);
+    bytes
+}
+
 /// What the tests do with a log.
 pub(crate) trait Story {
     /// Appends `count` records of this term, with payloads of `len` bytes, in one batch.
     fn append_some(&mut self, count: u64, term: u64, len: usize);
+    /// The same in runs.
+    fn append_runs(&mut self, count: u64, term: u64, len: usize);
     /// Makes everything written so far durable.
     fn flush(&mut self);
     /// Verifies every record and its payload. Returns index and term of each.
@@ -121,6 +154,12 @@ impl<D: Dir> Story for Log<D> {
     fn append_some(&mut self, count: u64, term: u64, len: usize) {
         let (first, last) = (self.last() + 1, self.last() + count);
         self.append(&batch(first, last, term, len), first, last)
+            .expect("appended");
+    }
+
+    fn append_runs(&mut self, count: u64, term: u64, len: usize) {
+        let (first, last) = (self.last() + 1, self.last() + count);
+        self.append(&batch_in_runs(first, last, term, len), first, last)
             .expect("appended");
     }
 
@@ -213,7 +252,11 @@ pub(crate) fn contents(reader: &crate::Reader, first: u64, last: u64) -> Vec<(u6
         for record in Records::new(slice.as_ref()) {
             let record = record.expect("sound");
             let Header { index, term, .. } = record.header;
-            assert_eq!((index, record.header), (next, header(index, term)));
+            let expected = match record.header.origin {
+                RUN_ORIGIN => header_in_run(index, term),
+                _ => header(index, term),
+            };
+            assert_eq!((index, record.header), (next, expected));
             assert_eq!(record.payload, payload(index, term, record.payload.len()));
             found.push((index, term));
             next += 1;

@@ -19,6 +19,8 @@ enum Op {
         len: usize,
         next_term: bool,
     },
+    /// Appends this many commands of this length in runs.
+    AppendRuns(u64, usize),
     StartFlush,
     PollFlush,
     HoldFlushes(bool),
@@ -50,6 +52,7 @@ fn ops(with_power_cuts: bool, scale: usize) -> impl Strategy<Value = Vec<Op>> {
     let restart = any::<u64>().prop_map(move |seed| Op::Restart(with_power_cuts.then_some(seed)));
     let op = prop_oneof![
         8 => append.prop_map(|(count, len, next_term)| Op::Append { count, len, next_term }),
+        4 => (2..20_u64, 0..400_usize).prop_map(|(count, len)| Op::AppendRuns(count, len)),
         3 => Just(Op::StartFlush),
         3 => Just(Op::PollFlush),
         1 => any::<bool>().prop_map(Op::HoldFlushes),
@@ -188,6 +191,11 @@ impl<D: Medium> Session<'_, D> {
                 self.log().append_some(count, term, len);
                 self.model.terms.extend((0..count).map(|_| term));
             }
+            Op::AppendRuns(count, len) => {
+                let term = self.model.term;
+                self.log().append_runs(count, term, len);
+                self.model.terms.extend((0..count).map(|_| term));
+            }
             Op::StartFlush | Op::StartSettle => {
                 let begins = match op {
                     Op::StartFlush => self.log().start_flush(),
@@ -253,7 +261,10 @@ impl<D: Medium> Session<'_, D> {
     fn truncate(&mut self, count: u64) {
         let least = self.model.snapshot.max(self.model.first - 1);
         let last = self.log().last();
-        let last_kept = last.saturating_sub(count).max(least);
+        let mut last_kept = last.saturating_sub(count).max(least);
+        while self.log().reader().continues_run(last_kept + 1) {
+            last_kept -= 1;
+        }
         if last_kept >= last {
             return;
         }

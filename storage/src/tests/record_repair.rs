@@ -39,7 +39,7 @@ fn repair_place<D: Dir, E: Dir>(
 }
 
 /// Finds and repairs all damage. Returns the places.
-fn repair_all<D: Dir, E: Dir>(
+pub(super) fn repair_all<D: Dir, E: Dir>(
     scrub: &mut Scrub<D>,
     record_source: &RecordSource<E>,
     applied: u64,

@@ -430,7 +430,7 @@ fn a_record_of_an_unknown_version_is_refused() {
     let at = offset_of(&log, 3) as usize;
     let left = memory.power_cut(Loss::All);
     left.damage(&segment_name(1), |bytes| {
-        bytes[at + 49] = 2;
+        bytes[at + 49] = 3;
         let crc = crc32c::crc32c(&bytes[at + 4..at + 256]);
         bytes[at..at + 4].copy_from_slice(&crc.to_le_bytes());
     })
@@ -440,8 +440,8 @@ fn a_record_of_an_unknown_version_is_refused() {
         matches!(
             error,
             StorageError::Version {
-                found: 2,
-                supported: 1,
+                found: 3,
+                supported: 2,
                 ..
             }
         ),

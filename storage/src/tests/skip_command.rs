@@ -5,12 +5,14 @@ use crate::inspect::{NotSkippable, ReadOnly, Skippable, inspect_in, skippable};
 use crate::medium::memory::{Fault, Loss};
 use crate::record::{KIND_COMMAND, KIND_SKIPPED};
 
-/// A directory whose log has 40 records, of which many headers lie in two sectors.
+/// A directory whose log has 40 commands. Many headers lie in two sectors, and 21 to 39 are a run.
 fn directory() -> Memory {
     let (memory, mut log) = new_log();
     let mut peers = log.known_peers();
     peers.record(&[(1, 10), (3, 30)]).expect("written");
-    log.append_some(40, 2, 100);
+    log.append_some(20, 2, 100);
+    log.append_runs(19, 2, 100);
+    log.append_some(1, 2, 100);
     log.flush();
     log.close().expect("closed");
     memory
@@ -44,7 +46,7 @@ fn kinds(log: &Log<Memory>) -> Vec<u8> {
 #[test]
 fn a_skipped_command_keeps_its_place_and_its_bytes_through_any_power_cut() {
     let before = open(&directory()).known_peers().founding();
-    for index in [1, 7, 8, 40] {
+    for index in [1, 7, 8, 21, 33, 39, 40] {
         let (mut steps, mut unfinished) = (0, 0);
         loop {
             let memory = directory();

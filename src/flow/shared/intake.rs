@@ -1,0 +1,76 @@
+//! The intake of proposals: what their senders and the consensus stage share besides the rings.
+//!
+//! While a leader paces its batches (`consensus/pacing.rs`), the intake is closed: senders count their commands down, and do not wake it.
+//! The sender that uses up the count, or comes after the end of the interval, opens it.
+//!
+//! Invariant: no proposal is left without a wake-up. A sender stays silent only after it has lowered a count that stays positive. The
+//! stage resets that count by a swap before it looks at the ring, so it sees the slots of all these senders.
+
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+
+/// A long command counts once more for so many bytes.
+const WEIGHT_BYTES: usize = 512;
+
+/// The number of commands that a command counts for.
+#[inline]
+pub(crate) fn weight(command: &[u8]) -> usize {
+    1 + command.len() / WEIGHT_BYTES
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Intake {
+    /// The commands for which the leader still waits. The intake is open unless this is positive.
+    awaited: AtomicI64,
+    /// The end of the interval.
+    until_us: AtomicU64,
+    /// The commands in the propose ring, less the slots that they take.
+    beyond_slots: AtomicUsize,
+}
+
+impl Intake {
+    /// Counts commands that were just sent. Returns whether the consensus stage has to be woken.
+    #[inline]
+    pub(crate) fn arrive(&self, count: usize, now_us: impl FnOnce() -> u64) -> bool {
+        if self.is_open() {
+            return true;
+        }
+        if now_us() >= self.until_us.load(Ordering::Relaxed) {
+            self.open();
+            return true;
+        }
+        self.awaited.fetch_sub(count as i64, Ordering::AcqRel) <= count as i64
+    }
+
+    #[inline]
+    pub(crate) fn is_open(&self) -> bool {
+        self.awaited.load(Ordering::Acquire) <= 0
+    }
+
+    pub(crate) fn close(&self, awaited: u32, until_us: u64) {
+        self.until_us.store(until_us, Ordering::Relaxed);
+        self.awaited.store(awaited.into(), Ordering::Release);
+    }
+
+    /// Waits for at most `count` further commands. Returns how many were awaited before.
+    pub(crate) fn await_at_most(&self, count: u32) -> i64 {
+        self.awaited.fetch_min(count.into(), Ordering::AcqRel)
+    }
+
+    pub(crate) fn open(&self) {
+        self.awaited.swap(0, Ordering::AcqRel);
+    }
+
+    /// Counts a run of `count` commands, before its slot is sent.
+    pub(crate) fn add_run(&self, count: usize) {
+        self.beyond_slots.fetch_add(count - 1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn remove_run(&self, count: usize) {
+        self.beyond_slots.fetch_sub(count - 1, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn beyond_slots(&self) -> usize {
+        self.beyond_slots.load(Ordering::Relaxed)
+    }
+}

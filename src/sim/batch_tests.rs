@@ -1,0 +1,163 @@
+//! How a leader makes batches: the runs of commands in them, and their pace.
+
+use std::io;
+use std::time::Duration;
+
+use crate::node::{Consistency, Node};
+use crate::sim::TestCluster;
+use crate::state_machine::{Batch, CapturedState, StateMachine};
+use crate::types::{Index, NodeId};
+use crate::wire::level::Level;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Keeps all commands, and replies with each. It asks for a snapshot at the command `!`.
+#[derive(Default)]
+struct Text(Vec<u8>);
+
+impl StateMachine for Text {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, reply)) = batch.next() {
+            self.0.extend(entry.command);
+            reply.extend(entry.command);
+            if entry.command == b"!" {
+                batch.snapshot_here();
+            }
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend(&self.0);
+    }
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        let text = self.0.clone();
+        Ok(Box::new(move |to| to.write_all(&text)))
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.0.clear();
+        from.read_to_end(&mut self.0).map(drop)
+    }
+}
+
+/// A cluster, its leader, and a follower.
+fn cluster() -> (TestCluster, Node, NodeId) {
+    let mut cluster =
+        TestCluster::configured(1, 3, Text::default, |config| config.trailing_entries = 0);
+    cluster.run_for(SECOND);
+    let leader = cluster.leader();
+    let node = cluster.node(leader);
+    (cluster, node, NodeId(leader.0 % 3 + 1))
+}
+
+/// Proposes each byte as a command, with one call, and checks the answers. Returns the first index.
+fn write(cluster: &mut TestCluster, node: &Node, text: &[u8]) -> Index {
+    let mut queue = node.completion_queue(|| ()).unwrap();
+    let commands = Vec::from_iter((0..).zip(text.chunks(1)));
+    assert_eq!(node.propose_many_to(queue.id(), &commands), Ok(text.len()));
+    cluster.run_for(SECOND);
+    let mut answers = Vec::new();
+    queue.drain(usize::MAX, |it| {
+        answers.push((it.tag, it.result.unwrap(), it.reply.to_vec()))
+    });
+    let first = answers[0].1;
+    assert_eq!(
+        answers,
+        Vec::from_iter(
+            commands
+                .iter()
+                .map(|(tag, command)| (*tag, first + tag, command.to_vec()))
+        )
+    );
+    first
+}
+
+fn state(cluster: &mut TestCluster, id: NodeId) -> Vec<u8> {
+    cluster.run_for(10 * SECOND);
+    let read = cluster
+        .node(id)
+        .read(b"", Consistency::Linearizable)
+        .unwrap();
+    cluster.block_on(read).unwrap().bytes
+}
+
+fn begins_run(node: &Node, index: Index) -> bool {
+    node.shared().reader().continues_run(index + 1)
+}
+
+#[test]
+fn each_command_of_a_run_is_answered_and_read_back_at_its_index() {
+    let (mut cluster, leader, follower) = cluster();
+    for node in [leader, cluster.node(follower)] {
+        let text = b"abcdefghij";
+        let first = write(&mut cluster, &node, text);
+        assert!(begins_run(&node, first));
+        for (at, index) in (first..).take(text.len()).enumerate() {
+            assert_eq!(
+                node.read_committed(index).unwrap().command,
+                Some(vec![text[at]])
+            );
+            let batch = node.subscribe(index).unwrap().try_next().unwrap().unwrap();
+            assert!(
+                batch
+                    .entries()
+                    .map(|entry| (entry.index, &entry.command[0]))
+                    .eq((index..).zip(&text[at..]))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_node_goes_on_after_a_snapshot_inside_a_run() {
+    let (mut cluster, leader, late) = cluster();
+    cluster.kill(late);
+    write(&mut cluster, &leader, b"ab!cd");
+    let first = write(&mut cluster, &leader, b"ef!gh");
+    cluster.restart(late);
+    assert_eq!(state(&mut cluster, late), b"ab!cdef!gh");
+    assert_eq!(cluster.node(late).status().first, first + 3);
+    for id in [1, 2, 3].map(NodeId) {
+        cluster.power_off(id);
+        cluster.restart(id);
+        assert_eq!(state(&mut cluster, id), b"ab!cdef!gh");
+    }
+}
+
+#[test]
+fn an_earlier_member_holds_back_runs_until_it_is_upgraded() {
+    let (mut cluster, leader, earlier) = cluster();
+    leader.shared().levels.set(earlier.0.into(), Level::ASSUMED);
+    cluster.kill(earlier);
+    cluster.run_for(10 * SECOND);
+    let first = write(&mut cluster, &leader, b"abc");
+    assert!(!begins_run(&leader, first));
+    cluster.restart(earlier);
+    assert_eq!(state(&mut cluster, earlier), b"abc");
+    let first = write(&mut cluster, &leader, b"def");
+    assert!(begins_run(&leader, first));
+    assert_eq!(state(&mut cluster, earlier), b"abcdef");
+}
+
+#[test]
+fn the_last_commands_of_a_paced_load_wait_only_for_the_interval() {
+    let (mut cluster, leader, follower) = cluster();
+    for node in [leader.clone(), cluster.node(follower)] {
+        let mut queue = node.completion_queue(|| ()).unwrap();
+        let (mut sent, mut paced) = (0, 0);
+        while paced < 20 {
+            assert!(sent < 5000, "the leader does not pace");
+            node.propose_to(queue.id(), sent, b"x").unwrap();
+            sent += 1;
+            cluster.run_for(Duration::from_micros(20));
+            paced += u32::from(!leader.shared().intake.is_open());
+        }
+        cluster.run_for(Duration::from_millis(10));
+        assert_eq!(
+            queue.drain(usize::MAX, |it| assert!(it.result.is_ok())) as u64,
+            sent
+        );
+    }
+}
