@@ -1,8 +1,9 @@
 """All systems that are measured, in the order of the table."""
 
-from harness.peers import aeron, parts, redis, replicated, ringraft
+from harness.peers import aeron, parts, redis, replicated, ringraft, valkey
 
 AERON = aeron.Aeron()
+VALKEY = valkey.Valkey()
 PEERS = [
     ringraft.Cluster(),
     ringraft.Cluster(older=True),
@@ -16,6 +17,7 @@ PEERS = [
     ringraft.CounterServer(),
     ringraft.CounterServer(older=True),
     redis.Redis(),
+    VALKEY,
     ringraft.Ring(),
     *parts.RUST_RINGS,
     parts.LmaxRing(),

@@ -55,10 +55,10 @@ def at_rate(rate):
 
 
 def _server(inflight, batch):
-    pipeline = f" -P {batch}" if batch > 1 else ""
+    pipeline = f", pipelines of {batch}" if batch > 1 else ""
     return Case(
         f"incr-{inflight}-{batch}",
-        f"A server for Redis clients: redis-benchmark -t incr -c {inflight}{pipeline}",
+        f"A server for Redis clients: INCR, {inflight} {'clients' if inflight > 1 else 'client'}{pipeline}",
         inflight=inflight,
         batch=batch,
     )

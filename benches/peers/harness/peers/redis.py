@@ -1,83 +1,61 @@
 """Redis on one node with `appendfsync always`: the lower bound for a durable server, without replication."""
 
+import os
 import re
-import resource
 
 from harness import tools
 from harness.peers import base
-from harness.processes import Failed, ask, free_ports
+from harness.processes import Processes, ask, free_ports
 
 
-class Redis(base.Peer):
+class Server(base.RustPeer):
+    """A server for Redis clients. All are measured with the same driver."""
+
+    package = "redis-driver"
+    cases = base.SERVER
+
+
+class Redis(Server):
     """One redis-server, each write flushed before it is answered."""
 
     key = "redis"
     name = "Redis"
-    cases = base.SERVER
     conditions = "{version}; NOT replicated: one node; appendfsync always, no rewrites, no snapshots"
 
     def tool_missing(self):
-        absent = tools.missing("redis-server", "redis-benchmark")
-        return f"no {absent}: Debian's redis-server and redis-tools, by hand" if absent else None
+        return "no redis-server: Debian's redis-server, by hand" if tools.missing("redis-server") else super().tool_missing()
 
     def measure(self, case, seconds, processes):
         (port,) = free_ports(1)
-        options = {
-            "port": port,
-            "bind": "127.0.0.1",
-            "dir": processes.directory,
-            "save": "",
-            "appendonly": "yes",
-            "appendfsync": "always",
-            "auto-aof-rewrite-percentage": 0,
-        }
-        argv = ["redis-server"]
-        for option, value in options.items():
-            argv += [f"--{option}", value]
-        processes.start("redis", argv)
-        info = processes.wait_for("answer", lambda: ask(port, b"INFO server\r\n"))
-        version = re.search(r"redis_version:(\S+)", info).group(1)
+        version = start(processes, "redis-server", port)
         return {**benchmark(processes, port, case, seconds), "version": version}
 
 
-def benchmark(processes, port, case, seconds):
-    """Runs `redis-benchmark -t incr` for about this long. CPU time includes the servers and the benchmark.
-
-    The benchmark accepts a number of requests instead of a time, so a short run first determines the
-    rate. It also warms up the servers.
-    """
-    first = _whole(case, min(case.inflight * case.batch * 200, 300_000))
-    rate = _incr(processes, port, case, first, 60)["ops_per_s"]
-    requests = _whole(case, rate * seconds)
-    servers, own = processes.cpu_seconds(), _children_seconds()
-    report = _incr(processes, port, case, requests, seconds * 10 + 60)
-    cpu = processes.cpu_seconds() - servers + _children_seconds() - own
-    return {**report, "cpu_s_per_1k_ops": cpu / requests * 1e3}
-
-
-def _whole(case, requests):
-    """Rounds up the number of requests, so that every client sends the same number of full pipelines."""
-    step = case.inflight * case.batch
-    return max(1, -(-int(requests) // step)) * step
-
-
-def _incr(processes, port, case, requests, seconds):
-    argv = ["redis-benchmark", "-h", "127.0.0.1", "-p", port, "-t", "incr"]
-    argv += ["-c", case.inflight, "-P", case.batch, "-n", requests]
-    # The benchmark overwrites its progress line; make each version a separate line.
-    text = processes.run(argv, seconds).replace("\r", "\n")
-    rate = re.search(r"throughput summary: ([\d.]+) requests per second", text)
-    if not rate:
-        raise Failed("redis-benchmark printed no throughput summary")
-    report = {"ops_per_s": float(rate.group(1))}
-    percentiles = re.findall(r"^([\d.]+)% <= ([\d.]+) milliseconds \(cumulative", text, re.MULTILINE)
-    for name, wanted in [("p50_us", 50), ("p99_us", 99), ("p999_us", 99.9)]:
-        reached = [float(ms) for percent, ms in percentiles if float(percent) >= wanted]
-        if reached:
-            report[name] = min(reached) * 1e3
-    return report
+def start(processes: Processes, program: str, port: int, *flags: str) -> str:
+    """Starts a Redis or Valkey that flushes each write, and returns its version once it answers."""
+    name = f"{os.path.basename(program)}-{port}"
+    os.mkdir(directory := os.path.join(processes.directory, name))
+    options = {
+        "port": port,
+        "bind": "127.0.0.1",
+        "dir": directory,
+        "save": "",
+        "appendonly": "yes",
+        "appendfsync": "always",
+        "auto-aof-rewrite-percentage": 0,
+    }
+    argv = [program]
+    for option, value in options.items():
+        argv += [f"--{option}", str(value)]
+    processes.start(name, [*argv, *flags])
+    info = processes.wait_for("answer", lambda: ask(port, b"INFO server\r\n"))
+    # Valkey also reports the version of Redis that it is compatible with.
+    versions = dict(re.findall(r"(redis|valkey)_version:(\S+)", info))
+    return versions.get("valkey") or versions["redis"]
 
 
-def _children_seconds():
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+def benchmark(processes, port, case, seconds, *flags):
+    """Sends INCR for this long, after a warm-up of 1 s. CPU time includes the servers and the driver."""
+    argv = [tools.rust_driver(Server.package), "--port", port, "--clients", case.inflight, "--pipeline", case.batch]
+    argv += ["--seconds", seconds, "--cpu-of", processes.pids(), *flags]
+    return base.last_json(processes.run(argv, seconds + 60))

@@ -7,7 +7,7 @@ import subprocess
 
 from harness import tools
 from harness.peers import base
-from harness.peers.redis import benchmark
+from harness.peers.redis import Server, benchmark
 from harness.processes import ask, free_ports
 
 # Time beyond the measured window, for start, warm-up and stop.
@@ -70,18 +70,15 @@ class Cluster(Example):
         return set(re.findall(r"^ +(?:-\w, )?(--[\w-]+)", usage, re.MULTILINE))
 
 
-class CounterServer(Example):
+class CounterServer(Example, Server):
     """Three counter servers. The benchmark sends to the leader."""
 
     name = "ringraft counter server"
     example = "counter"
-    cases = base.SERVER
     conditions = "replicated: three processes on this machine, requests to the leader; flush on; default options"
 
     def tool_missing(self):
-        if reason := super().tool_missing():
-            return reason
-        return "no redis-benchmark: Debian's redis-tools" if tools.missing("redis-benchmark") else None
+        return Example.tool_missing(self) or Server.tool_missing(self)
 
     def measure(self, case, seconds, processes):
         ports = free_ports(6)
