@@ -103,7 +103,7 @@ class Aeron(base.JavaPeer):
     key = "aeron"
     name = "Aeron Cluster"
     module = "aeron"
-    cases = base.REPLICATED
+    cases = base.REPLICATED + base.YOUNG
     warm_up = 2
     conditions = (
         "{version}; three members and the load in one JVM, UDP on loopback; file sync level 1, no checksums; "

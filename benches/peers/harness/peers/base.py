@@ -26,6 +26,8 @@ class Case:
     groups: int = 1
     # A flag of ringraft's `load`, without its dashes. Other systems run the plain case.
     variant: str = ""
+    # If not 0, the case measures so many seconds from the start of a cluster, without a warm-up.
+    first_seconds: int = 0
     # Seconds before the measured window. It is set for each peer.
     warm_up: float = field(default=0, compare=False)
 
@@ -73,7 +75,16 @@ REPLICATED = [
     at_rate(100_000),
     at_rate(600_000),
 ]
-GROUPS = [Case("groups-64-64", "64 groups on three hosts: 16 B, 64 in flight in each", inflight=64 * 64, groups=64)]
+# Only for systems whose code is compiled when their cluster starts.
+YOUNG = [
+    replace(at_rate(100_000), key="young-100000", title="The first 4 s of three new nodes: 16 B, 100,000 offered per second", first_seconds=4)
+]
+# Only for two builds of ringraft.
+LONG = [replicated(64 << 10, 64), replicated(1 << 20, 8)]
+GROUPS = [
+    Case(f"groups-64-{each}", f"64 groups on three hosts: 16 B, {each} in flight in each", inflight=64 * each, groups=64)
+    for each in (64, 256)
+]
 SERVER = [_server(*shape) for shape in [(1, 1), (64, 1), (64, 16), (5000, 1)]]
 RINGS = [
     Case(f"ring-{burst}", f"Ring of 1024 slots of 8 B, one writer, one reader, both spin: bursts of {burst}", "slots/s", 8, batch=burst)
@@ -83,7 +94,7 @@ LOGS = [
     Case(f"log-{batch}", f"Log, one thread, each batch durable: {batch} entries of 16 B", "entries/s", 16, batch=batch)
     for batch in (1, 64)
 ]
-CASES = REPLICATED + GROUPS + SERVER + RINGS + LOGS
+CASES = REPLICATED + YOUNG + LONG + GROUPS + SERVER + RINGS + LOGS
 
 
 class Peer:
@@ -102,7 +113,7 @@ class Peer:
 
     def supports(self, case):
         """Whether it takes part in a case. A peer with an open loop takes any rate."""
-        return any(each.rate for each in self.cases) if case.rate else case in self.cases
+        return any(each.rate for each in self.cases) if case.rate and not case.first_seconds else case in self.cases
 
     def tool_missing(self):
         """Returns why it cannot run on this machine and how to install it, or None if its tools are installed."""

@@ -43,7 +43,7 @@ class Cluster(Example):
 
     name = "ringraft"
     example = "load"
-    cases = base.REPLICATED + base.GROUPS
+    cases = base.REPLICATED + base.YOUNG + base.LONG + base.GROUPS
     conditions = "three nodes and the load in one process, flush on ({flush_backend}), {options}, {warm_up} s warm-up"
     # The warm-up covers the second snapshot, after which the log reuses its segments.
     warm_up = 20
