@@ -195,7 +195,7 @@ pub(crate) struct Meeting {
     pub(crate) is_holder: bool,
     /// The other node refuses this node's directory, with which this node has founded or restored its group.
     pub(crate) is_refused: bool,
-    /// See [`Known::is_restored`].
+    /// This node's group began with a backup. That matters only if the other node is at an open seat.
     pub(crate) is_restored: bool,
     /// With an empty log, this node asks for the seat of its lost directory.
     pub(crate) replaces: bool,

@@ -39,6 +39,8 @@ const HAS_PRIORITY: u8 = 8;
 const RETURNING_VOTER: u8 = 1;
 /// The first of two bits in the same field for the [`Author`]. All members have the same.
 const AUTHOR_AT: u8 = 1;
+/// In the same field.
+const OPEN_SINCE_RESTORE: u8 = 8;
 
 /// Who has chosen the members of a group whose log has seats.
 #[doc(hidden)]
@@ -153,6 +155,19 @@ impl Member {
     /// Sets [`is_returning_voter`](Self::is_returning_voter).
     pub fn set_returning_voter(&mut self, is_returning: bool) {
         self.set_flags(RETURNING_VOTER, is_returning.into());
+    }
+
+    /// Whether the member's group began with a backup, and no directory has taken the member's seat since.
+    #[doc(hidden)]
+    pub fn is_open_since_restore(&self) -> bool {
+        let flags = self.later.first();
+        flags.is_some_and(|flags| flags & OPEN_SINCE_RESTORE != 0)
+    }
+
+    /// Sets [`is_open_since_restore`](Self::is_open_since_restore).
+    #[doc(hidden)]
+    pub fn set_open_since_restore(&mut self, is_open: bool) {
+        self.set_flags(OPEN_SINCE_RESTORE, u8::from(is_open) * OPEN_SINCE_RESTORE);
     }
 
     /// `None`: the log has no seats yet.

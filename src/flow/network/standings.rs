@@ -7,9 +7,8 @@
 use std::sync::Arc;
 
 use net::{Lane, SendError};
-use storage::{Exclusion, ExclusionCause, Membership};
+use storage::{Exclusion, ExclusionCause, Member, Membership};
 
-use crate::config::group::is_restored;
 use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::network::link::{Link, Outgoing};
 use crate::flow::network::peers::Peers;
@@ -381,7 +380,9 @@ impl Standings {
             was_dialed,
             is_holder: seat_of(&members, id) == Seat::Held(theirs.incarnation),
             is_refused: expects.is_some(),
-            is_restored: is_restored(&members),
+            is_restored: members
+                .member(id)
+                .is_some_and(Member::is_open_since_restore),
             replaces: ours.replaces,
         };
         meeting.own.has_entries = self.shared.watermarks.last.get() > 0;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use storage::{Author, Member, Membership, MembershipError};
 
+use crate::config::group::is_restored;
 use crate::life_cycle::Seat;
 use crate::raft;
 
@@ -144,6 +145,8 @@ pub(crate) fn with_roles(
     author: Option<Author>,
 ) -> Result<Membership, MembershipError> {
     let known = || target.members().iter().chain(before.members());
+    // Only the first members show that a group was restored, so its open seats record that.
+    let is_as_restored = is_restored(before);
     let members = ids.members().map(|id| {
         let versions = || known().filter(move |member| member.id == id);
         let named = versions().map(|one| one.incarnation).find(|one| *one != 0);
@@ -161,6 +164,9 @@ pub(crate) fn with_roles(
         // A promotion may be taken back until its joint membership has ended.
         let may_learn = member.learner || ids.is_joint() && !member.outgoing;
         member.set_returning_voter(may_learn && versions().any(Member::is_returning_voter));
+        let is_open = author.is_some() && incarnation.is_none() && ids.is_voter(id);
+        let was_restored = is_as_restored || versions().any(Member::is_open_since_restore);
+        member.set_open_since_restore(is_open && was_restored);
         member.set_author(author);
         member
     });

@@ -341,6 +341,32 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
 }
 
 #[test]
+fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
+    let mut site = Site::three(false);
+    let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
+    site.stop_all();
+    storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
+    std::fs::write(&backup, bytes).expect("written");
+    for id in [1, 2] {
+        site.wipe(id);
+        let config = Config::new(NodeId(id), site.path(id), site.list("1 2 3"));
+        ringraft::restore(&backup, &config).expect("restored");
+    }
+    site.start_all("1 2 3", "1 2 3");
+    commit(site.node(1), b"second");
+    for id in [1, 2] {
+        until("they have met", || !site.status(id).refusals.is_empty());
+    }
+
+    // The seat of node 3 stays open while node 4 learns, and in the joint members.
+    site.start(4, "1 2 4");
+    site.change(&MemberChange::Set(site.list("1 2 4")));
+    site.until_members("1 2 4");
+    site.stop(3);
+    site.until_all_have(2);
+}
+
+#[test]
 fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
     let mut site = Site::three(true);
     let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
