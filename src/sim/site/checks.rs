@@ -8,8 +8,8 @@
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | they have different names |
-//! | *no healthy node is excluded*: each exclusion has its cause, and only a leader stops a group with commands whose seats are held | none |
+//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | they have different names; they have met only through a node, or at a seat, that the serving members do not have |
+//! | *no healthy node is excluded*: each exclusion has its cause, and only a leader stops a group with commands that was restored, or whose seats are held | none |
 //! | *only a changed list changes the members*: a majority of the voters has it | none: an administrator's change, a reset and a replaced directory are other causes |
 //! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
 //! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | none |
@@ -23,9 +23,9 @@ use crate::error::Fault;
 use crate::event::public_index;
 use crate::session::Request;
 use crate::sim::invariants::{CheckResult, Violation, violation};
-use crate::sim::site::histories::{History, as_list};
+use crate::sim::site::histories::{Begin, History, as_list};
 use crate::sim::site::ledger::State;
-use crate::sim::site::server::Directory;
+use crate::sim::site::server::{Directory, Server};
 use crate::sim::site::{ELECTION_US, OWN, STALL_US, Site, show};
 use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
@@ -35,6 +35,13 @@ use crate::types::Member;
 const SETTLES_US: u64 = 3_000_000;
 /// A site that is not right is looked at again after so long.
 const PROBE_US: u64 = 4 * ELECTION_US;
+
+/// Two servers of different histories that have met. The first has a seat with the id and the address of the second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Rivals {
+    servers: [usize; 2],
+    histories: [usize; 2],
+}
 
 /// After each poll.
 impl Site<'_> {
@@ -94,6 +101,7 @@ impl Site<'_> {
             let places = dir.members.members().iter();
             let places = places.map(|one| (one.id, one.address.clone()));
             let history = &mut self.histories[history];
+            history.members_index = history.members_index.max(dir.members.index);
             history.places.extend(places);
             history
                 .places
@@ -164,9 +172,11 @@ impl Site<'_> {
                 let is_first = own.is_some_and(|own| !histories[own].has_stopped);
                 let running = server.running.as_ref().expect("it runs");
                 let has_commands = running.process.shared.life_cycle.has_commands.get();
-                let is_open = |it: &storage::Member| it.voter && it.incarnation == 0;
-                let is_safe =
-                    is_first && has_commands && !server.dir.members.members().iter().any(is_open);
+                let is_open =
+                    |it: &storage::Member| (it.voter || it.outgoing) && it.incarnation == 0;
+                let has_open_seat = server.dir.members.members().iter().any(is_open);
+                let is_restored = own.is_some_and(|own| histories[own].begin == Begin::Restored);
+                let is_safe = is_first && has_commands && (is_restored || !has_open_seat);
                 let mut others = histories.iter().enumerate().filter(|it| own != Some(it.0));
                 let is_led = others.any(|(_, it)| self.now_us < it.led_us + 2 * STALL_US);
                 (
@@ -392,8 +402,8 @@ impl Site<'_> {
         }
     }
 
-    /// Adds the pairs of histories that have met, and share a seat.
-    fn find_rivals(&mut self, rivals: &mut Vec<[usize; 2]>) {
+    /// Adds the servers that have met, and whose histories share a seat.
+    fn find_rivals(&mut self, rivals: &mut Vec<Rivals>) {
         let count = self.servers.len();
         for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
             let (one, other) = (&self.servers[a], &self.servers[b]);
@@ -407,10 +417,7 @@ impl Site<'_> {
                 continue;
             };
             let counts = |at: usize| self.status(at).is_some_and(|it| it.excluded.is_none());
-            let has_seat = |dir: &Directory| {
-                let member = dir.members.member(other.id.0.into());
-                member.is_some_and(|it| it.voter && it.address == other.address)
-            };
+            let has_seat = |dir: &Directory| has_seat_for(dir, other);
             // A node that was removed does not learn of later changes.
             let dirs = self
                 .servers
@@ -419,7 +426,10 @@ impl Site<'_> {
                 .filter(|it| it.history == Some(ours));
             let has =
                 has_seat(&one.dir) && dirs.max_by_key(|it| it.members.index).is_some_and(has_seat);
-            let pair = [ours.min(theirs), ours.max(theirs)];
+            let pair = Rivals {
+                servers: [a, b],
+                histories: [ours, theirs],
+            };
             let is_new = ours != theirs && !rivals.contains(&pair);
             let is_named = !one.cluster.is_empty() && !other.cluster.is_empty();
             let have_met = self.network.state().have_met(a, b);
@@ -432,20 +442,46 @@ impl Site<'_> {
                 rivals.push(pair);
                 trace!(
                     self,
-                    "histories {pair:?} have met: s{a} has s{b} as a member"
+                    "histories {ours} and {theirs} have met: s{a} has s{b} as a member"
                 );
             }
         }
     }
 
-    fn check_rivals(&mut self, rivals: &[[usize; 2]]) -> CheckResult {
-        for pair in rivals {
-            self.counts.add("path: two histories met");
-            if pair.iter().all(|it| self.served.contains(&Some(*it))) {
-                violation("one history serves", format!("both of {pair:?} do"))?;
+    fn check_rivals(&mut self, rivals: &[Rivals]) -> CheckResult {
+        self.counts
+            .add_many("path: two histories met", (!rivals.is_empty()).into());
+        for &Rivals { servers, histories } in rivals {
+            if !histories.iter().all(|it| self.served.contains(&Some(*it))) {
+                continue;
             }
+            let ([a, b], [ours, theirs]) = (servers, histories);
+            let shares_seat = self
+                .serving(ours)
+                .any(|dir| has_seat_for(dir, &self.servers[b]));
+            if shares_seat && self.is_member_of(a, ours) && self.is_member_of(b, theirs) {
+                violation("one history serves", format!("both of {histories:?} do"))?;
+            }
+            self.counts
+                .add("exempt: histories met through a former member");
         }
         Ok(())
+    }
+
+    /// The directories that have served this history during the last probe. After a rollback, others may have later members.
+    fn serving(&self, history: usize) -> impl Iterator<Item = &Directory> {
+        let servers = self.servers.iter().zip(&self.served);
+        servers
+            .filter_map(move |(server, served)| (*served == Some(history)).then_some(&server.dir))
+    }
+
+    /// Whether a server serves this history, or one that does names the server's directory.
+    fn is_member_of(&self, at: usize, history: usize) -> bool {
+        let server = &self.servers[at];
+        let mut named = self
+            .serving(history)
+            .filter_map(|dir| dir.members.member(server.id.0.into()));
+        self.served[at] == Some(history) || named.any(|it| it.incarnation == server.dir.incarnation)
     }
 
     /// The members, which all serve, have the same state once the clients pause.
@@ -486,4 +522,10 @@ impl Site<'_> {
         }
         None
     }
+}
+
+/// Whether a directory's log has a voter with the id and the address of a server.
+fn has_seat_for(dir: &Directory, server: &Server) -> bool {
+    let member = dir.members.member(server.id.0.into());
+    member.is_some_and(|it| it.voter && it.address == server.address)
 }

@@ -32,6 +32,8 @@ pub(super) struct History {
     pub(super) answered: Vec<(u64, u64)>,
     /// Id and address of each of its members, in the log or in fact, at any time.
     pub(super) places: BTreeSet<(u64, String)>,
+    /// The highest entry whose members were in force on one of its nodes.
+    pub(super) members_index: Index,
     /// The entries whose members an administrator has asked to change.
     pub(super) asked: BTreeSet<Index>,
     /// When one of its nodes was last seen to lead.
@@ -77,6 +79,7 @@ impl Site<'_> {
             hashes: BTreeMap::new(),
             answered: Vec::new(),
             places: BTreeSet::new(),
+            members_index: 0,
             asked: BTreeSet::new(),
             led_us: self.now_us,
             has_stopped: false,

@@ -10,7 +10,7 @@
 //! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter down for good, or after a rollback | resets the members on the node with the most recent log |
 //! | that node refuses, because it has heard of its removal | empties its directory |
 //! | after a rollback, there is a leader and nobody serves, and other remedies do not apply or have failed | empties the leader's directory |
-//! | after several attempts, a node that is to leave still runs with a wrong address in its list | corrects that line |
+//! | a node that is to leave still runs with a wrong address in its list, and other remedies do not apply or have failed | corrects that line |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 //! | a wrong address has stopped the cluster beside, and is corrected | resumes that cluster |
@@ -51,6 +51,7 @@ impl Site<'_> {
                 || self.empty_stuck_leader()?
                 || self.resume_beside()?
                 || self.empty_outsiders()?
+                || self.correct_leaving_lists()?
                 || self.reset_outdated_members()?;
             match self.check_calm_site()? {
                 None => return Ok(()),
@@ -246,14 +247,7 @@ impl Site<'_> {
         let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);
         };
-        let index = self.servers[at].dir.members.index;
-        let mut dirs = self
-            .servers
-            .iter()
-            .flat_map(|it| it.copies.iter().chain([&it.dir]));
-        let is_outdated = dirs.any(|dir| dir.history == Some(history) && dir.members.index > index);
-        drop(dirs);
-        match is_outdated {
+        match self.servers[at].dir.members.index < self.histories[history].members_index {
             true => self.reset_on(at, history),
             false => Ok(false),
         }
@@ -276,11 +270,13 @@ impl Site<'_> {
 
     /// A leader commits nothing if its log contradicts what its followers have committed.
     fn empty_stuck_leader(&mut self) -> Applied {
-        let stuck = self.wanted_if(|at, status| {
-            let is_stuck =
-                |it: usize| self.histories[it].is_rolled_back && !self.served.contains(&Some(it));
-            status.role == Role::Leader && self.servers[at].dir.history.is_some_and(is_stuck)
-        });
+        let is_stuck =
+            |it: usize| self.histories[it].is_rolled_back && !self.served.contains(&Some(it));
+        let leaders =
+            (0..OWN).filter(|at| self.status(*at).is_some_and(|it| it.role == Role::Leader));
+        let stuck = Vec::from_iter(
+            leaders.filter(|at| self.servers[*at].dir.history.is_some_and(is_stuck)),
+        );
         let has_applied = self.remedy("remedy: stuck leader emptied", &stuck);
         self.empty_all(&stuck).map(|()| has_applied)
     }
