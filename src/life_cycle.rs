@@ -234,8 +234,13 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         return None;
     }
     if !own.has_entries {
-        // A node that has this one's id at another address has dialed the wrong machine, unless this node has dialed it.
-        let is_meant = meeting.was_dialed || other.has_other != Has::Elsewhere;
+        let is_meant = match other.has_other {
+            // It has dialed the wrong machine, unless this node has dialed it.
+            Has::Elsewhere => meeting.was_dialed,
+            // A host also dials former peers, such as a node whose list had a wrong line. Within a cluster the dialer is not known.
+            Has::Not => meeting.was_dialed || meeting.is_same_cluster,
+            _ => true,
+        };
         let is_listed = own.has_other >= Has::Listed || own.has_other == Has::Elsewhere && is_meant;
         return (is_listed || other.has_other >= Has::Member).then_some(Verdict::Wait);
     }
@@ -342,6 +347,20 @@ mod tests {
         assert_eq!(verdict(Has::Listed, Has::Not, empty), Some(Verdict::Wait));
         assert_eq!(verdict(Has::Not, Has::Seat, empty), Some(Verdict::Wait));
         assert_eq!(verdict(Has::Not, Has::Listed, empty), None);
+    }
+
+    #[test]
+    fn an_empty_node_with_a_corrected_list_ignores_the_cluster_that_still_dials_it() {
+        let empty = |is_same_cluster, was_dialed| {
+            verdict(Has::Elsewhere, Has::Not, |it| {
+                it.own.has_entries = false;
+                (it.is_same_cluster, it.was_dialed) = (is_same_cluster, was_dialed);
+            })
+        };
+        assert_eq!(empty(false, false), None);
+        // The listed address may be another spelling of the other node's.
+        assert_eq!(empty(false, true), Some(Verdict::Wait));
+        assert_eq!(empty(true, false), Some(Verdict::Wait));
     }
 
     #[test]
