@@ -279,6 +279,10 @@ fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
             false => (own.has_other != Has::Not).then_some(stop),
         };
     }
+    // A member that catches up expects the earlier directories of a seat. The leader has the present one, and admits this node.
+    if own.has_commands && own.has_leader && meeting.is_holder {
+        return None;
+    }
     // Two clusters of an earlier release with one name and the same ids have the same number. A wrong address stops neither.
     let (least, most) = (
         own.has_other.min(other.has_other),
@@ -361,6 +365,20 @@ mod tests {
         // The listed address may be another spelling of the other node's.
         assert_eq!(empty(false, true), Some(Verdict::Wait));
         assert_eq!(empty(true, false), Some(Verdict::Wait));
+    }
+
+    #[test]
+    fn a_member_that_catches_up_does_not_stop_a_node_that_has_a_leader() {
+        let refused = |has_leader, is_holder| {
+            verdict(Has::Seat, Has::Seat, |it| {
+                (it.other.history, it.is_refused) = (it.own.history, true);
+                (it.own.has_leader, it.is_holder) = (has_leader, is_holder);
+            })
+        };
+        let stop = Some(Verdict::Stop(Cause::Replaced));
+        assert_eq!(refused(true, true), None);
+        assert_eq!(refused(false, true), stop);
+        assert_eq!(refused(true, false), stop);
     }
 
     #[test]
