@@ -147,17 +147,11 @@ impl Server {
         }
     }
 
-    /// Removes the watches of connections that have ended.
+    /// Removes the watches of connections that have ended, after their queries in the queue: those may still set watches.
     pub(super) fn forget_watches(&mut self) {
-        for connection in std::mem::take(&mut self.clients.forgotten) {
-            let query = Query::own(FORGET, connection, &[]);
-            if self
-                .node
-                .read_to(self.completions.id(), IGNORED, &query, Consistency::Stale)
-                .is_err()
-            {
-                self.clients.forgotten.push(connection); // Tried again.
-            }
+        for connection in self.clients.forgotten.drain(..) {
+            self.queries
+                .push(&Query::of_server(FORGET, connection, &[]));
         }
     }
 

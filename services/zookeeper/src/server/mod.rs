@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use common::clients::{cut_off, due};
 use common::event_loop::{Service, Slots, Socket, Turn, Waker};
 use common::outbox::Outbox;
-use ringraft::{CompletionQueue, Guard, Index, Node, RequestError, Role, Watch};
+use ringraft::{CompletionQueue, Consistency, Guard, Index, Node, RequestError, Role, Watch};
 
 use self::workers::{Outcome, Workers};
 use crate::admin::metrics::Published;
@@ -31,10 +31,12 @@ use crate::config::{Config, Settings, Setup};
 use crate::protocol::jute::Malformed;
 use crate::protocol::records::Edition;
 use crate::store::notifications::{News, Shared};
+use crate::store::query_batch::QueryQueue;
 
 /// Tags of the server's own requests, which no connection has.
 const IGNORED: u64 = u64::MAX;
 const EXPIRED_NODES: u64 = u64::MAX - 1;
+const QUERY_BATCH: u64 = u64::MAX - 2;
 
 /// Timers and faults are looked at so often.
 const CHECK: Duration = Duration::from_millis(50);
@@ -73,6 +75,7 @@ pub(crate) struct Server {
     shared: Shared,
     completions: CompletionQueue,
     outbox: Outbox,
+    queries: QueryQueue,
     /// The listener for operators and their tools, over HTTP.
     admin_listener: Option<usize>,
     clients: Clients,
@@ -123,6 +126,7 @@ impl Server {
             completions: completions
                 .ok_or_else(|| io::Error::other("the node has no queue left"))?,
             outbox: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
+            queries: QueryQueue::default(),
             node,
             shared,
             admin_listener: parts.admin_listener,
@@ -142,16 +146,26 @@ impl Server {
         })
     }
 
-    /// Proposes the commands of the last turn. Called between turns only: an error cannot reach a connection that is being served.
+    /// Submits the queries and commands that have gathered. Called between turns only: an error cannot reach a connection that is being
+    /// served.
     fn submit(&mut self) {
         let (clients, now) = (&mut self.clients, self.now);
         let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
         let queue = self.completions.id();
+        // The queries come first: they need one slot of the node, and commands may take all.
+        if let Some(batch) = self.queries.next_batch(&mut self.encoded)
+            && let Err(error) = (self.node).read_to(queue, QUERY_BATCH, batch, Consistency::Stale)
+        {
+            (self.queries).complete(Err(error.into()), &[], |id, result, reply| {
+                clients.complete(id, result, reply, now, zxid);
+            });
+        }
         self.outbox.submit(&self.node, queue, |id, error| {
             clients.complete(id, Err(RequestError::Propose(error)), &[], now, zxid);
         });
-        // The loop must not sleep for long while commands wait.
-        self.outbox.tags().for_each(|id| clients.retry_later(id));
+        // The loop must not sleep for long while requests wait.
+        let waiting = self.outbox.tags().chain(self.queries.first_unsent());
+        waiting.for_each(|id| clients.retry_later(id));
     }
 
     /// Hands what a worker has done to its connection, if that still exists.
@@ -194,13 +208,14 @@ impl Service for Server {
     }
 
     /// Passes on replies and news. The state machine hands over the news of an entry before it answers, so before each reply there may be
-    /// more. Then proposes the commands that have gathered.
+    /// more. Then submits the requests that have gathered.
     fn deliver(&mut self) -> usize {
         let Self {
             shared,
             news,
             completions,
             clients,
+            queries,
             ..
         } = self;
         let now = Instant::now();
@@ -214,13 +229,14 @@ impl Service for Server {
         let (mut count, mut expired) = (hear(clients), Vec::new());
         count += completions.drain(usize::MAX, |completion| {
             hear(clients);
+            let zxid = shared.figures().zxid.load(Ordering::Relaxed);
+            let mut answer =
+                |id, result, reply: &[u8]| clients.complete(id, result, reply, now, zxid);
             match completion.tag {
                 IGNORED => {}
                 EXPIRED_NODES => expired.extend_from_slice(completion.reply),
-                id => {
-                    let zxid = shared.figures().zxid.load(Ordering::Relaxed);
-                    clients.complete(id, completion.result, completion.reply, now, zxid);
-                }
+                QUERY_BATCH => queries.complete(completion.result, completion.reply, answer),
+                id => answer(id, completion.result, completion.reply),
             }
         });
         if !expired.is_empty() {

@@ -333,19 +333,27 @@ impl Server {
         operation: i32,
         query: impl FnOnce(Ids<'a>, ConnectionId) -> Query<'a>,
     ) -> Result<Taken, Malformed> {
-        let (kind, consistency) = match operation {
-            op::SYNC => (Pending::Sync, Consistency::Linearizable),
-            _ => (Pending::Query, Consistency::Stale),
+        let kind = match operation {
+            op::SYNC => Pending::Sync,
+            _ => Pending::Query,
         };
         if connection.has_to_wait(kind) {
             return Ok(Taken::Later);
         }
         let query = query(connection.ids.get(), self.clients.id(at));
         let asked = self.asked(kind, operation, query.xid);
-        self.encoded.clear();
-        query.write(&mut self.encoded);
-        let (to, tag) = (self.completions.id(), self.clients.id(at));
-        match self.node.read_to(to, tag, &self.encoded, consistency) {
+        let submitted = if kind == Pending::Sync {
+            self.encoded.clear();
+            query.write(&mut self.encoded);
+            let (to, tag) = (self.completions.id(), query.connection);
+            (self.node).read_to(to, tag, &self.encoded, Consistency::Linearizable)
+        } else if self.queries.is_full() {
+            Err(ReadError::Busy)
+        } else {
+            self.queries.push(&query);
+            Ok(())
+        };
+        match submitted {
             Ok(()) => {
                 connection.pending.push_back(asked);
                 self.has_asked = true;

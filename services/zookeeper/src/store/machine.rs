@@ -14,7 +14,8 @@ use crate::protocol::update::Update;
 use crate::store::audit;
 use crate::store::command::{Command, Policy, Reply, Request};
 use crate::store::notifications::{News, Shared};
-use crate::store::query::{EXPIRED, EXPORT, FORGET, PREVIEW, Query};
+use crate::store::query::{BATCH, EXPIRED, EXPORT, FORGET, PREVIEW, Query};
+use crate::store::query_batch;
 use crate::store::report;
 use crate::store::state::{Session, State};
 use crate::store::tree::{CONFIG, Change, Done, Event};
@@ -94,6 +95,33 @@ impl Machine {
             (&figures.watches, watches.len()),
         ] {
             figure.store(value as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Appends the answer to a single query.
+    fn answer(&self, query: &[u8], reply: &mut Vec<u8>) {
+        let mut watches = self.watches.borrow_mut();
+        match Query::read(query) {
+            Ok(query) if query.operation == FORGET => watches.forget(query.connection),
+            Ok(query) if query.operation == EXPIRED => {
+                let now = Input(query.body).long().unwrap_or(0);
+                let paths = self.state.tree.expired(now);
+                reply.list(paths.iter(), |out, path| out.string(path));
+            }
+            Ok(query) if query.operation == EXPORT => self.shared.export(self.state.clone()),
+            Ok(query) if query.operation == PREVIEW => {
+                reply.extend(&*self.preview(&query).unwrap_or_default())
+            }
+            Ok(query) => {
+                let as_json = !query.body.is_empty();
+                match report::answer(query.operation, as_json, &self.state, &watches) {
+                    Some(text) => reply.extend(text.into_bytes()),
+                    None => query.answer(&self.state, &mut watches, reply),
+                }
+                let figure = &self.shared.figures().watches;
+                figure.store(watches.len() as u64, Ordering::Relaxed);
+            }
+            Err(_) => {}
         }
     }
 
@@ -323,28 +351,11 @@ impl StateMachine for Machine {
     }
 
     fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
-        let mut watches = self.watches.borrow_mut();
         match Query::read(query) {
-            Ok(query) if query.operation == FORGET => watches.forget(query.connection),
-            Ok(query) if query.operation == EXPIRED => {
-                let now = Input(query.body).long().unwrap_or(0);
-                let paths = self.state.tree.expired(now);
-                reply.list(paths.iter(), |out, path| out.string(path));
+            Ok(batch) if batch.operation == BATCH => {
+                query_batch::answer(batch.body, reply, |query, out| self.answer(query, out));
             }
-            Ok(query) if query.operation == EXPORT => self.shared.export(self.state.clone()),
-            Ok(query) if query.operation == PREVIEW => {
-                reply.extend(&*self.preview(&query).unwrap_or_default())
-            }
-            Ok(query) => {
-                let as_json = !query.body.is_empty();
-                match report::answer(query.operation, as_json, &self.state, &watches) {
-                    Some(text) => reply.extend(text.into_bytes()),
-                    None => query.answer(&self.state, &mut watches, reply),
-                }
-                let figure = &self.shared.figures().watches;
-                figure.store(watches.len() as u64, Ordering::Relaxed);
-            }
-            Err(_) => {}
+            _ => self.answer(query, reply),
         }
     }
 

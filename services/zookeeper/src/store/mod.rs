@@ -6,6 +6,7 @@ pub(crate) mod command;
 pub(crate) mod machine;
 pub(crate) mod notifications;
 pub(crate) mod query;
+pub(crate) mod query_batch;
 pub(crate) mod report;
 #[cfg(test)]
 mod simulation;

@@ -15,6 +15,8 @@ pub(crate) const EXPIRED: i32 = -1001;
 pub(crate) const EXPORT: i32 = -1003;
 /// For the server itself: the servers after a client's `reconfig`; nothing if that would be refused.
 pub(crate) const PREVIEW: i32 = -1004;
+/// For the server itself: the body has many queries (`query_batch.rs`).
+pub(crate) const BATCH: i32 = -1005;
 
 /// A request, and who asks.
 #[derive(Clone, Debug)]
@@ -53,16 +55,20 @@ impl<'a> Query<'a> {
     /// An encoded query of the server itself.
     pub(crate) fn own(operation: i32, connection: ConnectionId, body: &'a [u8]) -> Vec<u8> {
         let mut encoded = Vec::new();
-        let query = Self {
+        Self::of_server(operation, connection, body).write(&mut encoded);
+        encoded
+    }
+
+    /// A query of the server itself.
+    pub(crate) fn of_server(operation: i32, connection: ConnectionId, body: &'a [u8]) -> Self {
+        Self {
             connection,
             session: 0,
             ids: Ids::NONE,
             xid: 0,
             operation,
             body,
-        };
-        query.write(&mut encoded);
-        encoded
+        }
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {

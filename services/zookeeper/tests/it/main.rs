@@ -6,6 +6,7 @@ mod list;
 mod logins;
 mod migration;
 mod operators;
+mod queries;
 mod snapshots;
 mod suite;
 mod tls;
