@@ -16,6 +16,8 @@ class Valkey(redis.Server):
     key = "valkey"
     name = "Valkey"
     conditions = "{version}; a primary and two replicas, no failover; appendfsync always, WAITAOF 1 1 0 after each pipeline"
+    # Without other writes, a WAITAOF takes up to a second. A single client would measure only that wait.
+    cases = base.SERVER[1:]
     # A name on the PATH, or an absolute path.
     program = "valkey-server"
 
@@ -27,7 +29,8 @@ class Valkey(redis.Server):
 
     def measure(self, case: base.Case, seconds: int, processes: Processes) -> dict[str, Any]:
         primary, *replicas = free_ports(3)
-        version = redis.start(processes, self.program, primary, "--repl-diskless-sync-delay", "0")
+        # The primary waits for its replicas neither before their synchronization nor at its end.
+        version = redis.start(processes, self.program, primary, "--repl-diskless-sync-delay", "0", "--shutdown-timeout", "0")
         for port in replicas:
             redis.start(processes, self.program, port, "--replicaof", "127.0.0.1", str(primary))
         processes.wait_for("flush on both replicas", lambda: replicas_flush(primary))
