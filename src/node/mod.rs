@@ -745,7 +745,7 @@ impl Node {
     /// Writes a proposal into the ring. `false`: there is no room.
     fn send(&self, kind: ProposalKind, token: Token, command: &[u8]) -> bool {
         let shared = &*self.inner.shared;
-        if shared.intake.beyond_slots() > 0 && shared.room_for_proposals() == 0 {
+        if shared.intake.beyond_slots() > 0 && shared.room_to_propose() == 0 {
             return false;
         }
         let is_large = command.len() > self.inner.inline_bytes;

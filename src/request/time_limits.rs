@@ -12,8 +12,6 @@
 
 use std::sync::Arc;
 
-use ringbuf::Gauge;
-
 use crate::config::Config;
 use crate::event::notifier::Changes;
 use crate::request::table::Table;
@@ -26,8 +24,8 @@ pub(crate) struct Limits {
     table: Arc<Table>,
     /// Unparking the threads that watch the node is this thread's work too: they need not wait for user code either.
     changes: Arc<Changes>,
-    /// The ring of proposals.
-    propose: Gauge,
+    /// How many more commands the propose ring takes.
+    ring_room: Box<dyn Fn() -> usize + Send>,
     search_every_us: u64,
     /// The next search comes no earlier.
     not_before_us: u64,
@@ -39,13 +37,13 @@ impl Limits {
     pub(crate) fn new(
         table: Arc<Table>,
         changes: Arc<Changes>,
-        propose: Gauge,
+        ring_room: impl Fn() -> usize + Send + 'static,
         config: &Config,
     ) -> Self {
         Self {
             table,
             changes,
-            propose,
+            ring_room: Box::new(ring_room),
             search_every_us: SEARCH_EVERY_US.min(micros(config.group.proposal_timeout) / 8),
             not_before_us: 0,
             next_us: u64::MAX,
@@ -62,8 +60,7 @@ impl Limits {
         }
         let (waiting, mut released) = (self.table.waiting(), 0);
         if now_us >= waiting.next_look_us() {
-            let slots = self.propose.capacity().saturating_sub(self.propose.depth());
-            released = waiting.look(now_us, slots.min(self.table.room()));
+            released = waiting.look(now_us, (self.ring_room)().min(self.table.room()));
         }
         self.next_us = self.next_work_us();
         expired + unparked + released

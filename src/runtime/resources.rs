@@ -4,6 +4,7 @@ use crate::config::Config;
 use crate::error::StartError;
 use crate::flow::network::backlog::max_waiting_bytes;
 use crate::flow::network::body::POOLED_BYTES;
+use crate::flow::rings::MAX_RUN_BYTES;
 use crate::flow::transfer::CHUNK_BYTES;
 use crate::request::large::KEPT_BYTES;
 use crate::runtime::group::rings::{RingSizes, TRANSFER_SLOTS, first_buffer};
@@ -114,6 +115,7 @@ impl Config {
     /// |---|---|---|
     /// | requests | `max_pending` x (1 KiB + 4 x `inline_bytes`), at start | `max_pending`, `inline_bytes` |
     /// | proposals | `propose_ring` x (256 + `inline_bytes`), at start | `propose_ring`, `inline_bytes` |
+    /// | runs of commands | `propose_ring` x 4 KiB | `propose_ring` |
     /// | long commands | `max_queued_bytes` + 28 MiB | `max_queued_bytes` |
     /// | entry ring | `entry_ring` x 16 KiB at start; x 2 x the longest batch at the most | `entry_ring`, and those of the longest batch |
     /// | inbound ring | 64 x 16 KiB at start; x 2 x the longest batch at the most | those of the longest batch |
@@ -134,7 +136,7 @@ impl Config {
         sum(&self.memory(), true)
     }
 
-    fn memory(&self) -> [Term; 12] {
+    fn memory(&self) -> [Term; 13] {
         let of = |count: usize, bytes: u64| (count as u64).saturating_mul(bytes);
         let (inline, peers) = (self.group.inline_bytes as u64, self.peers() as usize);
         let longest = self
@@ -183,6 +185,10 @@ impl Config {
             later(
                 "batches (max_batch_bytes)",
                 (self.group.max_batch_bytes as u64).saturating_mul(2),
+            ),
+            later(
+                "runs of commands (propose_ring)",
+                of(self.group.propose_ring, MAX_RUN_BYTES as u64),
             ),
             later(
                 "long commands (max_queued_bytes)",

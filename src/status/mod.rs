@@ -254,7 +254,7 @@ pub struct RingStatus {
     pub name: &'static str,
     /// Its number of slots.
     pub capacity: usize,
-    /// Slots that wait to be read.
+    /// Slots that wait to be read. In `propose`, a run counts with all its commands.
     pub depth: usize,
     /// Slots written so far.
     pub sent: u64,

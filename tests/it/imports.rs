@@ -47,9 +47,9 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "buffer checksum",
+            "buffer checksum run_payload",
             "damage decision medium record",
-            "membership",
+            "entries membership",
             "error",
             "files",
             "options",

@@ -4,7 +4,8 @@
 //! driven node) no heartbeat is sent or received. How long a command takes is known only afterwards, so the first call gets
 //! little, and later ones more as long as they are fast. A single slow command still blocks the thread until it is done.
 
-use storage::record::HEADER_LEN;
+/// An entry counts for at least so many bytes, those of a short record, also if it takes fewer in a run.
+const ENTRY_BYTES: u64 = 64;
 
 /// Target time of a call: after one that took less than half of it the next gets more, after a longer one less. A turn ends when its
 /// calls together took this long. Well below the shortest election timeout.
@@ -14,9 +15,9 @@ const FIRST_BYTES: u64 = 4 << 10;
 /// Maximum bytes of any call; a longer entry is applied alone.
 const MOST_BYTES: u64 = 256 << 10;
 
-/// The bytes that entries count for: each at least a header, which a command in a run does not have.
+/// The bytes that entries count for.
 pub(crate) fn weight(entries: u64, bytes: u64) -> u64 {
-    bytes.max(entries * HEADER_LEN as u64)
+    bytes.max(entries * ENTRY_BYTES)
 }
 
 #[derive(Debug)]
@@ -50,7 +51,7 @@ impl ApplyBudget {
 
     /// Maximum entries of the next call. So it may end inside a run.
     pub(crate) fn entries(&self) -> u64 {
-        (self.bytes / HEADER_LEN as u64).max(1)
+        (self.bytes / ENTRY_BYTES).max(1)
     }
 
     /// How long the current call has taken.

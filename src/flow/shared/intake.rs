@@ -25,6 +25,8 @@ pub(crate) struct Intake {
     until_us: AtomicU64,
     /// The commands in the propose ring, less the slots that they take.
     beyond_slots: AtomicUsize,
+    /// How often the ring had free slots, but was full of commands.
+    pub(super) full_count: AtomicU64,
 }
 
 impl Intake {

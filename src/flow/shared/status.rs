@@ -18,6 +18,29 @@ impl Shared {
             .saturating_sub(ring.depth() + self.intake.beyond_slots())
     }
 
+    /// The same for a sender, which is refused without room.
+    pub(crate) fn room_to_propose(&self) -> usize {
+        let room = self.room_for_proposals();
+        if room == 0 {
+            self.intake.full_count.fetch_add(1, Ordering::Relaxed);
+        }
+        room
+    }
+
+    fn ring_status(&self) -> Vec<RingStatus> {
+        let mut rings = Vec::from_iter(self.rings.iter().map(|gauge| RingStatus {
+            name: gauge.name(),
+            capacity: gauge.capacity(),
+            depth: gauge.depth(),
+            sent: gauge.sent(),
+            full: gauge.full_count(),
+        }));
+        let propose = &mut rings[0];
+        propose.depth = propose.capacity - self.room_for_proposals();
+        propose.full += self.intake.full_count.load(Ordering::Relaxed);
+        rings
+    }
+
     /// The highest format level that all members in force have announced.
     pub(crate) fn common_level(&self) -> Level {
         let members = self.report.members.get();
@@ -75,17 +98,7 @@ impl Shared {
             failed: self.table.failures().get(),
             events: self.events.counts(),
             flush_backend: self.flush_backend,
-            rings: self
-                .rings
-                .iter()
-                .map(|gauge| RingStatus {
-                    name: gauge.name(),
-                    capacity: gauge.capacity(),
-                    depth: gauge.depth(),
-                    sent: gauge.sent(),
-                    full: gauge.full_count(),
-                })
-                .collect(),
+            rings: self.ring_status(),
             format_level: Level::OWN.bits() as u32,
             common_format_level: self.common_level().bits() as u32,
             lowest_format_level: self.levels.lowest(&self.report.members.get()).bits() as u32,

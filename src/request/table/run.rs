@@ -219,9 +219,16 @@ impl Table {
             (Ok(place), Ok(index)) => *place = index,
             (place, outcome) => *place = outcome.map_err(Failure::clone),
         }
-        let phase = if is_last { DONE } else { OPEN };
-        slot.state.store(first.state(phase), Ordering::Release);
-        if withheld == 0 && run.unread.fetch_or(new, Ordering::AcqRel) == 0 {
+        // The reader of the last answer frees the slot. Any other one is published in FILLING: otherwise a thread that fails the rest
+        // could come to list the run, after this one has listed a later run.
+        if is_last {
+            slot.state.store(first.state(DONE), Ordering::Release);
+        }
+        let is_unlisted = withheld == 0 && run.unread.fetch_or(new, Ordering::AcqRel) == 0;
+        if !is_last {
+            slot.state.store(first.state(OPEN), Ordering::Release);
+        }
+        if is_unlisted {
             self.tell_queue(found, first);
         }
     }

@@ -480,7 +480,10 @@ impl Builder<'_> {
             limits: Limits::new(
                 shared.table.clone(),
                 shared.changes.clone(),
-                shared.rings[0].clone(), // `propose`
+                {
+                    let shared = Arc::clone(shared);
+                    move || shared.room_for_proposals()
+                },
                 config,
             ),
             worker: BackgroundWorker::new(

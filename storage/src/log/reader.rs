@@ -289,7 +289,7 @@ impl Reader {
     }
 
     /// The end of the [`Reader::slice`] with the same arguments: its last index and its length in bytes. `(first - 1,
-    /// 0)` if there is none. A run of commands counts with the bytes that it takes in the log.
+    /// 0)` if there is none. A run of commands counts with the bytes that it takes in the log, so more of them fit here.
     pub fn fit(&self, first: u64, last: u64, max_bytes: u64) -> (u64, u64) {
         self.find_span(first, last, max_bytes, |span| {
             (span.last, span.range.end - span.range.start)

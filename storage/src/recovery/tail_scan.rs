@@ -71,7 +71,7 @@ impl<'a, F: File> IntactRecords<'a, F> {
         at: u64,
         base: u64,
     ) -> IntactRecords<'a, F> {
-        let most = source.len().saturating_sub(at); // An empty command in a run takes one byte.
+        let most = source.len(); // An empty command in a run takes one byte.
         IntactRecords {
             source,
             at,

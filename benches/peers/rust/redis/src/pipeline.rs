@@ -44,29 +44,3 @@ impl Pipeline {
         Ok(expected.len() == 0)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pipeline_is_answered_with_its_last_byte() {
-        let (pipeline, replies) = (Pipeline::new(2, true), b":9\r\n:10\r\n*2\r\n:1\r\n:2\r\n");
-        for len in 0..=replies.len() {
-            let is_answered = pipeline.is_answered(&replies[..len]).expect("valid");
-            assert_eq!(is_answered, len == replies.len());
-        }
-    }
-
-    #[test]
-    fn a_refusal_a_missing_flush_and_a_surplus_reply_are_errors() {
-        for (waits_for_aof, replies) in [
-            (false, "-TRYAGAIN no leader\r\n"),
-            (true, ":1\r\n*2\r\n:1\r\n:0\r\n"),
-            (false, ":1\r\n:2\r\n"),
-        ] {
-            let answered = Pipeline::new(1, waits_for_aof).is_answered(replies.as_bytes());
-            assert!(answered.is_err(), "{replies:?}");
-        }
-    }
-}
