@@ -477,7 +477,7 @@ impl Core {
         }
         self.wake(now_us);
         let first = self.log.last() + 1;
-        (0..count).for_each(|_| self.record(Step::Replicate));
+        self.record_entries(count);
         if self.follows_a_pause() {
             self.expedite_commit_upto(self.log.last() + count);
         }

@@ -88,6 +88,13 @@ impl Core {
         recorded.map(std::mem::take).unwrap_or_default()
     }
 
+    /// A leader appends `count` entries.
+    pub(super) fn record_entries(&mut self, count: u64) {
+        if self.recorded.is_some() {
+            (0..count).for_each(|_| self.record(Step::Replicate));
+        }
+    }
+
     pub(super) fn record(&mut self, step: Step) {
         if self.recorded.is_none() {
             return;
@@ -137,6 +144,8 @@ impl Core {
 #[expect(clippy::unused_self, reason = "there is nothing to record to")]
 impl Core {
     pub(super) fn record(&mut self, _step: Step) {}
+
+    pub(super) fn record_entries(&mut self, _count: u64) {}
 
     pub(super) fn unrecord_received(&mut self) {}
 

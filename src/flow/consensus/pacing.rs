@@ -16,7 +16,7 @@ use crate::config::group::GroupConfig;
 use crate::flow::shared::intake::Intake;
 
 /// The interval, in flushes.
-const INTERVAL_FLUSHES: u32 = 4;
+const INTERVAL_FLUSHES: u32 = 3;
 /// A shorter interval would save less than it costs.
 const MIN_INTERVAL_US: u32 = 50;
 /// So many batches in a row are load.

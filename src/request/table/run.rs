@@ -224,7 +224,7 @@ impl Table {
         if is_last {
             slot.state.store(first.state(DONE), Ordering::Release);
         }
-        let is_unlisted = withheld == 0 && run.unread.fetch_or(new, Ordering::AcqRel) == 0;
+        let is_unlisted = withheld == 0 && run.unread.fetch_add(new, Ordering::AcqRel) == 0;
         if !is_last {
             slot.state.store(first.state(OPEN), Ordering::Release);
         }
