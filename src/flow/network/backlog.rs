@@ -88,9 +88,9 @@ impl Backlog {
         }
     }
 
-    /// Whether the bulk ring has room for one more message at most.
-    pub(super) fn is_nearly_full(&mut self) -> bool {
-        !self.bulk.has_room(2)
+    /// Whether `count` bulk messages would go into the ring at once.
+    pub(super) fn has_free_slots(&mut self, count: usize) -> bool {
+        self.waiting_bulk.is_empty() && self.bulk.has_room(count)
     }
 
     /// Passes a bulk message on, now or later; there is room for it. `records` describes the entries of an append.

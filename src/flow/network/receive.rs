@@ -312,19 +312,26 @@ impl Inbound {
             return self.forward(peer, (term, origin), &short);
         }
         if self.backlog.has_room(body.len()) {
-            // Before the ring wakes the consensus stage. Frames that find it full would need buffers of their own.
-            let (intake, clock) = (&self.shared.intake, &self.shared.clock);
-            match intake.is_open() || self.backlog.is_nearly_full() {
-                true => intake.open(),
-                false => {
-                    let weights = forward::commands(body).map(|(.., command)| weight(command));
-                    intake.arrive(weights.sum(), || clock.now_us());
-                }
-            }
+            self.count_arrival(body);
             let forward = InBulkMessage::Forward { term, origin };
             self.backlog.bulk(peer, forward, body, &mut self.records);
         } else {
             self.refuse_forward((peer, term), body, 0);
+        }
+    }
+
+    /// Counts forwarded commands for a leader that paces, before their slot wakes it. A frame that has to wait for a slot wakes nobody,
+    /// so it leaves the intake alone.
+    fn count_arrival(&mut self, body: &[u8]) {
+        let (intake, clock) = (&self.shared.intake, &self.shared.clock);
+        if intake.is_open() || !self.backlog.has_free_slots(1) {
+            return;
+        }
+        if self.backlog.has_free_slots(2) {
+            let weights = forward::commands(body).map(|(.., command)| weight(command));
+            intake.arrive(weights.sum(), || clock.now_us());
+        } else {
+            intake.open(); // Further frames would need buffers of their own.
         }
     }
 
