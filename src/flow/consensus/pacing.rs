@@ -86,13 +86,15 @@ impl Pacer {
     pub(super) fn on_batch(&mut self, now_us: u64, batch: Appended, last: u64, intake: &Intake) {
         let interval_us = self.interval_us();
         let is_close = now_us <= self.begun_us + 2 * u64::from(interval_us);
-        self.streak = match self.uncommitted > 0 || batch.commands > 1 && is_close {
+        let is_load = self.uncommitted > 0 || batch.commands > 1 && is_close;
+        // Between long batches the disk is busy with bytes, and a wait would only leave it idle.
+        self.streak = match is_load && !batch.is_full {
             true => LOAD_BATCHES.min(self.streak + 1),
             false => 0,
         };
         (self.begun_us, self.last, self.uncommitted) = (now_us, last, batch.commands);
         self.was_alone = false;
-        let is_full = batch.is_full || batch.commands >= self.full;
+        let is_full = batch.commands >= self.full;
         self.is_waiting = self.streak == LOAD_BATCHES && !is_full && interval_us >= MIN_INTERVAL_US;
         if self.is_waiting {
             intake.close(self.full, self.deadline_us());
@@ -225,6 +227,21 @@ mod tests {
             leader.commit(2);
             assert!(!leader.pacer.is_waiting(), "the callers had not come back");
         }
+    }
+
+    #[test]
+    fn a_short_batch_after_a_long_one_is_not_paced() {
+        let mut leader = Leader::after_batches(64, 2000);
+        assert!(!leader.waits_after(64));
+        let long = Appended {
+            commands: 60,
+            is_full: true,
+        };
+        leader
+            .pacer
+            .on_batch(leader.now_us, long, leader.last, &leader.intake);
+        leader.commit(4);
+        assert!(!leader.pacer.is_waiting());
     }
 
     #[test]
