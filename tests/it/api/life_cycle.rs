@@ -320,13 +320,19 @@ fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
     }
 }
 
-#[test]
-fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
-    let mut site = Site::three(false);
+/// Stops all nodes, and returns the path of a backup of node 1.
+fn stop_and_back_up(site: &mut Site) -> PathBuf {
     let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
     site.stop_all();
     storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
     std::fs::write(&backup, bytes).expect("written");
+    backup
+}
+
+#[test]
+fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
+    let mut site = Site::three(false);
+    let backup = stop_and_back_up(&mut site);
     site.wipe(1);
     let config = Config::new(NodeId(1), site.path(1), site.list("1"));
     ringraft::restore(&backup, &config).expect("restored");
@@ -343,10 +349,7 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
 #[test]
 fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
     let mut site = Site::three(false);
-    let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
-    site.stop_all();
-    storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
-    std::fs::write(&backup, bytes).expect("written");
+    let backup = stop_and_back_up(&mut site);
     for id in [1, 2] {
         site.wipe(id);
         let config = Config::new(NodeId(id), site.path(id), site.list("1 2 3"));
@@ -369,10 +372,7 @@ fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
 #[test]
 fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
     let mut site = Site::three(true);
-    let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
-    site.stop_all();
-    storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
-    std::fs::write(&backup, bytes).expect("written");
+    let backup = stop_and_back_up(&mut site);
     for id in 1..=3 {
         site.wipe(id);
         let config = Config::new(NodeId(id), site.path(id), site.list("1 2 3"));
