@@ -2,6 +2,7 @@
 //!
 //! - [`log`]: log lines as text or JSON, which never block or end the process.
 //! - [`clients`]: rate-limited lines about clients.
+//! - [`budget`]: the memory that clients may take.
 //! - [`event_loop`]: one thread that serves thousands of clients.
 //! - [`outbox`]: proposes the commands of one of its turns with few calls.
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
@@ -13,6 +14,7 @@
 
 #![warn(unreachable_pub)]
 
+pub mod budget;
 pub mod clients;
 pub mod event_loop;
 pub mod log;
