@@ -1,16 +1,16 @@
 //! The memory that clients take of a node, and the allocations of their commands. The counts include the clients, which are in this process.
 
 use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ringraft::{Flush, Guard, ServeOptions, Server, TlsFiles};
 use ringraft_client::{Options, Pipeline};
+use test_support::allocator;
 use test_support::authority::Authority;
 
 use crate::remote::RemoteLoad;
 use crate::three_nodes::{Cluster, Shape};
-use crate::{ALLOCATIONS, ALONE, ENTRIES, LIVE, ROUNDS};
+use crate::{ALONE, ENTRIES, ROUNDS};
 
 fn serve(dir: &std::path::Path, guard: Guard) -> (Cluster, Server) {
     let shape = Shape {
@@ -33,15 +33,12 @@ fn a_command_of_a_pipeline_causes_no_allocation_on_either_side() {
     let (cluster, server) = serve(dir.path(), Guard::default());
     let mut load = RemoteLoad::new(&[server.local_addr().to_string()], 16, 256, false);
     let mut allocations_of_a_round = || {
-        let (before, end) = (
-            ALLOCATIONS.load(Ordering::Relaxed),
-            load.latency.len() + ENTRIES,
-        );
+        let (before, end) = (allocator::allocations(), load.latency.len() + ENTRIES);
         while load.latency.len() < end {
             load.poll();
             assert_eq!((load.busy, load.failed), (0, 0));
         }
-        ALLOCATIONS.load(Ordering::Relaxed) - before
+        allocator::allocations() - before
     };
     assert!(
         (0..ROUNDS).any(|_| allocations_of_a_round() == 0),
@@ -100,19 +97,19 @@ fn an_idle_client_takes_at_most_32_kib_of_a_node() {
             clients
                 .iter_mut()
                 .for_each(|client| _ = client.poll(Duration::from_millis(1), |_| ()));
-            let live = LIVE.load(Ordering::Relaxed);
+            let live = allocator::live_bytes();
             if live + (16 << 10) < lowest.0 {
                 lowest = (live, Instant::now());
             }
         }
         assert_eq!(server.connections() as u64, CLIENTS);
-        let before = LIVE.load(Ordering::Relaxed);
+        let before = allocator::live_bytes();
         for client in &mut clients {
             client.close(0).expect("it is open");
             finish(client, 1);
         }
         drop(server);
-        let each = before.saturating_sub(LIVE.load(Ordering::Relaxed)) / CLIENTS;
+        let each = before.saturating_sub(allocator::live_bytes()) / CLIENTS;
         println!("{name}: {each} bytes for each idle client, with its share of the server");
         assert!((1 << 10..=32 << 10).contains(&each), "{name}: {each} bytes");
         cluster.shutdown();

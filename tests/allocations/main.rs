@@ -10,10 +10,8 @@ mod remote;
 
 mod clients;
 
-use std::alloc::{GlobalAlloc, Layout, System};
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -21,37 +19,8 @@ use ringraft::{
     Batch, Flush, GroupConfig, Host, HostConfig, Member, Node, NodeId, Pending, StateMachine,
     Threads,
 };
+use test_support::allocator::{self, Counting};
 use three_nodes::{Cluster, Load, Shape};
-
-static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
-/// Bytes currently allocated.
-static LIVE: AtomicU64 = AtomicU64::new(0);
-
-struct Counting;
-
-// SAFETY: every call is forwarded unchanged to the system allocator; counting does not touch allocated memory.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        LIVE.fetch_add(layout.size() as u64, Ordering::Relaxed);
-        // SAFETY: upheld by the caller.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        LIVE.fetch_sub(layout.size() as u64, Ordering::Relaxed);
-        // SAFETY: upheld by the caller; `pointer` came from `System`.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        LIVE.fetch_add(size as u64, Ordering::Relaxed);
-        LIVE.fetch_sub(layout.size() as u64, Ordering::Relaxed);
-        // SAFETY: upheld by the caller; `pointer` came from `System`.
-        unsafe { System.realloc(pointer, layout, size) }
-    }
-}
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
@@ -95,13 +64,13 @@ fn allocations(
     let deadline = Instant::now() + Duration::from_secs(300);
     let mut counts = Vec::with_capacity(ROUNDS);
     while counts.len() < ROUNDS && counts.last() != Some(&0) {
-        let before = ALLOCATIONS.load(Ordering::Relaxed);
+        let before = allocator::allocations();
         let end = load.done + entries_of(payload);
         while load.done < end {
             assert!(Instant::now() < deadline, "only {} commits", load.done);
             load.poll();
         }
-        counts.push(ALLOCATIONS.load(Ordering::Relaxed) - before);
+        counts.push(allocator::allocations() - before);
     }
     load.finish();
     cluster.shutdown();
@@ -163,12 +132,12 @@ fn the_passing_of_time_causes_no_allocation() {
     let cluster = Cluster::start(dir.path(), &shape);
     let mut load = Load::new(cluster.leader(), 16, 1);
     let begin = Instant::now();
-    let mut last = (ALLOCATIONS.load(Ordering::Relaxed), begin);
+    let mut last = (allocator::allocations(), begin);
     while last.1.elapsed() < QUIET {
         assert!(begin.elapsed() < 20 * QUIET, "no pause of {QUIET:?}");
         load.poll();
         std::thread::sleep(Duration::from_millis(10));
-        let count = ALLOCATIONS.load(Ordering::Relaxed);
+        let count = allocator::allocations();
         if count != last.0 {
             last = (count, Instant::now());
         }
@@ -193,14 +162,14 @@ fn many_commands_in_one_call_cause_no_allocation() {
     let command = |tag| (tag, vec![0x5a; if tag == 150 { 1000 } else { 16 }]);
     let commands: Vec<_> = (0..300).map(command).collect();
     let mut allocations_of_a_call = || {
-        let before = ALLOCATIONS.load(Ordering::Relaxed);
+        let before = allocator::allocations();
         assert_eq!(node.propose_many_to(queue.id(), &commands), Ok(300));
         let mut open = commands.len();
         while open > 0 {
             queue.sleep(|| std::thread::park_timeout(Duration::from_secs(1)));
             open -= queue.drain(open, |answer| assert!(answer.result.is_ok()));
         }
-        ALLOCATIONS.load(Ordering::Relaxed) - before
+        allocator::allocations() - before
     };
     let is_free = (0..ROUNDS).any(|_| (0..4).all(|_| allocations_of_a_call() == 0));
     assert!(is_free, "{} in a call", allocations_of_a_call());
@@ -220,8 +189,8 @@ fn memory_for_long_commands_is_released_when_idle() {
         ..Shape::default()
     };
     let cluster = Cluster::start(dir.path(), &shape);
-    let before = LIVE.load(Ordering::Relaxed);
-    let held = || LIVE.load(Ordering::Relaxed).saturating_sub(before);
+    let before = allocator::live_bytes();
+    let held = || allocator::live_bytes().saturating_sub(before);
     let command = vec![0x5a; (1 << 20) - 1];
     // Whether each is committed does not matter: there are more of them than slots.
     let mut done = 0;
@@ -310,8 +279,8 @@ fn an_idle_group_is_small() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (hosts, members) = start_hosts(dir.path());
     let first = open_groups(&hosts, 0..10, &members);
-    let before = LIVE.load(Ordering::Relaxed);
-    let per_member = |nodes: &[Node]| (LIVE.load(Ordering::Relaxed) - before) / nodes.len() as u64;
+    let before = allocator::live_bytes();
+    let per_member = |nodes: &[Node]| (allocator::live_bytes() - before) / nodes.len() as u64;
     let nodes = open_groups(&hosts, 10..35, &members);
     let unused = per_member(&nodes);
     for group in nodes.chunks(3) {

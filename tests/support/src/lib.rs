@@ -1,7 +1,7 @@
 //! What the tests of several crates share. It is never published.
 //!
 //! - For any test: certificates (`authority`), `ports`, servers as `processes`, the corpus of a fuzz target (`replay`), a client for
-//!   `zookeeper`, and a way to `skip` a test.
+//!   `zookeeper`, a counting `allocator`, and a way to `skip` a test.
 //! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their `tools`, `error` and `rng`.
 //! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the clients' `history`.
 //! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
@@ -14,6 +14,7 @@
     reason = "rules for a published interface"
 )]
 
+pub mod allocator;
 pub mod authority;
 pub mod error;
 #[cfg(feature = "histories")]
