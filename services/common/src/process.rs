@@ -1,11 +1,13 @@
 //! The process of a server: its signals, its limit of open files, and what it tells systemd.
 
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use rustix::process::{Resource, getrlimit, setrlimit};
-use sd_notify::NotifyState;
+
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -36,7 +38,7 @@ pub fn handle_signals() -> Result<Arc<AtomicBool>, String> {
             if signal == SIGHUP {
                 secrets::request_reload();
             } else if let Some(flag) = flag.upgrade() {
-                notify(NotifyState::Stopping);
+                notify("STOPPING=1\n");
                 flag.store(true, Ordering::Relaxed);
             }
         }
@@ -52,15 +54,32 @@ pub fn handle_signals() -> Result<Arc<AtomicBool>, String> {
 /// cluster has none until others are started.
 pub fn notify_ready() {
     if OWNS_PROCESS.load(Ordering::Relaxed) {
-        notify(NotifyState::Ready);
+        notify("READY=1\n");
     }
 }
 
-/// Does nothing without `NOTIFY_SOCKET`.
-fn notify(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!("systemd not notified: NOTIFY_SOCKET: {error}");
+/// Sends `state` to systemd, as sd_notify(3) does. Does nothing without `NOTIFY_SOCKET`.
+fn notify(state: &str) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
+        return;
+    };
+    let send = |address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address);
+    if let Err(error) = notify_address(&socket).and_then(send) {
+        tracing::warn!(
+            "systemd not notified: NOTIFY_SOCKET={}: {error}",
+            socket.display()
+        );
     }
+}
+
+/// Reads the name of a socket: a path, or after `@` a name in Linux's abstract namespace.
+fn notify_address(socket: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
 }
 
 /// Raises the limit of open files to the maximum: each client needs a descriptor. Returns the limit; `None` if unlimited.

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::symlink;
-use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram, UnixStream};
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
@@ -238,10 +238,25 @@ pub fn the_log_is_json_and_names_clients_that_are_cut_off(program: &Program) {
 }
 
 pub fn systemd_hears_of_start_and_stop_and_open_files_are_raised(program: &Program) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("notify").display().to_string();
+    systemd_listens_at(
+        program,
+        &path,
+        &UnixAddr::from_pathname(&path).expect("a short path"),
+    );
+    #[cfg(target_os = "linux")]
+    {
+        use std::os::linux::net::SocketAddrExt;
+        let address = UnixAddr::from_abstract_name(&path).expect("a short name");
+        systemd_listens_at(program, &format!("@{path}"), &address);
+    }
+}
+
+fn systemd_listens_at(program: &Program, name: &str, address: &UnixAddr) {
     // Its peers never start, and systemd must not wait for them.
     let mut server = Server::prepare(3);
-    let path = server.processes.path("notify");
-    let systemd = UnixDatagram::bind(&path).expect("a socket");
+    let systemd = UnixDatagram::bind_addr(address).expect("a socket");
     systemd.set_read_timeout(Some(DEADLINE)).expect("a socket");
     let hear = || {
         let mut message = [0; 64];
@@ -251,7 +266,7 @@ pub fn systemd_hears_of_start_and_stop_and_open_files_are_raised(program: &Progr
     let mut command = server.command(program);
     server
         .processes
-        .start(0, command.env("NOTIFY_SOCKET", path));
+        .start(0, command.env("NOTIFY_SOCKET", name));
     assert_eq!(hear(), "READY=1");
     TcpStream::connect(("127.0.0.1", server.places.members[0].0)).expect("it listens");
     if cfg!(target_os = "linux") {
