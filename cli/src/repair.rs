@@ -255,7 +255,7 @@ fn reset_members(inspection: &Inspection) -> Result<RepairPlan, CliError> {
         return refuse("this node has not joined a group yet");
     };
     let node = file.identity.node_id;
-    if members.is_only_voter(node) {
+    if members.votes_alone(node, file.identity.incarnation) {
         let reason = format!("node {node} is the only voter already");
         return Ok(RepairPlan::Nothing { reason });
     }

@@ -332,6 +332,14 @@ impl Membership {
         voters.next().is_some_and(|voter| voter.id == node) && voters.next().is_none()
     }
 
+    /// Whether the only voter is this very directory. A node that fetches the log anew may stand at members whose only voter was its
+    /// lost directory.
+    #[doc(hidden)]
+    pub fn votes_alone(&self, node: u64, incarnation: u64) -> bool {
+        let is_own = |member: &Member| [0, incarnation].contains(&member.incarnation);
+        self.is_only_voter(node) && self.member(node).is_some_and(is_own)
+    }
+
     /// Length of the fixed part of each member.
     fn fixed_len(&self) -> usize {
         let later = self.members.iter().map(|member| member.later.len());
@@ -581,5 +589,11 @@ mod tests {
         assert!(!of(vec![Member::voter(1, ""), Member::voter(2, "")]).is_only_voter(1));
         assert!(!of(vec![Member::voter(2, ""), learner]).is_only_voter(1));
         assert!(!of(Vec::new()).is_only_voter(1));
+        let seated = of(vec![Member {
+            incarnation: 7,
+            ..Member::voter(1, "")
+        }]);
+        assert!(seated.votes_alone(1, 7) && !seated.votes_alone(1, 8));
+        assert!(of(vec![Member::voter(1, "")]).votes_alone(1, 8));
     }
 }

@@ -22,7 +22,7 @@ use crate::flow::apply::settings;
 use crate::flow::apply::timers::NOT_DURABLE;
 use crate::flow::background::restore::{open, restore};
 use crate::flow::shared::gap::Gap;
-use crate::flow::shared::members::seat_of;
+
 use crate::state_machine::call::attempt;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Checkpoint, EntryStamp, Kind, StateMachine, format_of};
@@ -94,10 +94,8 @@ pub(crate) fn restore_state<D: Dir>(
     let (own, stamp) = opened.resumes;
     let (first, last) = (recovered.first_index, recovered.last_index);
     let in_force = recovered.memberships().last();
-    // A node that fetches the log anew may stand at members whose only voter was its lost directory.
     let (id, directory) = (config.host.id.0.into(), recovered.identity.incarnation);
-    let is_alone = in_force
-        .is_some_and(|one| one.is_only_voter(id) && seat_of(one, id).is_of(directory, false));
+    let is_alone = in_force.is_some_and(|one| one.votes_alone(id, directory));
     let reaches_log = |index: Index| index >= first - 1;
     // Without peers, a node applies only what its own log has made durable.
     if opened.last.0 > last && is_alone {

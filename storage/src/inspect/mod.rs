@@ -177,9 +177,11 @@ impl Inspection {
     /// What the next start does with the log. Whether the node has peers to heal from follows from
     /// [`Inspection::membership`].
     pub fn next_start(&self) -> &Outcome {
-        let node = self.identity.value().map(|file| file.identity.node_id);
-        match (&self.membership, node) {
-            (Some(members), Some(node)) if members.is_only_voter(node) => &self.alone,
+        let own = self.identity.value().map(|file| &file.identity);
+        match (&self.membership, own) {
+            (Some(members), Some(own)) if members.votes_alone(own.node_id, own.incarnation) => {
+                &self.alone
+            }
             _ => &self.with_peers,
         }
     }

@@ -86,7 +86,8 @@ impl<D: Dir> Log<D> {
         // A stored membership that is older than the log may be wrong about this. Then the node refuses to start, or waits
         // for peers that are gone; it never serves a log that lacks acknowledged records.
         let stored = newest_membership(snapshots.newest.as_ref(), identity_file.founding.as_ref());
-        options.heal |= !stored.is_some_and(|members| members.is_only_voter(node_id));
+        options.heal |=
+            !stored.is_some_and(|members| members.votes_alone(node_id, identity.incarnation));
         let recovery = Options {
             sync,
             ..options.clone()
