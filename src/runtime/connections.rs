@@ -100,8 +100,8 @@ impl Connections {
             net, multiplexer, ..
         } = self;
         let mut has_sent = false;
-        multiplexer.announce(|peer, kind, head| {
-            let sent = net.send(peer, Lane::Small, kind, 0, head, None).is_ok();
+        multiplexer.announce(|peer, group, kind, head| {
+            let sent = net.send(peer, Lane::Small, kind, group, head, None).is_ok();
             has_sent |= sent;
             sent
         });
@@ -144,6 +144,11 @@ impl Link for Connections {
 
     fn contest(&mut self, peer: u64) {
         self.net.contest(peer);
+    }
+
+    fn send_standing(&mut self, to: u64, group: u32, head: &[u8]) {
+        self.multiplexer.queue_standing(to, group, head);
+        self.announce();
     }
 
     fn amend(&mut self, announcement: Announcement) {

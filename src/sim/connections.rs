@@ -59,6 +59,11 @@ impl Link for SimConnections {
         state.send(self.me, to, lane == Lane::Bulk, frame)
     }
 
+    fn send_standing(&mut self, to: u64, group: u32, head: &[u8]) {
+        self.multiplexer.queue_standing(to, group, head);
+        self.announce();
+    }
+
     fn amend(&mut self, announcement: Announcement) {
         self.multiplexer.amend(announcement);
         self.announce();
@@ -151,13 +156,13 @@ impl SimConnections {
 
     fn announce(&mut self) {
         let mut state = self.network.state();
-        self.multiplexer.announce(|peer, kind, head| {
+        self.multiplexer.announce(|peer, group, kind, head| {
             let head = match kind {
                 ANNOUNCE => state.announcement(head),
                 _ => head.to_vec(),
             };
             let frame = Frame {
-                group: 0,
+                group,
                 kind,
                 is_small: false,
                 head,

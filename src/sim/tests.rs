@@ -444,6 +444,8 @@ impl Link for Nowhere {
 
     fn announce_anew(&mut self, _announcement: Announcement) {}
 
+    fn send_standing(&mut self, _to: u64, _group: u32, _head: &[u8]) {}
+
     fn amend(&mut self, _announcement: Announcement) {}
 }
 

@@ -76,6 +76,8 @@ pub(crate) trait Link {
             });
         }
     }
+    /// Sends the group's standing. Nothing repeats it on a connection, so it waits if the lane is full.
+    fn send_standing(&mut self, to: u64, group: u32, head: &[u8]);
     /// The group, which is the only one of its host, belongs to this cluster, and shows nodes of others this note. Nothing to do for a
     /// link within one cluster.
     fn introduce(&mut self, _cluster: u64, _note: Vec<u8>) {}

@@ -3,6 +3,8 @@
 //!
 //! `presence.rs` has the rules. There is no socket here: `runtime/connections.rs` has them, and the simulator has its own network.
 
+use std::collections::BTreeMap;
+
 use net::Event;
 
 use crate::flow::network::Network;
@@ -27,6 +29,8 @@ pub(crate) trait OpenGroups {
 pub(crate) struct Multiplexer {
     presence: Presence,
     heartbeats: HostHeartbeats,
+    /// Standings that wait for room in a lane, by peer and group.
+    standings: BTreeMap<(u64, u32), Vec<u8>>,
 }
 
 impl Multiplexer {
@@ -34,6 +38,7 @@ impl Multiplexer {
         Self {
             presence: Presence::new(node),
             heartbeats: HostHeartbeats::default(),
+            standings: BTreeMap::new(),
         }
     }
 
@@ -47,6 +52,7 @@ impl Multiplexer {
     /// A group was closed here, or has failed.
     pub(crate) fn close(&mut self, group: u32) {
         self.heartbeats.close(group);
+        self.standings.retain(|&(_, of), _| of != group);
         self.presence.close(group);
     }
 
@@ -65,6 +71,13 @@ impl Multiplexer {
     pub(crate) fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
         self.presence.is_up(peer, group)
             || kind == STANDING && self.presence.shares_generation(peer, group)
+    }
+
+    /// Queues a group's standing for [`Multiplexer::announce`], in place of an earlier one.
+    pub(crate) fn queue_standing(&mut self, peer: u64, group: u32, head: &[u8]) {
+        if self.passes(peer, group, STANDING) {
+            self.standings.insert((peer, group), head.to_vec());
+        }
     }
 
     /// A node of another cluster has shown a note.
@@ -107,6 +120,7 @@ impl Multiplexer {
                     note(groups, group, LinkEvent::Disconnected { peer });
                 }
                 self.heartbeats.disconnected(peer);
+                self.standings.retain(|&(to, _), _| to != peer);
             }
             Event::Refused {
                 peer,
@@ -174,10 +188,15 @@ impl Multiplexer {
         self.deliver_events(groups);
     }
 
-    /// Tells the peers which groups were opened, closed or refused. `send` gets the peer, the kind and the head of a frame for the
-    /// small lane, and returns whether the lane had room; if not, the frame is offered again at the next call.
-    pub(crate) fn announce(&mut self, send: impl FnMut(u64, u8, &[u8]) -> bool) {
-        self.presence.send(send);
+    /// Sends the queued standings, and tells the peers which groups were opened, closed or refused. `send` gets the peer, the group, the
+    /// kind and the head of a frame for the small lane, and returns whether the lane had room; if not, the frame is offered again at the next call.
+    pub(crate) fn announce(&mut self, mut send: impl FnMut(u64, u32, u8, &[u8]) -> bool) {
+        if !self.standings.is_empty() {
+            self.standings
+                .retain(|&(peer, group), head| !send(peer, group, STANDING, head));
+        }
+        self.presence
+            .send(|peer, kind, head| send(peer, 0, kind, head));
     }
 
     /// When [`Multiplexer::exchange_heartbeats`] has something to do.
@@ -248,4 +267,26 @@ fn note(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
 fn deliver(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
     groups.with(group, |network| network.on(event));
     groups.poll_next(group);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A leader that misses the standing of a new directory never gives it a seat.
+    #[test]
+    fn the_latest_standing_waits_for_room_in_its_lane() {
+        let (mut multiplexer, mut sent) = (Multiplexer::new(1), Vec::new());
+        for head in [b"old", b"new"] {
+            multiplexer.queue_standing(2, 7, head);
+            multiplexer.announce(|_, _, _, _| false);
+        }
+        for _ in 0..2 {
+            multiplexer.announce(|peer, group, kind, head| {
+                sent.push((peer, group, kind, head.to_vec()));
+                true
+            });
+        }
+        assert_eq!(sent, [(2, 7, STANDING, b"new".to_vec())]);
+    }
 }

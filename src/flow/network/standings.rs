@@ -6,17 +6,16 @@
 
 use std::sync::Arc;
 
-use net::{Lane, SendError};
 use storage::{Exclusion, ExclusionCause, Member, Membership};
 
 use crate::flow::life_cycle::dialed::Dialed;
-use crate::flow::network::link::{Link, Outgoing};
+use crate::flow::network::link::Link;
 use crate::flow::network::peers::Peers;
 use crate::flow::shared::Shared;
 use crate::flow::shared::members::{Own, seat_of};
 use crate::life_cycle::{self, Cause, Has, Meeting, Seat, Side, Verdict};
 use crate::wire::level::Level;
-use crate::wire::standing::{STANDING, Standing};
+use crate::wire::standing::Standing;
 
 /// How the file `excluded` records each cause.
 const CAUSES: [(Cause, ExclusionCause); 5] = [
@@ -296,16 +295,8 @@ impl Standings {
         }
         let head = standing.encode();
         for contact in self.contacts.iter_mut().filter(|contact| contact.is_untold) {
-            let sent = link.send(Outgoing {
-                to: contact.id,
-                group: self.shared.group,
-                lane: Lane::Small,
-                kind: STANDING,
-                head: &head,
-                body: None,
-            });
-            // A connection that stays full is closed, and the peer is told on the next one.
-            contact.is_untold = sent == Err(SendError::Full);
+            link.send_standing(contact.id, self.shared.group, &head);
+            contact.is_untold = false;
         }
     }
 }
