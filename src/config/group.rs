@@ -226,7 +226,8 @@ impl GroupConfig {
         let voters = self.members.iter().filter(|member| member.votes).count();
         if self.rejoin_with_empty_dir && voters < 3 {
             let problem = format!(
-                "in a group of {voters} no leader can be elected without this node, so none could send it the lost entries"
+                "in a group of {voters} no leader can be elected without this node, so none could send it the lost entries; \
+                 see docs/operating.md#the-majority-is-lost"
             );
             return refuse("rejoin_with_empty_dir", problem);
         }
