@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use clap::Args;
 use common::secrets::Secrets;
 use net::{TlsServer, TlsServerOptions};
+use ringraft::Guard;
 use subtle::ConstantTimeEq;
 
 /// The user that `AUTH <password>` means.
@@ -39,6 +40,10 @@ pub struct Access {
     tls: Option<TlsServer>,
 }
 
+/// The proof of a successful `AUTH`. It ends when its user is removed from the file, also if the name returns.
+#[derive(Clone, Debug, Default)]
+pub struct Login(Weak<()>);
+
 impl Access {
     /// Lets users and certificate be reloaded.
     pub fn add_to(&self, secrets: &mut Secrets) {
@@ -54,12 +59,32 @@ impl Access {
         self.tls.as_ref()
     }
 
-    pub fn needs_password(&self) -> bool {
-        self.users.is_some()
+    /// Whether a client may send commands.
+    pub fn admits(&self, login: &Login) -> bool {
+        self.users.is_none() || login.0.strong_count() > 0
+    }
+
+    /// Says in one line what is protected. `guard` protects the connections between the servers.
+    pub fn describe(&self, guard: &Guard) -> String {
+        let login = self
+            .users
+            .as_ref()
+            .map_or("off".into(), |file| format!("on ({:?})", file.get()));
+        let tls = match self.tls.as_ref().map(|tls| tls.files().len()) {
+            None => "off",
+            Some(..=2) => "on",
+            Some(_) => "on, with client certificates", // The third file has their authorities.
+        };
+        let peers = match (guard.files().is_empty(), guard.certificates().is_empty()) {
+            (true, _) => "unprotected",
+            (false, true) => "shared key",
+            (false, false) => "TLS",
+        };
+        format!("login {login}; TLS for clients {tls}; servers and administrators: {peers}")
     }
 
     /// Checks the arguments of `AUTH [<user>] <password>`. The error is the reply.
-    pub fn check(&self, args: &[&[u8]]) -> Result<(), &'static str> {
+    pub fn check(&self, args: &[&[u8]]) -> Result<Login, &'static str> {
         let (user, password) = match *args {
             [password] => (DEFAULT_USER, password),
             [user, password] => (user, password),
@@ -71,14 +96,11 @@ impl Access {
                 (1, _) => Err(
                     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
                 ),
-                (_, true) => Ok(()),
+                (_, true) => Ok(Login::default()),
                 (_, false) => Err(WRONG_PASSWORD),
             };
         };
-        match users.get().contain(user, password) {
-            true => Ok(()),
-            false => Err(WRONG_PASSWORD),
-        }
+        users.get().log_in(user, password).ok_or(WRONG_PASSWORD)
     }
 }
 
@@ -102,15 +124,27 @@ impl UsersFile {
     }
 
     fn reload(&self) -> Result<(), String> {
-        let users = Users::read(&self.path)?;
+        let mut users = Users::read(&self.path)?;
+        for user in &mut users.0 {
+            if let Some(known) = self.get().0.iter().find(|known| known.name == user.name) {
+                user.logins = known.logins.clone();
+            }
+        }
         *self.users.write().unwrap_or_else(PoisonError::into_inner) = users;
         Ok(())
     }
 }
 
 /// Users with their passwords.
-#[derive(Clone)]
-struct Users(Vec<(Vec<u8>, Vec<u8>)>);
+struct Users(Vec<User>);
+
+struct User {
+    name: Vec<u8>,
+    /// A name on several lines has several passwords.
+    passwords: Vec<Vec<u8>>,
+    /// Keeps each [`Login`] of the user valid.
+    logins: Arc<()>,
+}
 
 impl std::fmt::Debug for Users {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -125,27 +159,67 @@ impl Users {
     }
 
     fn parse(text: &[u8]) -> Result<Self, String> {
-        let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let users = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
-        let users = users.map(|(at, line)| {
-            let space = line.iter().position(|byte| *byte == b' ');
-            let space = space.ok_or_else(|| format!("line {at} is not `USER PASSWORD`"))?;
-            Ok((line[..space].to_vec(), line[space..].trim_ascii().to_vec()))
-        });
-        let users = users.collect::<Result<Vec<_>, String>>()?;
-        match users.is_empty() {
-            true => Err("it names no user, so nobody could connect".into()),
-            false => Ok(Self(users)),
+        if text.contains(&0) {
+            return Err("it has zero bytes, as UTF-16 has: save it as UTF-8".into());
         }
+        let mut users: Vec<User> = Vec::new();
+        let line_end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
+        for (at, mut line) in (1..).zip(text.split(|&byte| byte == line_end)) {
+            while let Some(rest) = line.strip_prefix("\u{feff}".as_bytes()) {
+                line = rest;
+            }
+            let line = line.trim_ascii();
+            if matches!(line, [] | [b'#', ..]) {
+                continue;
+            }
+            let space = line.iter().position(u8::is_ascii_whitespace);
+            let (name, password) =
+                line.split_at(space.ok_or_else(|| format!("line {at} is not `USER PASSWORD`"))?);
+            let password = password.trim_ascii().to_vec();
+            // Both would make a login whose password is easy to guess.
+            if [&b"//"[..], b";", b"--"]
+                .iter()
+                .any(|mark| name.starts_with(mark))
+            {
+                return Err(format!("line {at} looks like a comment: begin it with #"));
+            }
+            let is_rule = |word: &[u8]| matches!(word, b"on" | b"off");
+            if name == b"user"
+                && password
+                    .split(u8::is_ascii_whitespace)
+                    .nth(1)
+                    .is_some_and(is_rule)
+            {
+                return Err(format!(
+                    "line {at} is an ACL rule of Redis, which this server does not have: write `USER PASSWORD`"
+                ));
+            }
+            match users.iter_mut().find(|user| user.name == name) {
+                Some(user) => user.passwords.push(password),
+                None => users.push(User {
+                    name: name.to_vec(),
+                    passwords: vec![password],
+                    logins: Arc::default(),
+                }),
+            }
+        }
+        if users.is_empty() {
+            return Err("it names no user, so nobody could connect".into());
+        }
+        Ok(Self(users))
     }
 
-    /// Takes as long for a wrong password as for the right one.
-    fn contain(&self, user: &[u8], password: &[u8]) -> bool {
-        let fits = |(name, right): &(Vec<u8>, Vec<u8>)| name.ct_eq(user) & right.ct_eq(password);
-        let found = self.0.iter().map(fits);
-        found
-            .fold(0.into(), |any: subtle::Choice, one| any | one)
-            .into()
+    /// Compares with all names and passwords in constant time.
+    fn log_in(&self, name: &[u8], password: &[u8]) -> Option<Login> {
+        let mut login = None;
+        for user in &self.0 {
+            for right in &user.passwords {
+                if (user.name.ct_eq(name) & right.ct_eq(password)).into() {
+                    login = Some(Login(Arc::downgrade(&user.logins)));
+                }
+            }
+        }
+        login
     }
 }
 
@@ -155,7 +229,10 @@ mod tests {
 
     #[test]
     fn a_user_needs_the_right_password() {
-        let users = Users::parse(b"default secret\n\nann  two words \r\n").expect("valid");
+        let users = Users::parse(
+            b"\xef\xbb\xbfdefault secret\n\n# USER PASSWORD\n #bob old\nann\ttwo words \r\n",
+        )
+        .expect("valid");
         let users = UsersFile {
             path: PathBuf::new(),
             users: RwLock::new(users),
@@ -169,12 +246,14 @@ mod tests {
             &[b"default", b"secret"],
             &[b"ann", b"two words"],
         ] {
-            assert_eq!(access.check(right), Ok(()));
+            assert!(access.admits(&access.check(right).expect("right")));
         }
         for wrong in [
             &[&b"two words"[..]][..],
             &[b"ann", b"secret"],
             &[b"bob", b""],
+            &[b"#bob", b"old"],
+            &[b"#", b"USER PASSWORD"],
             &[b""],
         ] {
             let error = access.check(wrong).expect_err("wrong");
@@ -182,7 +261,7 @@ mod tests {
         }
         // Without a list, clients that are configured with a password connect too, as in Redis.
         let open = Access::default();
-        assert_eq!(open.check(&[b"default", b"any"]), Ok(()));
+        assert!(open.check(&[b"default", b"any"]).is_ok());
         for (args, says) in [
             (&[&b"secret"[..]][..], "ERR AUTH"),
             (&[b"ann", b"any"], "WRONGPASS"),
@@ -194,10 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_users_is_refused() {
+    fn a_file_that_is_not_understood_is_refused() {
         for (text, says) in [
             ("", "no user"),
             ("default", "line 1"),
+            ("# a b", "no user"),
+            ("a\0 \0b\0", "UTF-16"),
+            ("a b\n// user password", "line 2 looks like a comment"),
+            ("user default off", "ACL rule"),
             ("a b\nc\n", "line 2"),
         ] {
             let error = Users::parse(text.as_bytes()).expect_err("refused");
@@ -221,11 +304,19 @@ mod tests {
             users: Some(Arc::new(users)),
             tls: Some(TlsServer::load(&pem, &pem, None).expect("valid")),
         };
+        let [ann, bob] =
+            [b"ann", b"bob"].map(|name| access.check(&[name, &name[..1]]).expect("right"));
         write("pem", "");
         write("users", "ann a\n");
         let mut secrets = Secrets::new(&ringraft::Guard::default());
         access.add_to(&mut secrets);
         assert!(!secrets.reload_all(), "there is no certificate");
-        assert_eq!(access.check(&[b"bob", b"b"]), Err(WRONG_PASSWORD));
+        assert_eq!(access.check(&[b"bob", b"b"]).err(), Some(WRONG_PASSWORD));
+        write("users", "ann new\nbob b\n");
+        secrets.reload_all();
+        assert!(
+            access.admits(&ann) && !access.admits(&bob),
+            "the name has returned"
+        );
     }
 }

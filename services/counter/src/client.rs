@@ -3,7 +3,7 @@
 use ringraft::session::SessionMetrics;
 use ringraft::{Consistency, Node};
 
-use crate::access::Access;
+use crate::access::{Access, Login};
 use crate::limits::{ClientStats, Limits};
 use crate::saves::Saves;
 use crate::transaction::{Transaction, Watches};
@@ -13,8 +13,7 @@ use crate::transaction::{Transaction, Watches};
 pub struct Client {
     pub id: u64,
     pub resp3: bool,
-    /// `AUTH` has succeeded.
-    pub is_known: bool,
+    pub login: Login,
     pub name: Vec<u8>,
     /// Consistency of reads, set by `READMODE`.
     pub reads: Consistency,
@@ -42,7 +41,7 @@ impl Default for Client {
         Self {
             id: 0,
             resp3: false,
-            is_known: false,
+            login: Login::default(),
             name: Vec::new(),
             reads: Consistency::Linearizable,
             transaction: None,

@@ -76,7 +76,7 @@ pub fn dispatch(
             return Action::Replied;
         }
     };
-    let needs_password = context.access.needs_password() && !client.is_known;
+    let needs_password = !context.access.admits(&client.login);
     if needs_password && !matches!(name, "auth" | "hello" | "quit" | "reset") {
         reply.error("NOAUTH Authentication required.");
         return Action::Replied;

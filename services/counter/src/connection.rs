@@ -11,7 +11,6 @@
 //! if a later request of the connection has already been applied, the client gets the error instead.
 
 use std::collections::VecDeque;
-use std::io;
 use std::time::Instant;
 
 use common::event_loop::Socket;
@@ -28,8 +27,7 @@ pub const MAX_PENDING: usize = 1024;
 pub const NUMBER_BITS: u32 = 12;
 // Outstanding requests have consecutive numbers, so the low bits identify them.
 const _: () = assert!(MAX_PENDING <= 1 << NUMBER_BITS);
-/// Limit for unsent replies, in bytes. At the limit no further request starts. Requests already submitted may exceed
-/// it; then the client is disconnected.
+/// Limit for unsent replies, in bytes. At the limit no further request starts. Requests already submitted may exceed it.
 const MAX_REPLY_BYTES: usize = 64 << 20;
 /// Limit for the commands of outstanding requests, in bytes; at the limit no further request starts.
 const MAX_COMMAND_BYTES: usize = 4 << 20;
@@ -363,20 +361,11 @@ impl Connection {
             self.commands_start = offset;
         }
     }
-
-    /// Sends replies until the socket is full. Returns whether all are sent.
-    pub fn write(&mut self) -> io::Result<bool> {
-        let all_written = self.socket.write()?;
-        if self.socket.unsent() > MAX_REPLY_BYTES {
-            return Err(io::Error::other("the client does not read its replies"));
-        }
-        Ok(all_written)
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
+    use std::io::{self, Read, Write};
 
     use super::*;
 
@@ -406,7 +395,7 @@ mod tests {
                 connection.reply(|out| out.resize(out.len() + REPLY, round as u8));
             }
             while round >= LAG && at < REPLY {
-                connection.write().expect("the client reads");
+                connection.socket.write().expect("the client reads");
                 most = most.max(connection.memory());
                 match client.read(&mut taken[at..]) {
                     Ok(count) => at += count,
@@ -426,7 +415,7 @@ mod tests {
             "{most} bytes for a lag of {}",
             LAG * REPLY
         );
-        assert!(connection.write().expect("the client reads"));
+        assert!(connection.socket.write().expect("the client reads"));
         connection.shrink();
         assert!(connection.memory() < 4096, "{} bytes", connection.memory());
     }
@@ -466,7 +455,7 @@ mod tests {
             }
         }
         assert!(connection.is_idle() && connection.has_room());
-        assert!(connection.write().expect("sent"));
+        assert!(connection.socket.write().expect("sent"));
         connection.shrink();
         let end = connection.memory();
         assert!(

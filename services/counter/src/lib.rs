@@ -21,6 +21,7 @@ mod machine;
 mod members;
 mod own_node;
 mod reply;
+mod reservations;
 mod resp;
 mod saves;
 mod server;
@@ -399,6 +400,7 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     let mut config = args.config(own);
     config.host.guard = args.guard.load()?;
     let access = args.access.load()?;
+    tracing::info!("protection: {}", access.describe(&config.host.guard));
     let mut secrets = Secrets::new(&config.host.guard);
     access.add_to(&mut secrets);
     let _watcher = secrets.watch()?;

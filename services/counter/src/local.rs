@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ringraft::{Consistency, Node};
 
+use crate::access::Login;
 use crate::client::{Client, Context};
 use crate::info;
 use crate::resp::{Writer, number};
@@ -33,7 +34,7 @@ pub fn answer(
         },
         "echo" => reply.bulk(args[0]),
         "reset" => {
-            (client.resp3, client.name, client.is_known) = (false, Vec::new(), false);
+            (client.resp3, client.name, client.login) = (false, Vec::new(), Login::default());
             client.end_transaction();
             client.reads = Consistency::Linearizable;
             reply.resp3 = false;
@@ -45,8 +46,8 @@ pub fn answer(
             None => reply.error(NOT_A_NUMBER),
         },
         "auth" => match context.access.check(args) {
-            Ok(()) => {
-                client.is_known = true;
+            Ok(login) => {
+                client.login = login;
                 reply.simple("OK");
             }
             Err(text) => reply.error(text),
@@ -221,14 +222,11 @@ fn hello(args: &[&[u8]], client: &mut Client, context: &Context<'_>, mut reply: 
         }
         rest = more;
     }
-    let (mut name, mut is_known) = (None, client.is_known);
+    let (mut name, mut credentials) = (None, None);
     while let [option, more @ ..] = rest {
         rest = match (option.to_ascii_lowercase().as_slice(), more) {
             (b"auth", [user, password, more @ ..]) => {
-                if let Err(text) = context.access.check(&[user, password]) {
-                    return reply.error(text);
-                }
-                is_known = true;
+                credentials = Some([*user, *password]);
                 more
             }
             (b"setname", [wanted, more @ ..]) => {
@@ -244,12 +242,16 @@ fn hello(args: &[&[u8]], client: &mut Client, context: &Context<'_>, mut reply: 
             }
         };
     }
-    if context.access.needs_password() && !is_known {
+    match credentials.map(|credentials| context.access.check(&credentials)) {
+        Some(Ok(login)) => client.login = login,
+        Some(Err(text)) => return reply.error(text),
+        None => {}
+    }
+    if !context.access.admits(&client.login) {
         return reply.error(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         );
     }
-    client.is_known = is_known;
     client.resp3 = resp3;
     reply.resp3 = resp3;
     client.name = name.unwrap_or_else(|| std::mem::take(&mut client.name));

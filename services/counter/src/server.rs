@@ -28,6 +28,7 @@ use crate::connection::{Connection, NUMBER_BITS};
 use crate::limits::{ClientStats, Limits, MAX_CLIENTS};
 use crate::local::not_member;
 use crate::members;
+use crate::reservations::Reservations;
 use crate::resp::Writer;
 use crate::saves::Saves;
 
@@ -43,6 +44,8 @@ const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;
 const LOCAL_REPLIES_PER_TURN: u32 = 32;
 /// In a long turn, a driven node is polled this often, so that its heartbeats leave in time.
 const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
+/// Limit for the buffers of a client that has yet to send its password.
+const MAX_UNAUTHENTICATED_BYTES: usize = 512 << 10;
 /// From so many gathered commands or bytes on, the node gets them before the turn ends.
 const OUTBOX_COMMANDS: usize = 2048;
 const OUTBOX_BYTES: usize = 256 << 10;
@@ -60,6 +63,7 @@ pub struct Server {
     /// The driver, and when it was last polled.
     driver: Option<(Driver, Instant)>,
     gathered: Outbox,
+    reservations: Reservations,
     watch: Watch,
     sessions: SessionMetrics,
     saves: Saves,
@@ -134,13 +138,22 @@ impl Service for Server {
         self.local_replies = 0;
         let blocked = loop {
             let blocked = !self.handle_requests(connection, index);
+            if !self.access.admits(&connection.client.login)
+                && connection.memory() > MAX_UNAUTHENTICATED_BYTES
+            {
+                clients::cut_off(
+                    connection.socket.peer,
+                    "too much input or unread output before AUTH",
+                );
+                return Ok(false);
+            }
             if blocked || !connection.socket.is_readable() || !connection.has_room() {
                 break blocked;
             }
             connection.socket.read(&mut turn.buffer)?;
         };
         let was_full = !connection.has_room();
-        let all_written = connection.write()?;
+        let all_written = connection.socket.write()?;
         // No event reports input that was left in the socket or the buffer while there was no room.
         let socket = &connection.socket;
         let has_more = socket.is_readable() || socket.begin < socket.input.len();
@@ -210,6 +223,7 @@ impl Server {
             node,
             driver: driver.map(|driver| (driver, Instant::now())),
             gathered: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
+            reservations: Reservations::new(limits.client_memory),
             sessions,
             saves: Saves::default(),
             administration,
@@ -234,7 +248,7 @@ impl Server {
         let left = driven.and_then(|()| self.node.shutdown());
         while self.deliver() > 0 {}
         for connection in self.slots.connections_mut() {
-            let _ = connection.write(); // An error or a full socket: the client loses its replies.
+            let _ = connection.socket.write(); // An error or a full socket: the client loses its replies.
         }
         left
     }
@@ -248,7 +262,10 @@ impl Server {
 
     fn propose_gathered(&mut self) {
         let (slots, queue) = (&mut self.slots, self.completions.id());
-        let mut refuse = |tag, error: ProposeError| answer(slots, tag, Err(error.into()), &[]);
+        let mut refuse = |tag, error: ProposeError| {
+            self.reservations.release(tag);
+            answer(slots, tag, Err(error.into()), &[]);
+        };
         self.gathered.submit(&self.node, queue, &mut refuse);
         // Their connections propose them again, until the time for retries is up.
         self.gathered.clear(|tag| refuse(tag, ProposeError::Busy));
@@ -271,11 +288,14 @@ impl Server {
     }
 
     fn drain_completions(&mut self) -> usize {
-        let Self {
-            completions, slots, ..
-        } = self;
-        completions.drain(8192, |completion| {
-            answer(slots, completion.tag, completion.result, completion.reply);
+        self.completions.drain(8192, |completion| {
+            self.reservations.release(completion.tag);
+            answer(
+                &mut self.slots,
+                completion.tag,
+                completion.result,
+                completion.reply,
+            );
         })
     }
 
@@ -467,6 +487,13 @@ impl Server {
             self.slots.generation(index),
             connection.next_number(),
         );
+        if !self
+            .reservations
+            .reserve(tag, &self.encoded, self.stats.buffer_bytes)
+        {
+            self.slots.retry_later(index);
+            return false;
+        }
         let submitted = self.check_leader(consistency).and_then(|()| match is_read {
             true => self.propose_or_read(tag, consistency, &self.encoded),
             false => {
@@ -475,7 +502,7 @@ impl Server {
                 Ok(())
             }
         });
-        match submitted {
+        match submitted.inspect_err(|_| self.reservations.release(tag)) {
             Ok(()) => {
                 self.busy_since = None;
                 connection.submitted(is_read, is_watch, &self.encoded);
@@ -520,8 +547,13 @@ impl Server {
                 continue;
             };
             let tag = tag(index, self.slots.generation(index), number);
-            let submit = |()| self.propose_or_read(tag, consistency, command);
-            if self.check_leader(consistency).and_then(submit).is_err() {
+            let is_submitted = self.check_leader(consistency).is_ok()
+                && self
+                    .reservations
+                    .reserve(tag, command, self.stats.buffer_bytes)
+                && self.propose_or_read(tag, consistency, command).is_ok();
+            if !is_submitted {
+                self.reservations.release(tag);
                 self.slots.retry_later(index);
                 return;
             }
