@@ -13,6 +13,7 @@ use ringbuf::{Receiver, Take, Waker};
 use storage::{Dir, FlushState, Log, StorageError, Vote};
 
 use crate::error::Fault;
+use crate::flow::context::Context;
 use crate::flow::rings::{LogOperation, LogWrite};
 use crate::flow::shared::watermarks::AppendWatermarks;
 use crate::flow::shared::{Shared, Stop};
@@ -45,20 +46,20 @@ pub(crate) struct Append<D: Dir> {
 }
 
 /// The stages that wait for writes or flushes.
-pub(crate) struct AppendWakers {
-    pub(crate) consensus: Waker,
-    pub(crate) network: Waker,
-    pub(crate) apply: Waker,
+struct AppendWakers {
+    consensus: Waker,
+    network: Waker,
+    apply: Waker,
 }
 
 impl<D: Dir> Append<D> {
     pub(crate) fn new(
-        log: Log<D>,
+        context: Context<'_, D>,
+        shared: Arc<Shared>,
         writes: Receiver<LogWrite>,
         mut watermarks: AppendWatermarks,
-        shared: Arc<Shared>,
-        wakers: AppendWakers,
     ) -> Self {
+        let Context { log, wakers, .. } = context;
         watermarks.set_durable(log.durable());
         watermarks.set_first(log.first());
         Self {
@@ -66,7 +67,11 @@ impl<D: Dir> Append<D> {
             writes,
             watermarks,
             shared,
-            wakers,
+            wakers: AppendWakers {
+                consensus: wakers.consensus,
+                network: wakers.network,
+                apply: wakers.apply,
+            },
             written: 0,
             covered: None,
             last_work_us: 0,

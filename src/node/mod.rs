@@ -5,11 +5,12 @@ pub(crate) mod committed;
 pub(crate) mod events;
 pub(crate) mod holds;
 mod many;
+mod submit;
 pub(crate) mod subscription;
 pub(crate) mod watch;
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ringbuf::Notify;
@@ -22,8 +23,7 @@ use crate::error::{
 };
 use crate::event::members_of;
 use crate::flow::handoff::Call;
-use crate::flow::rings::{Ingress, Proposal, ProposalKind, ReadLevel};
-use crate::flow::shared::intake;
+use crate::flow::rings::{Ingress, ProposalKind, ReadLevel};
 use crate::flow::shared::{Shared, Stop};
 use crate::node::committed::{Committed, ReadCommittedError};
 use crate::node::events::Events;
@@ -684,175 +684,6 @@ impl WeakNode {
         let inner = self.inner.upgrade()?;
         let limits = self.limits;
         Some(Node { inner, limits })
-    }
-}
-
-/// How requests reach the stages. Nothing here blocks.
-impl Node {
-    /// The caller of a request whose answer goes to a completion queue of this node; refuses a closed queue.
-    fn caller(&self, queue: QueueId, tag: u64, is_read: bool) -> Result<Caller, Failure> {
-        let sink = queue.sink_in(&self.inner.shared.table);
-        Ok(Caller {
-            sink: sink.ok_or(Failure::QueueClosed)?,
-            tag,
-            is_read,
-        })
-    }
-
-    fn submit(&self, kind: ProposalKind, caller: Caller, command: &[u8]) -> Result<Token, Failure> {
-        self.try_submit(kind, caller, command)
-            .inspect_err(|failure| self.count_failure(failure, caller))
-    }
-
-    /// Counts a request that is refused at once; the table counts the others.
-    #[cold]
-    fn count_failure(&self, failure: &Failure, caller: Caller) {
-        let failures = self.inner.shared.table.failures();
-        failures.count(failure, caller.is_read);
-    }
-
-    fn try_submit(
-        &self,
-        kind: ProposalKind,
-        caller: Caller,
-        command: &[u8],
-    ) -> Result<Token, Failure> {
-        self.check(kind, command)?;
-        let token = self.take(caller, &[])?;
-        if !self.send(kind, token, command) {
-            return self.busy(token);
-        }
-        self.answer_if_ended(token);
-        Ok(token)
-    }
-
-    /// Refuses a proposal that this group never takes.
-    fn check(&self, kind: ProposalKind, command: &[u8]) -> Result<(), Failure> {
-        let is_for_machine = matches!(
-            kind,
-            ProposalKind::Command | ProposalKind::LeaderCommand | ProposalKind::Query
-        );
-        if is_for_machine && !self.inner.takes_commands {
-            return Err(Failure::ElectionOnly);
-        }
-        if command.len() > self.inner.max_entry_bytes {
-            return Err(Failure::TooLarge {
-                max: self.inner.max_entry_bytes,
-            });
-        }
-        Ok(())
-    }
-
-    /// Writes a proposal into the ring. `false`: there is no room.
-    fn send(&self, kind: ProposalKind, token: Token, command: &[u8]) -> bool {
-        let shared = &*self.inner.shared;
-        if shared.intake.beyond_slots() > 0 && shared.room_to_propose() == 0 {
-            return false;
-        }
-        let is_large = command.len() > self.inner.inline_bytes;
-        let mut large = None;
-        if is_large {
-            large = self.inner.shared.large_commands.take(command);
-            if large.is_none() {
-                return false;
-            }
-        }
-        let fill = |slot: &mut Proposal| {
-            slot.kind = kind;
-            slot.token = token.0;
-            slot.is_large = is_large;
-            slot.inline.clear();
-            if is_large {
-                let place = slot.large.get_mut();
-                *place.unwrap_or_else(PoisonError::into_inner) = large.take();
-            } else {
-                slot.inline.extend_from_slice(command);
-            }
-        };
-        let wakes = || {
-            shared
-                .intake
-                .arrive(intake::weight(command), || shared.clock.now_us())
-        };
-        let sent = self.inner.ingress.propose.try_send_waking_if(fill, wakes);
-        if sent.is_err() {
-            if let Some(buffer) = large {
-                self.inner.shared.large_commands.give_back(buffer);
-            }
-            return false;
-        }
-        true
-    }
-
-    fn submit_read(
-        &self,
-        caller: Caller,
-        query: &[u8],
-        consistency: Consistency,
-    ) -> Result<Token, Failure> {
-        let level = match consistency {
-            Consistency::Linearizable => ReadLevel::Linearizable,
-            Consistency::Lease => ReadLevel::Lease,
-            Consistency::BoundedStaleness { max_age, max_lag } => ReadLevel::BoundedStaleness {
-                max_age_us: micros(max_age),
-                max_lag,
-            },
-            Consistency::Stale => ReadLevel::Stale,
-            Consistency::Log => return self.submit(ProposalKind::Query, caller, query),
-        };
-        self.request_read(caller, query, level)
-    }
-
-    fn request_read(
-        &self,
-        caller: Caller,
-        query: &[u8],
-        level: ReadLevel,
-    ) -> Result<Token, Failure> {
-        self.try_read(caller, query, level)
-            .inspect_err(|failure| self.count_failure(failure, caller))
-    }
-
-    fn try_read(&self, caller: Caller, query: &[u8], level: ReadLevel) -> Result<Token, Failure> {
-        let token = self.take(caller, query)?;
-        let sent = self.inner.ingress.read.try_send(|slot| {
-            slot.level = level;
-            slot.max_wait = self.limits.max_lag;
-            slot.token = token.0;
-        });
-        if sent.is_err() {
-            return self.busy(token);
-        }
-        self.answer_if_ended(token);
-        Ok(token)
-    }
-
-    /// Refuses a request for which there is no room, unless it has its answer already.
-    fn busy(&self, token: Token) -> Result<Token, Failure> {
-        match self.inner.shared.table.untake(token) {
-            true => Err(Failure::Busy),
-            false => Ok(token),
-        }
-    }
-
-    /// Answers a request that arrived after the last stage had ended: no stage will.
-    fn answer_if_ended(&self, token: Token) {
-        let table = &self.inner.shared.table;
-        if table.ended() {
-            table.fail(token, Failure::Stopped);
-        }
-    }
-
-    fn take(&self, caller: Caller, query: &[u8]) -> Result<Token, Failure> {
-        if self.inner.shared.stop() != Stop::No {
-            return Err(Failure::Stopped);
-        }
-        let now_us = self.inner.shared.clock.now_us();
-        self.inner
-            .shared
-            .table
-            .take(caller, now_us, self.limits.timeout_us, query)
-            .ok_or(Failure::Busy)
     }
 }
 

@@ -1,8 +1,6 @@
 //! Starts a host, and opens its groups.
 
 use std::net::TcpListener;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use net::Net;
 use storage::medium::file_system::FileSystem;
@@ -13,18 +11,18 @@ use crate::config::group::LONGEST_ENTRY;
 use crate::config::host::{Flush, HostConfig, Threads};
 use crate::config::start::StartOptions;
 use crate::error::StartError;
+use crate::flow::context::{Context, MemberStart};
 use crate::flow::network::body::Body;
 use crate::flow::shared::Stop;
 use crate::runtime::connections::OnClient;
 use crate::runtime::driver::{DrivenThread, Driver};
+use crate::runtime::group::log::{open_log, with_stored_members};
 use crate::runtime::group::migration::migrate;
-use crate::runtime::group::origin::{Beginning, HostCluster};
+use crate::runtime::group::origin::HostCluster;
 use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::stored;
-use crate::runtime::group::{
-    self, Group, Handles, Parts, connect, replaces_lost_directory, with_stored_members,
-};
+use crate::runtime::group::{Group, Handles};
 use crate::runtime::group::{generation, service};
 use crate::runtime::layout::{self, Layout};
 use crate::runtime::threads::{self, HostParts, HostThreads};
@@ -262,37 +260,29 @@ pub(crate) fn open_group(
         is_named: host.is_cluster_named(),
         is_own: number.is_none(),
     };
-    let (log, recovered) = group::open_log(
-        (config, options),
-        format,
-        (cluster, disk),
-        (wakers.append.clone(), &host.clock()),
-    )?;
-    let mut beginning = Beginning::read((config, options), cluster, &log, &recovered)?;
-    if beginning.asks && !has_generation {
-        beginning.take_generation(generation::setter(&host.directory()?, config.group.id));
+    let (append, clock) = (wakers.append.clone(), host.clock());
+    let (log, recovered) = open_log(config, options, format, cluster, disk, append, &clock)?;
+    let mut member = MemberStart::read(config, options, cluster, &log, &recovered)?;
+    if member.standing.replaces && !has_generation {
+        member.set_generation = Some(generation::setter(&host.directory()?, config.group.id));
     }
     let config = &with_stored_members(config, &recovered);
     let state = restore_state(machine.as_mut(), &log, &recovered, config)?;
     host.check()?;
-    let group = connect(
+    let context = Context {
         config,
-        Parts {
-            replaces: Arc::new(AtomicBool::new(replaces_lost_directory(&recovered))),
-            log,
-            recovered,
-            beginning,
-            machine,
-            state,
-            budgets: host.budgets(),
-            clock: host.clock(),
-            rejected: host.rejected(),
-            nonce: random()?,
-            host: host.number(),
-            wakers,
-            rings: RingSizes::of(&config.group),
-        },
-    );
+        options,
+        log,
+        recovered: &recovered,
+        member,
+        nonce: random()?,
+        wakers,
+        host: host.number(),
+        budgets: host.budgets(),
+        clock,
+        rejected: host.rejected(),
+    };
+    let group = Group::new(context, RingSizes::of(&config.group), machine, state);
     report(&group, config);
     let handles = group.handles.clone();
     if let Some(driving) = host.driving() {

@@ -2,7 +2,7 @@
 
 use storage::Memory;
 
-use crate::runtime::group::wakers::Wakers;
+use crate::flow::wakers::Wakers;
 use crate::sim::connections::SimConnections;
 use crate::sim::driver::SimDriver;
 use crate::sim::invariants::wakes::Threads;

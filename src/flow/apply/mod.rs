@@ -22,11 +22,10 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use ringbuf::{Receiver, Take, Waker};
+use ringbuf::{ManySender, Receiver, Take, Waker};
 use storage::entries::EntryReader;
-use storage::feed::FeedWriter;
 use storage::record::Header;
-use storage::{Membership, Reader, Slice, SnapshotMeta};
+use storage::{Dir, Membership, Reader, Slice};
 
 use crate::entry::{
     KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TERM_START,
@@ -39,7 +38,9 @@ use crate::flow::apply::settings::{Founding, OwnSettings};
 use crate::flow::apply::snapshot_trigger::SnapshotTrigger;
 use crate::flow::apply::timers::TimerProposer;
 use crate::flow::apply::waiting::WaitingReads;
+use crate::flow::context::{Context, StartState};
 use crate::flow::rings::ApplyEvent;
+use crate::flow::rings::Proposal;
 use crate::flow::shared::gap::Gap;
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::flow::shared::watermarks::ApplyWatermarks;
@@ -48,7 +49,6 @@ use crate::request::failure::Failure;
 use crate::request::latency::Stamp;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
-use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, Effects, Kind, StateMachine};
 use crate::types::{Index, Term};
 use crate::util::log_limiter::LogLimiter;
@@ -102,66 +102,58 @@ pub(crate) struct Apply {
     expired: u64,
 }
 
-/// The state machine with which the stage starts.
-pub(crate) struct Start {
-    pub(crate) machine: Box<dyn StateMachine>,
-    /// Which entries the state contains.
-    pub(crate) state: SnapshotMeta,
-    pub(crate) gap: Option<Arc<Gap>>,
-    pub(crate) replays_to: Index,
-    pub(crate) timers: Timers,
-    pub(crate) feed: FeedWriter,
-    pub(crate) timer_proposer: TimerProposer,
-    /// That of the state.
-    pub(crate) membership: Arc<Membership>,
-    pub(crate) trigger: SnapshotTrigger,
-    pub(crate) settings: OwnSettings,
-    pub(crate) digests: DigestTrigger,
-    /// The lock of the directory.
-    pub(crate) lock: Arc<dyn Send + Sync>,
-}
-
 impl Apply {
-    pub(crate) fn new(
-        start: Start,
-        reader: Reader,
-        events: Receiver<ApplyEvent>,
-        mut watermarks: ApplyWatermarks,
+    pub(crate) fn new<D: Dir>(
+        context: &Context<'_, D>,
         shared: Arc<Shared>,
-        consensus: Waker,
+        machine: Box<dyn StateMachine>,
+        start: StartState,
+        events: Receiver<ApplyEvent>,
+        propose: &ManySender<Proposal>,
+        mut watermarks: ApplyWatermarks,
     ) -> Self {
-        let Start {
-            lock,
-            machine,
-            state,
-            gap,
-            replays_to,
-            timers,
-            feed,
-            timer_proposer,
-            membership,
-            trigger,
-            settings,
-            digests,
-        } = start;
+        let Context {
+            config,
+            log,
+            wakers,
+            ..
+        } = context;
+        let (state, reader) = (start.meta, log.reader());
+        let newest = context.recovered.snapshot.as_ref();
+        // A state whose last entry has no known term cannot be captured, so it does not count as new.
+        let last = match state.term {
+            0 => state.index,
+            _ => newest.map_or(0, |(id, _)| id.index),
+        };
+        let mut trigger =
+            SnapshotTrigger::new(config, last, context.clock.now_us(), context.nonce >> 1);
+        if start.owes_checkpoint {
+            trigger.supersede_soon();
+        }
+        let mut known = context.member.memberships.iter();
+        let membership = match known.find(|known| ***known == state.membership) {
+            Some(known) => known.clone(),
+            None => Arc::new(state.membership),
+        };
+        let settings = OwnSettings::open(&shared, log.settings(), propose, config);
         watermarks.set_applied(state.index.min(reader.written()));
         Self {
-            gap,
-            replays_to,
+            gap: start.gap,
+            replays_to: start.replays_to,
             effects: Effects {
-                timers,
-                feed,
+                timers: start.timers,
+                feed: start.feed,
                 timer_entries: 0,
             },
-            timer_proposer,
+            timer_proposer: TimerProposer::new(propose.clone(), start.has_lost_timers),
             machine: Some(machine),
-            _lock: lock,
+            _lock: log.hold_lock(),
             reader,
             waiting: WaitingReads::new(events.gauge().capacity()),
             leadership: VecDeque::new(),
             events,
             shared,
-            consensus,
+            consensus: wakers.consensus.clone(),
             applied: state.index,
             watermarks,
             term: state.term,
@@ -169,7 +161,7 @@ impl Apply {
             membership,
             trigger,
             settings,
-            digests,
+            digests: DigestTrigger::new(&config.group, state.index, wakers.network.clone()),
             budget: ApplyBudget::default(),
             leading: None,
             reply: Vec::new(),

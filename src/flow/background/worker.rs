@@ -17,15 +17,14 @@ use std::sync::Arc;
 
 use ringbuf::Waker;
 use storage::feed::FeedFlush;
-use storage::scrub::Scrub;
 use storage::{
     Dir, Extent, Reclaim, SnapshotFile, SnapshotId, SnapshotPayload, Snapshots, StorageError,
 };
 
-use crate::config::Config;
 use crate::error::{Fault, StateMachineError};
 use crate::flow::background::restore::{open, restore};
 use crate::flow::background::scrubber::{Damage, ScrubEvent, Scrubber};
+use crate::flow::context::Context;
 use crate::flow::handoff::repair_request::RepairRequest;
 use crate::flow::handoff::{Capture, Job, Returned};
 use crate::flow::shared::slow_calls::MachineCall;
@@ -69,27 +68,32 @@ pub(crate) struct BackgroundWorker<D: Dir> {
 
 impl<D: Dir> BackgroundWorker<D> {
     pub(crate) fn new(
-        snapshots: Snapshots<D>,
-        (scrub, extent): (Scrub<D>, Extent),
+        context: &Context<'_, D>,
+        shared: Arc<Shared>,
         watermarks: BackgroundWatermarks,
         repair_request: Arc<RepairRequest>,
-        shared: Arc<Shared>,
-        consensus: Waker,
-        config: &Config,
     ) -> Self {
+        let Context { config, log, .. } = context;
+        let snapshots = log.snapshots();
         let now_us = shared.clock.now_us();
         let mut worker = Self {
-            scrubber: Scrubber::new(scrub, snapshots.clone(), repair_request, config, now_us),
+            scrubber: Scrubber::new(
+                log.scrub(),
+                snapshots.clone(),
+                repair_request,
+                config,
+                now_us,
+            ),
             pruned: Reclaim::default(),
             reclaim_due_us: 0,
             damaged_upto: 0,
             snapshots,
             shared,
-            consensus,
+            consensus: context.wakers.consensus.clone(),
             watermarks,
             trailing_entries: config.group.trailing_entries,
             trailing_bytes: config.group.snapshot_every_bytes.unwrap_or(u64::MAX),
-            extent,
+            extent: log.extent(),
             segment_bytes: config.group.segment_bytes,
             is_disk_full: false,
             has_started: false,

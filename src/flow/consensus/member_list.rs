@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use storage::{Author, Member, Membership};
+use storage::{Author, Dir, Member, Membership};
 
 use crate::advice::{self, Deployment};
 use crate::error::ChangeError;
 use crate::event::public_index;
 use crate::flow::consensus::Engine;
+use crate::flow::context::Context;
 use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::life_cycle::reconcile::{FOLLOWS_LIST, Group, Step, lost_quorum};
@@ -27,20 +28,20 @@ const LEADERLESS_TIMEOUTS: u64 = 3;
 /// So many election timeouts pass between two attempts to let a listed voter lead. Commands wait during each.
 const TRANSFER_TIMEOUTS: u64 = 10;
 
-/// What a node has whose members follow its list.
-pub(crate) struct Follower {
+/// The state of a node that asks for changes: its members follow its list, or it asks for the seat of its lost directory.
+struct Requester {
     /// `None`: it was started without a list.
-    pub(crate) wish: Option<Wish>,
+    wish: Option<Wish>,
     /// The parts of its standing that do not change while it runs.
-    pub(crate) standing: Standing,
+    standing: Standing,
     /// The directory of the group, for the operator.
-    pub(crate) dir: String,
-    pub(crate) deployment: Deployment,
-    pub(crate) files: Arc<UpdateRequest>,
+    dir: String,
+    deployment: Deployment,
+    files: Arc<UpdateRequest>,
 }
 
 pub(super) struct MemberList {
-    follower: Option<Box<Follower>>,
+    requester: Option<Box<Requester>>,
     /// Something has changed since the last look.
     pub(super) is_due: bool,
     /// When to look again; `u64::MAX`: only after a change.
@@ -62,9 +63,23 @@ enum Problem {
 }
 
 impl MemberList {
-    pub(super) fn new(follower: Option<Box<Follower>>) -> Self {
+    pub(super) fn new<D: Dir>(context: &Context<'_, D>, files: &Arc<UpdateRequest>) -> Self {
+        let (config, member) = (context.config, &context.member);
+        let requester = member.standing.replaces.then(|| {
+            let dir = config
+                .host
+                .data_dir
+                .join(format!("group-{}", config.group.id));
+            Box::new(Requester {
+                wish: member.wish.clone(),
+                standing: member.standing.clone(),
+                dir: dir.display().to_string(),
+                deployment: context.options.deployment,
+                files: files.clone(),
+            })
+        });
         Self {
-            follower,
+            requester,
             is_due: true,
             due_us: u64::MAX,
             awaits_successor: false,
@@ -74,13 +89,7 @@ impl MemberList {
     }
 
     fn wish(&mut self) -> Option<&mut Wish> {
-        self.follower.as_mut()?.wish.as_mut()
-    }
-
-    pub(super) fn tick(&mut self, now_us: u64) {
-        if now_us >= self.due_us {
-            (self.is_due, self.due_us) = (true, u64::MAX);
-        }
+        self.requester.as_mut()?.wish.as_mut()
     }
 }
 
@@ -98,8 +107,8 @@ impl Engine {
     pub(super) fn replace_list(&mut self, slot: &Proposal) {
         let list = self.with_payload(slot, Membership::decode);
         let list = Arc::new(list.expect("this process has encoded it"));
-        let outcome = match self.list.follower.as_deref_mut() {
-            Some(Follower {
+        let outcome = match self.list.requester.as_deref_mut() {
+            Some(Requester {
                 wish: Some(wish),
                 standing,
                 ..
@@ -190,7 +199,7 @@ impl Engine {
         let awaits_entry =
             self.core.leader().is_some() && !self.shared.life_cycle.has_history.get();
         let awaits_commit =
-            !is_settled && self.list.follower.is_some() && self.core.leader().is_some();
+            !is_settled && self.list.requester.is_some() && self.core.leader().is_some();
         let is_under_way = is_seating
             || acts && (next_leader.is_some() || matches!(step, Step::CatchUp | Step::Change(..)));
         let awaits_successor = acts && group.has_successor();
@@ -217,22 +226,22 @@ impl Engine {
 
     fn save_list(&mut self) {
         if let Some(unsaved) = self.list.wish().and_then(Wish::take_unsaved)
-            && let Some(follower) = &self.list.follower
+            && let Some(requester) = &self.list.requester
         {
-            follower.files.save_list(unsaved);
+            requester.files.save_list(unsaved);
         }
     }
 
     /// Those of the peers, and this node's own.
     fn standings(&self, members: &Arc<Membership>) -> Vec<(u64, Arc<Standing>)> {
         let mut standings = self.shared.life_cycle.standings();
-        if let Some(follower) = &self.list.follower {
-            let wish = follower.wish.as_ref();
+        if let Some(requester) = &self.list.requester {
+            let wish = requester.wish.as_ref();
             let list = wish.map_or(members, Wish::list);
             let own = Standing {
                 is_pending: wish.is_some_and(Wish::is_pending),
                 places: Dialed::new(members.clone(), list).places(),
-                ..follower.standing.clone()
+                ..requester.standing.clone()
             };
             standings.push((self.own.id, Arc::new(own)));
         }
@@ -280,9 +289,9 @@ impl Engine {
                 return (Some(Problem::Note(text)), u64::MAX);
             }
         }
-        let Some(follower) = self
+        let Some(requester) = self
             .list
-            .follower
+            .requester
             .as_ref()
             .filter(|_| !self.core.is_excluded())
         else {
@@ -290,20 +299,20 @@ impl Engine {
         };
         let mut due_us = u64::MAX;
         if let Some(since_us) = self.list.leaderless_us
-            && let Some(problem) = self.lost_majority(follower, group)
+            && let Some(problem) = self.lost_majority(requester, group)
         {
             due_us = since_us + LEADERLESS_TIMEOUTS * self.limits.election_timeout_us;
             if now_us >= due_us {
                 return (Some(Problem::Error(problem)), u64::MAX);
             }
         }
-        let wish = follower.wish.as_ref().filter(|wish| wish.is_pending());
+        let wish = requester.wish.as_ref().filter(|wish| wish.is_pending());
         let problem = match (step, wish) {
-            (Step::Absent(line), _) => Some(Problem::Note(self.absent(line, follower.deployment))),
+            (Step::Absent(line), _) => Some(Problem::Note(self.absent(line, requester.deployment))),
             (Step::None, Some(wish)) if !is_as_listed(group.members, wish.list()) => {
                 let (count, enough) = group.support(wish.list());
                 Some(Problem::Note(
-                    follower.deployment.too_few_lists(count, enough),
+                    requester.deployment.too_few_lists(count, enough),
                 ))
             }
             _ => None,
@@ -324,8 +333,8 @@ impl Engine {
 
     /// The voters that are left cannot be a majority: the others are not on the changed list, are back without their directories, or
     /// have open seats.
-    fn lost_majority(&self, follower: &Follower, group: &Group<'_>) -> Option<String> {
-        let wish = follower.wish.as_ref().filter(|wish| wish.is_pending());
+    fn lost_majority(&self, requester: &Requester, group: &Group<'_>) -> Option<String> {
+        let wish = requester.wish.as_ref().filter(|wish| wish.is_pending());
         let is_dropped =
             |id| wish.is_some_and(|wish| wish.list().member(id).is_none()) && !(group.is_up)(id);
         let is_gone = |one: &Member| {
@@ -340,9 +349,9 @@ impl Engine {
             |(voters, gone): &(Vec<_>, Vec<_>)| self.core.votes() || is_member && voters == gone;
         lost.filter(advises).map(|(voters, gone)| {
             let (voters, gone) = (voters.join(", "), gone.join(", "));
-            follower
+            requester
                 .deployment
-                .lost_majority(&voters, &gone, &follower.dir)
+                .lost_majority(&voters, &gone, &requester.dir)
         })
     }
 

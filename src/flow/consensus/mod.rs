@@ -5,22 +5,24 @@
 //! Only the clock always runs; a write that it causes is held here while ring 3 is full. That keeps heartbeats alive
 //! under load.
 //!
-//! Order of a turn, each step with a bound: the clock, small messages, reads, the disk, entries from the leader, proposals. Small
-//! messages and reads still find room on ring 3 when entries and proposals do not: a slow disk holds up no read.
+//! Small messages and reads still find room on ring 3 when entries and proposals do not: a slow disk holds up no read.
 //!
-//! This file has the inputs and [`act`](Engine::act); `proposals.rs` makes batches, `pacing.rs` times them, `reads.rs` finds the index of each read,
+//! `duties.rs` lists the work of a turn, this file handles the inputs, and `outputs.rs` carries out the decisions.
+//! `proposals.rs` makes batches, `pacing.rs` times them, `reads.rs` finds the index of each read,
 //! `members.rs` changes the members, `seats.rs` and `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
 //! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened.
 
+mod duties;
 mod events;
 mod held;
 mod leadership;
 pub(crate) mod log_clock;
 pub(crate) mod log_sizes;
 mod lost_forwards;
-pub(crate) mod member_list;
+mod member_list;
 mod members;
+mod outputs;
 mod pacing;
 mod proposals;
 mod publish;
@@ -28,17 +30,15 @@ mod reads;
 mod reset_members;
 mod retention;
 mod seats;
+mod start_core;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use ringbuf::{Receiver, RingSet, Sender, Take, Waker};
-use storage::record::{self, Header};
-use storage::{Membership, entries};
+use storage::Dir;
 
-use crate::config::Config;
-use crate::entry::KIND_TERM_START;
+use crate::config::start::StartOptions;
 use crate::event::EventWriter;
 use crate::event::public_index;
 use crate::flow::consensus::events::EventRecorder;
@@ -47,7 +47,7 @@ use crate::flow::consensus::leadership::LeadershipTransfer;
 use crate::flow::consensus::log_clock::LogClock;
 use crate::flow::consensus::log_sizes::LogSizes;
 use crate::flow::consensus::lost_forwards::LostForwards;
-use crate::flow::consensus::member_list::{Follower, MemberList};
+use crate::flow::consensus::member_list::MemberList;
 use crate::flow::consensus::members::KnownMembers;
 use crate::flow::consensus::pacing::{Appended, Pacer};
 use crate::flow::consensus::publish::Publisher;
@@ -55,17 +55,18 @@ use crate::flow::consensus::reads::Unconfirmed;
 use crate::flow::consensus::reset_members::Reset;
 use crate::flow::consensus::retention::Retention;
 use crate::flow::consensus::seats::Seats;
-use crate::flow::rings::trim::{self, Trim};
+use crate::flow::context::{Context, StartState};
+use crate::flow::handoff::peer_files::UpdateRequest;
+use crate::flow::rings::trim::Trim;
 use crate::flow::rings::{
-    ApplyEvent, BulkMessage, InBulk, InBulkMessage, InSmall, LogOperation, LogWrite, Order,
-    PeerEvent, Proposal, ReadRequest, SendBulk, SendSmall, SnapshotRequest, TransferEvent, bit,
+    ApplyEvent, InBulk, InBulkMessage, InSmall, LogWrite, PeerEvent, Proposal, ReadRequest,
+    SendBulk, SendSmall, SnapshotRequest, TransferEvent,
 };
 use crate::flow::shared::Shared;
-use crate::flow::shared::gap::Gap;
 use crate::flow::shared::members::{MetNodes, Own};
 use crate::flow::shared::role::RoleWriter;
 use crate::flow::shared::watermarks::ConsensusWatermarks;
-use crate::raft::{self, Core, Message, Outcome, Output};
+use crate::raft::{self, Core, Message, Outcome};
 use crate::request::failure::Failure;
 use crate::request::latency::Stamp;
 use crate::request::token::Token;
@@ -99,38 +100,11 @@ pub(crate) struct Outputs {
     pub(crate) snapshot_request: Sender<SnapshotRequest>,
 }
 
-/// What the stage begins with, besides its rings.
-pub(crate) struct Start {
-    pub(crate) core: Core,
-    /// The memberships that the core knows by their ids; the last one is in force.
-    pub(crate) memberships: Vec<Arc<Membership>>,
-    pub(crate) own: Own,
-    pub(crate) met: MetNodes,
-    /// `None`: the node asks for no change of the members.
-    pub(crate) follower: Option<Box<Follower>>,
-    pub(crate) sizes: LogSizes,
+/// The writing ends of what the stage publishes.
+pub(crate) struct Writers {
     pub(crate) watermarks: ConsensusWatermarks,
     pub(crate) role: RoleWriter,
     pub(crate) events: EventWriter,
-    /// Set while the directory replaces a lost one and the node heals; the network announces it to the peers.
-    pub(crate) replaces: Arc<AtomicBool>,
-    /// The latest log time in log and state.
-    pub(crate) last_time_us: u64,
-    /// The first request id of a read. Random per process, so that an answer to an earlier process confirms no read of this one.
-    pub(crate) first_read: u64,
-    /// `StartOptions::catch_up_bytes`.
-    pub(crate) catch_up_bytes: u64,
-    /// `StartOptions::max_batch_interval`.
-    pub(crate) max_batch_interval_us: u64,
-    /// The last entry in the state machine's own files, if the log ends before it.
-    pub(crate) state_ahead: Option<u64>,
-    /// The entries that the apply stage will pass over.
-    pub(crate) gap: Option<Arc<Gap>>,
-    /// Woken for commits.
-    pub(crate) apply: Waker,
-    /// Woken when a received snapshot has been passed to the core.
-    pub(crate) transfer: Waker,
-    pub(crate) network: Waker,
 }
 
 pub(crate) struct Consensus {
@@ -211,13 +185,23 @@ pub(crate) struct Waiting {
 }
 
 impl Consensus {
-    pub(crate) fn new(
-        start: Start,
+    pub(crate) fn new<D: Dir>(
+        context: &Context<'_, D>,
+        shared: Arc<Shared>,
+        state: &StartState,
         inputs: Inputs,
         outputs: Outputs,
-        shared: Arc<Shared>,
-        config: &Config,
+        writers: Writers,
+        peer_files: &Arc<UpdateRequest>,
     ) -> Self {
+        let Context {
+            config,
+            options,
+            recovered,
+            member,
+            wakers,
+            ..
+        } = context;
         let limits = Limits {
             batch_bytes: config.group.max_batch_bytes,
             uncommitted_bytes: config.group.max_uncommitted_bytes as u64,
@@ -227,42 +211,49 @@ impl Consensus {
             succession_us: micros(config.host.redial_time()),
             forward: config.group.forward,
         };
-        let mut committed = start.memberships[0].members().iter();
-        let is_member = committed.any(|member| member.id == u64::from(shared.id.0));
-        let mut met = start.met;
-        met.insert(start.own.id, start.own.incarnation);
+        let own = Own::of(recovered);
+        let is_member = member.memberships[0].member(own.id).is_some();
+        let mut met = MetNodes::new(context.log.known_peers().list());
+        let core = start_core::start_core(context, state.meta.index, met.is_empty());
+        met.insert(own.id, own.incarnation);
+        let batch_interval = options
+            .max_batch_interval
+            .unwrap_or(StartOptions::MAX_BATCH_INTERVAL);
+        let last_time_us = recovered.last_time_us.max(state.meta.time_us);
         let mut engine = Engine {
-            events: EventRecorder::new(start.events, start.core.commit(), is_member),
+            events: EventRecorder::new(writers.events, core.commit(), is_member),
             publisher: Publisher::new(
-                start.watermarks,
-                start.role,
-                start.replaces,
-                start.apply,
-                start.gap,
-                start.core.commit(),
+                writers.watermarks,
+                writers.role,
+                wakers.apply.clone(),
+                state.gap.clone(),
+                core.commit(),
             ),
-            core: start.core,
-            members: KnownMembers::new(&start.memberships),
-            own: start.own,
+            core,
+            members: KnownMembers::new(&member.memberships),
+            own,
             met,
-            list: MemberList::new(start.follower),
+            list: MemberList::new(context, peer_files),
             seats: Seats {
                 is_tentative: shared.life_cycle.is_tentative.get(),
                 has_commands: shared.life_cycle.has_commands.get(),
-
                 ..Seats::default()
             },
             reset: None,
-            sizes: start.sizes,
+            sizes: LogSizes::new(
+                context.log.reader(),
+                shared.watermarks.clone(),
+                recovered.last_index,
+            ),
             shared,
-            transfer: start.transfer,
-            network: start.network,
+            transfer: wakers.transfer.clone(),
+            network: wakers.network.clone(),
             held: HeldWrites::default(),
             batch: Vec::new(),
             writes_runs: false,
             pacer: Pacer::new(
                 &config.group,
-                start.max_batch_interval_us.min(limits.heartbeat_us),
+                micros(batch_interval).min(limits.heartbeat_us),
             ),
             appended: Appended::default(),
             forwards: Vec::new(),
@@ -274,11 +265,17 @@ impl Consensus {
             unconfirmed: VecDeque::new(),
             reads_wait: false,
             timed: Vec::new(),
-            next_read: start.first_read,
-            log_clock: LogClock::new(config.host.id, config.group.id, start.last_time_us),
+            // Random, so that an answer to an earlier process confirms no read of this one.
+            next_read: context.nonce >> 2,
+            log_clock: LogClock::new(config.host.id, config.group.id, last_time_us),
             durable_write: 0,
-            retention: Retention::new(start.catch_up_bytes),
-            state_ahead: start.state_ahead.map(reads::StateAhead::new),
+            retention: Retention::new(
+                options
+                    .catch_up_bytes
+                    .unwrap_or(StartOptions::CATCH_UP_BYTES),
+            ),
+            state_ahead: (state.replays_to > recovered.last_index)
+                .then(|| reads::StateAhead::new(state.replays_to)),
             received_snapshot: None,
             leadership: LeadershipTransfer::default(),
             limits,
@@ -290,115 +287,6 @@ impl Consensus {
         engine.follow_levels();
         engine.publish_standing();
         Self { inputs, engine }
-    }
-
-    /// One turn. Returns the number of inputs taken.
-    pub(crate) fn poll(&mut self, now_us: u64) -> usize {
-        let Self { inputs, engine } = self;
-        engine.notify_leadership();
-        engine.wake_for_metadata(now_us);
-        let mut work = engine.clock(now_us) + engine.give_up_lost_forwards(now_us);
-        engine.begin_trim(now_us);
-        if !engine.core.is_resting() {
-            engine.list.tick(now_us);
-        }
-        let rings = &inputs.rings;
-        if engine.pacer.is_waiting()
-            && engine
-                .pacer
-                .end_wait(now_us, !engine.may_pace(), &engine.shared.intake)
-        {
-            rings.mark(bit::PROPOSE);
-            work += 1;
-        }
-        if !engine.has_room() {
-            return work;
-        }
-        work += rings.visit(bit::IN_SMALL, &mut inputs.small, |ring| {
-            ring.drain_while(TURN, |slot| engine.small(now_us, slot))
-        });
-        if engine.can_ask_for_commit_index() && engine.has_room() {
-            engine.ask_for_commit_index(now_us);
-            work += 1;
-        }
-        work += match engine.can_repeat_reads() {
-            true => engine.reads(now_us, &mut inputs.read),
-            false => rings.visit(bit::READ, &mut inputs.read, |ring| {
-                engine.reads(now_us, ring)
-            }),
-        };
-        work += engine.disk(now_us);
-        work += rings.visit(bit::TRANSFER_EVENT, &mut inputs.transfer, |ring| {
-            ring.drain_while(TURN, |event| engine.transfer(now_us, event))
-        });
-        work += engine.compact(now_us);
-        work += rings.visit(bit::IN_BULK, &mut inputs.bulk, |ring| {
-            ring.drain_while(TURN, |slot| engine.bulk(now_us, slot))
-        });
-        work += rings.visit(bit::PROPOSE, &mut inputs.propose, |ring| {
-            engine.proposals(now_us, ring)
-        });
-        let appended = std::mem::take(&mut engine.appended);
-        if appended.commands > 0 && engine.may_pace() {
-            engine.pacer.on_batch(
-                now_us,
-                appended,
-                engine.core.last_index(),
-                &engine.shared.intake,
-            );
-        }
-        work += engine.continue_change(now_us);
-        work += engine.finish_reset(now_us);
-        work += engine.review_members(now_us);
-        if !engine.pacer.is_waiting() && !rings.has_slots(bit::PROPOSE, &inputs.propose) {
-            work += engine.leave(now_us);
-        }
-        engine.finish_transfer();
-        work += engine.trim();
-        engine.publish_peers(now_us);
-        engine.publish_rest();
-        engine.record_peers();
-        work
-    }
-
-    pub(crate) fn deadline_us(&self) -> u64 {
-        let engine = &self.engine;
-        let trim_due_us = engine.trim_entry.due_us().min(engine.trim_bulk.due_us());
-        let due_us = engine.lost_forwards_due_us().min(trim_due_us);
-        let due_us = due_us
-            .min(engine.retention_due_us())
-            .min(engine.pacer.deadline_us());
-        // Nothing is under way in a group that rests, and whatever wakes it leads to a review of the members.
-        let review_us = match engine.core.is_resting() {
-            true => u64::MAX,
-            false => engine.list.due_us,
-        };
-        engine.core.next_deadline().min(due_us.min(review_us))
-    }
-
-    pub(crate) fn has_work(&mut self) -> bool {
-        let Self { inputs, engine } = self;
-        let rings = &inputs.rings;
-        engine.can_write_held()
-            || engine.pacer.is_waiting() && (engine.shared.intake.is_open() || !engine.may_pace())
-            || engine.has_room()
-                && (rings.has_slots(bit::IN_SMALL, &inputs.small)
-                    || rings.has_slots(bit::READ, &inputs.read)
-                    || engine.can_repeat_reads()
-                    || engine.can_ask_for_commit_index()
-                    || engine.disk_moved()
-                    || rings.has_slots(bit::TRANSFER_EVENT, &inputs.transfer)
-                    || engine.can_compact()
-                    || engine.has_new_metadata()
-                    || engine.can_trim()
-                    || (engine.has_bulk_room()
-                        && (rings.has_slots(bit::IN_BULK, &inputs.bulk)
-                            && !engine.holds_proposals()
-                            || engine.core.due_membership().is_some()
-                            || engine.is_reset_due()
-                            || engine.list.is_due
-                            || (rings.has_slots(bit::PROPOSE, &inputs.propose)
-                                && engine.takes_proposals()))))
     }
 
     #[cfg(feature = "sim")]
@@ -494,29 +382,9 @@ impl Engine {
             && self.outputs.send_bulk.has_room(ROOM)
     }
 
-    /// Whether a write that was held back can be passed on now.
-    fn can_write_held(&mut self) -> bool {
-        !self.held.is_empty() && self.outputs.entry.has_room(1)
-    }
-
     /// Whether an input that brings entries may be taken.
     fn has_bulk_room(&mut self) -> bool {
         self.has_room() && self.outputs.entry.has_room(BULK_ENTRY_ROOM)
-    }
-
-    fn clock(&mut self, now_us: u64) -> usize {
-        let mut held = std::mem::take(&mut self.held);
-        held.send(|seq, operation| self.try_send_write(seq, operation, |_| {}));
-        self.held = held;
-        if now_us < self.core.next_deadline() {
-            return 0;
-        }
-        if self.list.awaits_successor {
-            self.core.stay_awake(now_us);
-        }
-        self.core.tick(now_us, &self.sizes);
-        self.act(now_us, None);
-        1
     }
 
     fn small(&mut self, now_us: u64, slot: &InSmall) -> Take {
@@ -606,45 +474,10 @@ impl Engine {
         Take::Taken
     }
 
-    /// Whether this node rests, and holds back what the embedder attaches to acknowledgements: as a follower it has not sent the
-    /// bytes, or as the leader it has not copied them for the status.
-    fn has_new_metadata(&self) -> bool {
-        self.core.is_resting()
-            && match self.core.is_leader() {
-                true => self.publisher.has_new_metadata,
-                false => self.shared.ack_metadata.has_changed(),
-            }
-    }
-
-    fn wake_for_metadata(&mut self, now_us: u64) {
-        if self.has_new_metadata() {
-            self.wake(now_us);
-        }
-    }
-
     /// Ends the rest of the group.
     fn wake(&mut self, now_us: u64) {
         self.core.wake(now_us);
         self.act(now_us, None);
-    }
-
-    fn disk_moved(&self) -> bool {
-        self.shared.watermarks.durable_write.get() > self.durable_write
-    }
-
-    fn disk(&mut self, now_us: u64) -> usize {
-        let durable = self.shared.watermarks.durable_write.get();
-        if durable == self.durable_write || !self.has_room() {
-            return 0;
-        }
-        self.durable_write = durable;
-        self.pacer.on_durable(now_us, durable);
-        self.core.persisted(now_us, durable, &self.sizes);
-        self.act(now_us, None);
-        if self.publisher.is_truncating() {
-            self.publish_commit();
-        }
-        1
     }
 
     fn bulk(&mut self, now_us: u64, slot: &InBulk) -> Take {
@@ -722,279 +555,5 @@ impl Engine {
         }
         self.act(now_us, None);
         Take::Taken
-    }
-
-    /// Whether a slot without contents can be sent now, to shrink its buffer.
-    fn can_trim(&mut self) -> bool {
-        let Outputs {
-            entry, send_bulk, ..
-        } = &mut self.outputs;
-        self.trim_entry.is_trimming() && is_spare(entry, BULK_ENTRY_ROOM)
-            || self.trim_bulk.is_trimming() && is_spare(send_bulk, ROOM)
-    }
-
-    /// Decides whether the buffers of the rings are to shrink: when no large batch was sent for a while.
-    fn begin_trim(&mut self, now_us: u64) {
-        if self.is_trimmed() {
-            return;
-        }
-        let Outputs {
-            entry, send_bulk, ..
-        } = &self.outputs;
-        self.trim_entry.tick(now_us, entry.slots());
-        self.trim_bulk.tick(now_us, send_bulk.slots());
-        if !self.is_trimmed() {
-            self.core.stay_awake(now_us);
-        }
-    }
-
-    fn is_trimmed(&self) -> bool {
-        self.trim_entry.is_idle() && self.trim_bulk.is_idle()
-    }
-
-    /// Shrinks them, by sending slots without contents as far as there is room to spare.
-    fn trim(&mut self) -> usize {
-        let (entries, bulk) = (self.trim_entry.left(), self.trim_bulk.left());
-        if entries + bulk == 0 {
-            return 0;
-        }
-        for buffer in [&mut self.batch, &mut self.forwards, &mut self.refused] {
-            buffer.clear();
-            trim::shrink(buffer);
-        }
-        let mut sent = 0;
-        while sent < entries && is_spare(&mut self.outputs.entry, BULK_ENTRY_ROOM) {
-            self.send_write(0, LogOperation::Nothing, |_| {});
-            sent += 1;
-        }
-        let entries = sent;
-        while sent < entries + bulk && is_spare(&mut self.outputs.send_bulk, ROOM) {
-            self.send_bulk(0, BulkMessage::Nothing, |_| {});
-            sent += 1;
-        }
-        sent
-    }
-}
-
-/// Whether a ring can take a slot without contents: it needs no more slots for it, and keeps this much room.
-fn is_spare<T: Send + Sync + 'static>(ring: &mut Sender<T>, room: usize) -> bool {
-    ring.has_free_slot() && ring.has_room(room + 1)
-}
-
-/// The outputs.
-impl Engine {
-    /// Carries out what the core has decided. `received` is the append that it was about.
-    fn act(&mut self, now_us: u64, received: Option<&InBulk>) {
-        while let Some(output) = self.core.pop_output() {
-            match output {
-                Output::SaveVote { write, term, vote } => {
-                    self.write(write, LogOperation::Vote { term, vote });
-                }
-                Output::Truncate { write, after } => {
-                    self.sizes.truncate(after);
-                    self.members.truncate(after);
-                    self.publisher.truncates(write, after);
-                    self.write(write, LogOperation::Truncate { after });
-                }
-                Output::Install { write, index, term } => {
-                    self.sizes.reset(index);
-                    self.note_commands();
-                    self.members.reset(self.core.membership().0);
-                    self.write(write, LogOperation::Install { index, term });
-                    self.publish_install(write, index);
-                }
-                Output::Healed { write } => {
-                    let (node, group) = self.shared.ids();
-                    tracing::info!(node, group, "recovery from data loss complete");
-                    self.publisher.end_healing();
-                    self.write(write, LogOperation::Healed);
-                }
-                Output::Lost { write, upto, term } => {
-                    let (node, group) = self.shared.ids();
-                    tracing::error!(
-                        node,
-                        group,
-                        upto,
-                        "data lost, refetching it from the peers: the log lacks entries that this node had acknowledged. Its \
-                         directory is an earlier copy, or its disk does not keep what it has flushed"
-                    );
-                    self.publisher.begin_healing();
-                    self.write(write, LogOperation::Lost { upto, term });
-                }
-                Output::FollowerLost { id, acknowledged } => {
-                    let (node, group) = self.shared.ids();
-                    tracing::warn!(
-                        node,
-                        group,
-                        peer = id,
-                        acknowledged,
-                        "follower has lost acknowledged entries, and gets them again: its directory is an earlier copy, or its \
-                         disk is bad"
-                    );
-                    self.shared.life_cycle.count_follower_loss();
-                }
-                Output::Diverged { leader, index } => {
-                    self.list.is_due = true;
-                    self.send_bulk(
-                        0,
-                        BulkMessage::Order(Order::Diverged { leader, index }),
-                        |_| {},
-                    );
-                }
-                Output::SendSnapshot { to } => {
-                    let term = self.core.term();
-                    self.retention.hold_for(to, 0, now_us);
-                    let request = SnapshotRequest::Send { to, term };
-                    let ring = &mut self.outputs.snapshot_request;
-                    if ring.try_send(|slot| *slot = request).is_err() {
-                        self.core.snapshot_failed(now_us, to);
-                    }
-                }
-                Output::AppendReceived { write, first, last } => {
-                    let received = received.expect("an append was received");
-                    self.append_received(now_us, write, (first, last), received);
-                }
-                Output::AppendTermStart { write, index, term } => {
-                    self.append_term_start(write, index, term);
-                }
-                Output::Send { to, message } => self.send(to, message),
-                Output::Commit { index } => {
-                    self.pacer.on_commit(index, &self.shared.intake);
-                    self.publisher.committed = index;
-                    self.list.is_due |= self.seats.awaits_commit;
-                    self.publish_commit();
-                }
-                Output::ReadReady { request_id, index } => self.reads_ready(request_id, index),
-                Output::ReadFailed { request_id } => self.reads_failed(request_id),
-                Output::Role { .. } => self.publish_role(),
-            }
-        }
-        self.publish_last();
-        self.record_transfer();
-        self.record_members();
-        self.publish_members();
-        if self.list.is_due {
-            self.follow_seats();
-            self.follow_levels();
-        }
-    }
-
-    /// Appends records of a leader, verbatim. The entries before `first` are in the log already, or in its snapshot.
-    fn append_received(
-        &mut self,
-        now_us: u64,
-        seq: u64,
-        (first, last): (u64, u64),
-        received: &InBulk,
-    ) {
-        let InBulk { body, records, .. } = received;
-        let changes = records.memberships.iter();
-        for membership in changes.filter(|one| one.index >= first) {
-            self.members.learn(membership.clone());
-        }
-        self.observe_stamp(now_us, records.time_us);
-        if !self.seats.has_commands {
-            self.look_for_commands(body);
-        }
-        self.batch.clear();
-        entries::cut_before(&mut self.batch, body, first);
-        self.sizes.push(&self.batch);
-        self.write_batch(seq, first, last);
-    }
-
-    /// Appends the entry with which a term begins.
-    fn append_term_start(&mut self, seq: u64, index: u64, term: u64) {
-        let header = Header {
-            index,
-            term,
-            time_us: self.first_stamp(),
-            origin: self.shared.origin,
-            token: 0,
-            kind: KIND_TERM_START,
-        };
-        self.batch.clear();
-        let settings = if index == 1 {
-            &self.shared.settings[..]
-        } else {
-            &[]
-        };
-        record::encode_into(&mut self.batch, &header, settings);
-        self.sizes.push(&self.batch);
-        self.write_batch(seq, index, index);
-    }
-
-    fn write_batch(&mut self, seq: u64, first: u64, last: u64) {
-        let mut batch = std::mem::take(&mut self.batch);
-        self.send_write(seq, LogOperation::Append { first, last }, |bytes| {
-            std::mem::swap(bytes, &mut batch);
-        });
-        self.batch = batch;
-    }
-
-    /// Sends a write without a payload. It is held back while the ring is full, since the clock causes writes at any time.
-    fn write(&mut self, seq: u64, operation: LogOperation) {
-        if !self.held.is_empty() || !self.try_send_write(seq, operation, |_| {}) {
-            self.held.push(seq, operation);
-        }
-    }
-
-    /// Sends to the append stage; the caller knows that there is room.
-    fn send_write(&mut self, seq: u64, operation: LogOperation, fill: impl FnOnce(&mut Vec<u8>)) {
-        let sent = self.try_send_write(seq, operation, fill);
-        assert!(sent, "room was checked before");
-    }
-
-    fn try_send_write(
-        &mut self,
-        seq: u64,
-        operation: LogOperation,
-        fill: impl FnOnce(&mut Vec<u8>),
-    ) -> bool {
-        let trim = &mut self.trim_entry;
-        let sent = self.outputs.entry.try_send(|slot| {
-            slot.seq = seq;
-            slot.operation = operation;
-            slot.bytes.clear();
-            fill(&mut slot.bytes);
-            trim.sends(&mut slot.bytes);
-        });
-        sent.is_ok()
-    }
-
-    /// Sends on the bulk lane; the caller knows that there is room.
-    fn send_bulk(&mut self, to: u64, message: BulkMessage, fill: impl FnOnce(&mut Vec<u8>)) {
-        let sent = self.try_send_bulk(to, message, fill);
-        assert!(sent, "room was checked before");
-    }
-
-    fn try_send_bulk(
-        &mut self,
-        to: u64,
-        message: BulkMessage,
-        fill: impl FnOnce(&mut Vec<u8>),
-    ) -> bool {
-        let trim = &mut self.trim_bulk;
-        let sent = self.outputs.send_bulk.try_send(|slot| {
-            slot.to = to;
-            slot.message = message;
-            slot.bytes.clear();
-            fill(&mut slot.bytes);
-            trim.sends(&mut slot.bytes);
-        });
-        sent.is_ok()
-    }
-
-    /// Sends a message of the core. Without room, which the clock does not check, it is lost as any message may be.
-    fn send(&mut self, to: u64, message: raft::Message) {
-        if message.carries_entries() {
-            self.try_send_bulk(to, BulkMessage::Append(message), |_| {});
-        } else if let Message::Paused { .. } = message {
-            self.try_send_bulk(to, BulkMessage::Paused(message), |_| {});
-        } else {
-            let _ = self.outputs.send_small.try_send(|slot| {
-                slot.to = to;
-                slot.message = message;
-            });
-        }
     }
 }

@@ -1,7 +1,6 @@
 //! The consensus stage's outcome, as other stages and the node's handles see it: commit index, role, leadership, peers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringbuf::Waker;
 
@@ -21,7 +20,6 @@ const PEERS_EVERY_US: u64 = 100_000;
 pub(super) struct Publisher {
     watermarks: ConsensusWatermarks,
     role: RoleWriter,
-    replaces: Arc<AtomicBool>,
     apply: Waker,
     /// Until the commit index has reached its end.
     gap: Option<Arc<Gap>>,
@@ -49,7 +47,6 @@ impl Publisher {
     pub(super) fn new(
         watermarks: ConsensusWatermarks,
         role: RoleWriter,
-        replaces: Arc<AtomicBool>,
         apply: Waker,
         gap: Option<Arc<Gap>>,
         committed: u64,
@@ -57,7 +54,6 @@ impl Publisher {
         Self {
             watermarks,
             role,
-            replaces,
             apply,
             gap,
             committed,
@@ -87,7 +83,6 @@ impl Publisher {
 
     pub(super) fn end_healing(&mut self) {
         self.role.set_healing(false);
-        self.replaces.store(false, Ordering::Release);
     }
 
     pub(super) fn set_removed(&mut self, is_removed: bool) {

@@ -39,7 +39,7 @@ pub(crate) enum NewGroup {
 }
 
 /// Records a generation of the group in the directory of its host.
-pub(crate) type SetGeneration = Box<dyn Fn(u16) -> Result<(), StorageError> + Send>;
+pub(crate) type SetGeneration = Arc<dyn Fn(u16) -> Result<(), StorageError> + Send + Sync>;
 
 /// What must be on disk before it counts.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use storage::Membership;
+use storage::{Dir, Membership};
 
+use crate::flow::context::{Context, replaces_lost_directory};
 use crate::types::{Member, NodeId};
 use crate::util::sparse::Sparse;
+use crate::wire::level::Level;
 use crate::wire::standing::Standing;
 
 /// Maximum peers whose standing is kept: any node of the cluster can connect.
@@ -45,6 +47,8 @@ pub(crate) struct LifeCycle {
     pub(crate) new_list: Sparse<Option<Arc<Membership>>>,
     /// consensus → network: the node's list asks for a change of the members.
     pub(crate) is_pending: Flag,
+    /// consensus → network: the directory replaces a lost one, and the node heals.
+    pub(crate) replaces: Flag,
     /// consensus → network: the node leads, or is connected to its leader.
     pub(crate) has_leader: Flag,
     /// consensus → apply: the members with which the node started are not the group's. It has given up founding, or a number was drawn.
@@ -62,6 +66,24 @@ pub(crate) struct LifeCycle {
 }
 
 impl LifeCycle {
+    pub(crate) fn at_start<D: Dir>(context: &Context<'_, D>) -> Self {
+        let (own, recovered) = (&context.member.standing, context.recovered);
+        let (known, has_entries) = (context.log.known_peers(), recovered.last_index > 0);
+        // The entries of a directory that was restored just now are from before its group.
+        let has_taken_part = !known.list().is_empty() || recovered.vote.voted_for.is_some();
+        let is_earlier = Level::from_bits(known.level().into()) < Level::SEATS;
+        let flag = |value| Flag(AtomicBool::new(value));
+        Self {
+            has_history: flag(has_entries && has_taken_part),
+            has_commands: flag(own.has_commands),
+            is_tentative: flag(own.history.is_tentative),
+            has_met_earlier_release: flag(has_entries && is_earlier),
+            number: AtomicU64::new(own.history.number),
+            replaces: flag(replaces_lost_directory(recovered)),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn standings(&self) -> Vec<(u64, Arc<Standing>)> {
         self.standings.lock().clone()
     }

@@ -20,19 +20,22 @@ pub(crate) mod standings;
 mod term_check;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringbuf::{Receiver, RingSet, Sender};
-use storage::{Membership, Reader};
+use storage::{Dir, Membership};
 
 use crate::error::Fault;
+use crate::flow::context::Context;
+use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::network::link::{Link, LinkEvent};
 use crate::flow::network::receive::Inbound;
 use crate::flow::network::send::Outbound;
 use crate::flow::rings::{InBulk, InSmall, InTransfer, SendBulk, SendSmall, SendTransfer};
 use crate::flow::shared::Shared;
 use crate::life_cycle::History;
-use crate::wire::presence::{Announcement, GroupRefusal, with_generation};
+use crate::util::clock::micros;
+use crate::wire::level::Level;
+use crate::wire::presence::{Announcement, GroupRefusal, service_number, with_generation};
 use crate::wire::ready::{self, READY};
 
 /// The rings that the stage reads: what it sends.
@@ -50,19 +53,13 @@ pub(crate) struct Outputs {
     pub(crate) transfer: Sender<InTransfer>,
 }
 
-/// How a group appears to other nodes, and which nodes it needs.
-pub(crate) struct Profile {
-    pub(crate) announcement: Announcement,
-    /// Set while the directory replaces a lost one.
-    pub(crate) replaces: Arc<AtomicBool>,
-    /// `GroupConfig::rejoin_with_empty_dir`
-    pub(crate) rejoins: bool,
-    pub(crate) election_timeout_us: u64,
-}
-
 /// One group's part of the stage. All groups share the connections of their host.
 pub(crate) struct Network {
-    profile: Profile,
+    /// The parts of the announcement that do not change while the node runs.
+    announcement: Announcement,
+    /// `GroupConfig::rejoin_with_empty_dir`
+    rejoins: bool,
+    election_timeout_us: u64,
     outbound: Outbound,
     inbound: Inbound,
     shared: Arc<Shared>,
@@ -73,18 +70,31 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(
-        profile: Profile,
-        reader: Reader,
-        inputs: Inputs,
-        inbound: Inbound,
+    pub(crate) fn new<D: Dir>(
+        context: &Context<'_, D>,
         shared: Arc<Shared>,
+        inputs: Inputs,
+        outputs: Outputs,
+        peer_files: Arc<UpdateRequest>,
     ) -> Self {
+        let inbound = Inbound::new(context, shared.clone(), outputs, peer_files);
         Self {
-            outbound: Outbound::new(profile.announcement.group, inputs, reader, shared.clone()),
+            announcement: Announcement {
+                group: shared.group,
+                incarnation: context.recovered.identity.incarnation,
+                kind: shared.machine.kind,
+                version: shared.machine.version,
+                service: service_number(shared.machine.service.as_str()),
+                level: Level::OWN,
+                history: History::default(),
+                has_joined: false,
+                replaces: false,
+            },
+            rejoins: context.member.standing.replaces_anywhere,
+            election_timeout_us: micros(context.config.group.election_timeout),
+            outbound: Outbound::new(shared.group, inputs, context.log.reader(), shared.clone()),
             announced: (inbound.group(), inbound.generation),
             inbound,
-            profile,
             members_version: 0,
             shared,
         }
@@ -96,15 +106,14 @@ impl Network {
         Announcement {
             history,
             has_joined,
-            kind: with_generation(self.profile.announcement.kind, self.inbound.generation),
-            replaces: self.profile.replaces.load(Ordering::Acquire)
-                || has_joined && self.profile.rejoins,
-            ..self.profile.announcement
+            kind: with_generation(self.announcement.kind, self.inbound.generation),
+            replaces: self.shared.life_cycle.replaces.get() || has_joined && self.rejoins,
+            ..self.announcement
         }
     }
 
     pub(crate) fn election_timeout_us(&self) -> u64 {
-        self.profile.election_timeout_us
+        self.election_timeout_us
     }
 
     /// The nodes to dial: the members, and those on the start list.
@@ -129,7 +138,7 @@ impl Network {
         if self.has_new_members() {
             self.members_version = self.shared.report.members.version();
             self.inbound.follow_members();
-            link.set_members(self.profile.announcement.group, self.members());
+            link.set_members(self.announcement.group, self.members());
             if self.inbound.is_admission_outdated() {
                 self.announce_anew(link);
             }

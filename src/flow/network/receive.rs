@@ -8,11 +8,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringbuf::Sender;
-use storage::{Membership, Reader, record};
+use storage::{Dir, Membership, Reader, record};
 
-use crate::config::group::{GroupConfig, drawn_number};
+use crate::config::group::drawn_number;
 use crate::entry::KIND_MEMBERSHIP;
 use crate::error::Fault;
+use crate::flow::context::Context;
+use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::network::Outputs;
 use crate::flow::network::backlog::{Backlog, max_waiting_bytes};
 use crate::flow::network::digests::DigestExchange;
@@ -81,13 +83,17 @@ pub(super) struct LastRefusal {
 }
 
 impl Inbound {
-    pub(crate) fn new(
-        outputs: Outputs,
+    pub(super) fn new<D: Dir>(
+        context: &Context<'_, D>,
         shared: Arc<Shared>,
-        config: &GroupConfig,
-        (own, peers, standings): (Own, Peers, Standings),
-        generation: u16,
+        outputs: Outputs,
+        peer_files: Arc<UpdateRequest>,
     ) -> Self {
+        let (config, member) = (&context.config.group, &context.member);
+        let known = context.log.known_peers().list();
+        let peers = Peers::new(shared.id.0, known, member.standing.history, peer_files);
+        let standings = Standings::new(member, shared.clone());
+        let generation = context.options.generation.unwrap_or(0);
         let Outputs {
             small,
             bulk,
@@ -99,7 +105,7 @@ impl Inbound {
             transfer,
             shared,
             max_entry_bytes: config.max_entry_bytes,
-            own,
+            own: Own::of(context.recovered),
             peers,
             standings,
             outranked: None,

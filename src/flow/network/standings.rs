@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use storage::{Exclusion, ExclusionCause, Member, Membership};
 
+use crate::flow::context::MemberStart;
 use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::network::link::Link;
 use crate::flow::network::peers::Peers;
@@ -25,21 +26,6 @@ const CAUSES: [(Cause, ExclusionCause); 5] = [
     (Cause::SeatTaken, ExclusionCause::SeatTaken),
     (Cause::Reset, ExclusionCause::Reset),
 ];
-
-/// What the start has found out about the node.
-#[derive(Clone, Debug)]
-pub(crate) struct Setup {
-    /// The parts of its standing that do not change while it runs.
-    pub(crate) standing: Standing,
-    /// The list with which it was started.
-    pub(crate) list: Membership,
-    /// Stands for that list (`storage::Origin::gave_up_with`).
-    pub(crate) list_number: u32,
-    /// With an empty log, it takes a later generation from its peers.
-    pub(crate) takes_generation: bool,
-    /// It runs the only group of its host, and so decides which cluster that is.
-    pub(crate) has_own_host: bool,
-}
 
 /// Why this node has to stop as the member that it was.
 #[derive(Clone, Copy, Debug)]
@@ -106,17 +92,17 @@ pub(crate) struct Standings {
 }
 
 impl Standings {
-    pub(crate) fn new(setup: Setup, shared: Arc<Shared>) -> Self {
-        let dialed = Dialed::new(shared.report.members.get(), &setup.list);
+    pub(crate) fn new(member: &MemberStart, shared: Arc<Shared>) -> Self {
+        let dialed = Dialed::new(shared.report.members.get(), &member.list);
         shared.life_cycle.set_listed(dialed.listed());
         Self {
             dialed,
             is_excluded: shared.report.exclusion().is_some(),
             shared,
-            own: setup.standing,
-            list_number: setup.list_number,
-            takes_generation: setup.takes_generation,
-            has_own_host: setup.has_own_host,
+            own: member.standing.clone(),
+            list_number: member.list_number,
+            takes_generation: member.set_generation.is_some(),
+            has_own_host: member.has_own_host,
             contacts: Vec::new(),
             told: None,
             has_untold: false,

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use storage::{Author, Member, Membership, MembershipError};
+use storage::{Author, Member, Membership, MembershipError, Recovered};
 
 use crate::config::group::is_restored;
 use crate::life_cycle::Seat;
@@ -52,6 +52,14 @@ pub(crate) struct Own {
 }
 
 impl Own {
+    pub(crate) fn of(recovered: &Recovered) -> Self {
+        Self {
+            id: recovered.identity.node_id,
+            incarnation: recovered.identity.incarnation,
+            has_joined: recovered.founding.is_none(),
+        }
+    }
+
     /// The ids and roles for this node's core. A member of the same id with another directory gets another name.
     pub(crate) fn ids_of(&self, membership: &Membership) -> raft::Membership {
         let ids = ids_of(membership);

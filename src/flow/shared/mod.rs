@@ -22,11 +22,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use ringbuf::{Gauge, Waker};
-use storage::{MachineFormat, Reader, StorageError};
+use storage::{Dir, MachineFormat, Reader, StorageError};
 
 use crate::error::Fault;
 use crate::event::EventLog;
 use crate::event::notifier::Changes;
+use crate::flow::context::{Context, StartState};
 use crate::flow::handoff::Handoff;
 use crate::flow::life_cycle::published::LifeCycle;
 use crate::flow::shared::ack_metadata::AckMetadata;
@@ -44,7 +45,7 @@ use crate::flow::shared::watermarks::Watermarks;
 use crate::request::large::LargeCommands;
 use crate::request::latency::Hops;
 use crate::request::table::Table;
-use crate::status::Role;
+use crate::status::{Repairs, Role};
 use crate::types::{Index, NodeId, Term};
 use crate::util::clock::Clock;
 use crate::util::panic;
@@ -121,82 +122,65 @@ pub(crate) struct Shared {
     wakers: Box<[Waker]>,
 }
 
-/// What a node's shared state is made of.
-pub(crate) struct Parts {
-    pub(crate) id: NodeId,
-    pub(crate) cluster: u64,
-    pub(crate) group: u32,
-    pub(crate) machine: MachineFormat,
-    pub(crate) unproven_state: Index,
-    pub(crate) settings: Box<[u8]>,
-    pub(crate) nonce: u32,
-    pub(crate) clock: Clock,
-    pub(crate) rejected: Arc<AtomicU64>,
-    pub(crate) table: Arc<Table>,
-    pub(crate) large_commands: LargeCommands,
+/// The reading ends of what the stages publish.
+pub(crate) struct Readers {
     pub(crate) watermarks: Watermarks,
     pub(crate) role: PublishedRole,
     pub(crate) changes: Arc<Changes>,
     pub(crate) events: Arc<EventLog>,
-    pub(crate) handoff: Handoff,
-    pub(crate) exports: Exports,
-    pub(crate) subscribers: Subscribers,
-    pub(crate) budgets: Arc<Budgets>,
-    pub(crate) report: Report,
     pub(crate) rings: Vec<Gauge>,
-    pub(crate) flush_backend: &'static str,
-    pub(crate) reader: Reader,
-    pub(crate) wakers: Vec<Waker>,
 }
 
 impl Shared {
-    pub(crate) fn new(parts: Parts) -> Self {
-        let Parts {
-            id,
-            cluster,
-            group,
-            machine,
-            unproven_state,
-            settings,
-            nonce,
-            clock,
-            rejected,
-            table,
-            large_commands,
-            watermarks,
-            role,
-            changes,
-            events,
-            handoff,
-            exports,
-            subscribers,
-            budgets,
-            report,
-            rings,
-            flush_backend,
-            reader,
+    /// `settings` are those of the state machine, encoded.
+    pub(crate) fn new<D: Dir>(
+        context: &Context<'_, D>,
+        state: &StartState,
+        machine: MachineFormat,
+        settings: Vec<u8>,
+        table: Arc<Table>,
+        readers: Readers,
+    ) -> Self {
+        let Context {
+            config,
+            log,
+            recovered,
+            member,
             wakers,
-        } = parts;
+            ..
+        } = context;
+        let in_force = member.memberships.last().expect("one is in force");
+        let report = Report::new(config, in_force.clone(), Repairs::of_a_start(recovered));
+        if let Some(exclusion) = recovered.excluded {
+            report.set_exclusion(exclusion, member.exclusion_cause, member.wish.is_some());
+        }
         Self {
-            id,
-            cluster: AtomicU64::new(cluster),
+            id: config.host.id,
+            cluster: AtomicU64::new(recovered.identity.cluster_id),
             generation: AtomicU16::new(0),
             intake: Intake::default(),
-            group,
+            group: config.group.id,
             machine,
-            unproven_state,
-            settings,
-            origin: u64::from(id.0) << 32 | u64::from(nonce),
-            clock,
-            rejected,
+            unproven_state: match &state.gap {
+                Some(gap) if gap.stamp.is_none() => gap.last,
+                _ => 0,
+            },
+            settings: settings.into(),
+            origin: u64::from(config.host.id.0) << 32 | u64::from(context.nonce as u32),
+            clock: context.clock.clone(),
+            rejected: context.rejected.clone(),
             hops: table.hops().clone(),
             table,
-            large_commands,
-            watermarks,
-            handoff,
-            exports,
-            subscribers,
-            budgets,
+            large_commands: LargeCommands::new(config.group.max_queued_bytes),
+            watermarks: readers.watermarks,
+            handoff: Handoff::new(wakers.background.clone(), wakers.apply.clone()),
+            exports: Exports::new(log.snapshots()),
+            subscribers: Subscribers::new(
+                state.meta.index,
+                state.feed.files().clone(),
+                &state.holds,
+            ),
+            budgets: context.budgets.clone(),
             report,
             ack_metadata: AckMetadata::default(),
             digests: Digests::default(),
@@ -204,20 +188,20 @@ impl Shared {
             levels: PeerLevels::default(),
             log_offset_us: AtomicU64::new(0),
             log_reference_us: AtomicU64::new(0),
-            life_cycle: LifeCycle::default(),
+            life_cycle: LifeCycle::at_start(context),
             messages: Messages::default(),
-            rings: rings.into(),
-            flush_backend,
-            role,
-            changes,
-            events,
-            reader: Mutex::new(reader),
+            rings: readers.rings.into(),
+            flush_backend: log.flush_backend(),
+            role: readers.role,
+            changes: readers.changes,
+            events: readers.events,
+            reader: Mutex::new(log.reader()),
             stop: AtomicU8::new(Stop::No as u8),
             fault: OnceLock::new(),
             is_receiving: AtomicBool::new(false),
             consensus_has_ended: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
-            wakers: wakers.into(),
+            wakers: wakers.all().into(),
         }
     }
 

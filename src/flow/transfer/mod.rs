@@ -37,14 +37,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringbuf::{Receiver, Sender, Take};
-use storage::scrub::record_repair::RecordSource;
 use storage::{Dir, SnapshotId, Snapshots};
 
 use self::receiving::Receiving;
 use self::records::Records;
 use self::sending::Sending;
-use crate::config::Config;
-use crate::flow::handoff::peer_files::PeerFiles;
+use crate::flow::context::Context;
+use crate::flow::handoff::peer_files::{PeerFiles, UpdateRequest};
 use crate::flow::handoff::repair_request::RepairRequest;
 use crate::flow::rings::{InTransfer, SendTransfer, SnapshotRequest, TransferEvent};
 use crate::flow::shared::Shared;
@@ -110,20 +109,23 @@ pub(crate) struct Transfer<D: Dir> {
 
 impl<D: Dir> Transfer<D> {
     pub(crate) fn new(
-        (snapshots, record_source): (Snapshots<D>, RecordSource<D>),
-        repair_request: Arc<RepairRequest>,
-        peer_files: PeerFiles<D>,
-        (inputs, outputs): (Inputs, Outputs),
+        context: &Context<'_, D>,
         shared: Arc<Shared>,
-        config: &Config,
+        inputs: Inputs,
+        outputs: Outputs,
+        repair_request: Arc<RepairRequest>,
+        peer_files: Arc<UpdateRequest>,
     ) -> Self {
+        let Context { config, log, .. } = context;
+        let set_generation = context.member.set_generation.clone();
+        let peer_files = PeerFiles::new(log, shared.ids(), peer_files, set_generation);
         let times = Times {
             repeat_us: micros(config.group.election_timeout) / 2,
             give_up_us: micros(config.group.election_timeout * 10),
             records_us: micros(config.group.election_timeout * 2),
         };
         let tools = Tools {
-            snapshots,
+            snapshots: log.snapshots(),
             shared,
             outputs,
             times,
@@ -138,7 +140,7 @@ impl<D: Dir> Transfer<D> {
             tools,
             sending: Sending::default(),
             receiving: Receiving::default(),
-            records: Records::new(record_source, repair_request),
+            records: Records::new(log.record_source(), repair_request),
             peer_files,
         }
     }

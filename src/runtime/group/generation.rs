@@ -52,7 +52,7 @@ pub(crate) fn begin(
 /// Records a generation that an empty directory takes from its peers. It does not keep the host's directory locked.
 pub(crate) fn setter(host: &Arc<HostDirectory>, group: u32) -> SetGeneration {
     let host = Arc::downgrade(host);
-    Box::new(move |number| match host.upgrade() {
+    Arc::new(move |number| match host.upgrade() {
         Some(host) => host.set_generation(group, Generation::new(number)),
         None => Ok(()), // The host has ended, and the next start takes the generation again.
     })

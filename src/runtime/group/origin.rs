@@ -2,38 +2,18 @@
 //! exists (`flow/life_cycle`).
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use storage::{Author, Dir, ExclusionCause, Log, Membership, Recovered, StartList, StorageError};
+use storage::{Author, Dir, Log, Membership, Recovered, StartList, StorageError};
 
-use crate::advice::{self, Deployment};
+use crate::advice::{self};
 use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::entry::is_command;
-use crate::flow::handoff::peer_files::SetGeneration;
+use crate::flow::context::{MemberStart, known_memberships};
 use crate::flow::life_cycle::wish::{Wish, is_as_listed};
-use crate::flow::network::standings::{Setup, stop_of};
+use crate::flow::network::standings::stop_of;
 use crate::life_cycle::History;
 use crate::wire::standing::{Standing, address_number};
-
-/// The node's place in the life cycle of its group, as the stages begin with it.
-pub(crate) struct Beginning {
-    pub(crate) setup: Setup,
-    /// The members follow the list, or the node asks for the place of its lost directory.
-    pub(crate) asks: bool,
-    /// [`StartOptions::found_with_all`]
-    pub(crate) founds_with_all: bool,
-    /// [`StartOptions::catch_up_bytes`]
-    pub(crate) catch_up_bytes: u64,
-    /// [`StartOptions::max_batch_interval`]
-    pub(crate) max_batch_interval: Duration,
-    /// [`StartOptions::generation`]
-    pub(crate) generation: u16,
-    pub(crate) set_generation: Option<SetGeneration>,
-    pub(crate) deployment: Deployment,
-    pub(crate) wish: Option<Wish>,
-    pub(crate) exclusion_cause: ExclusionCause,
-}
 
 /// What a group has to know of its host.
 #[derive(Clone, Copy, Debug)]
@@ -113,10 +93,11 @@ fn list_number(list: &Membership) -> u32 {
     crc32c::crc32c(&list.encode())
 }
 
-impl Beginning {
+impl MemberStart {
     /// `config`: with the list as it was given.
     pub(crate) fn read<D: Dir>(
-        (config, options): (&Config, &StartOptions),
+        config: &Config,
+        options: &StartOptions,
         cluster: HostCluster,
         log: &Log<D>,
         recovered: &Recovered,
@@ -177,32 +158,15 @@ impl Beginning {
             ..Standing::default()
         };
         Ok(Self {
-            asks: standing.replaces,
-            founds_with_all: options.found_with_all,
-            max_batch_interval: options
-                .max_batch_interval
-                .unwrap_or(StartOptions::MAX_BATCH_INTERVAL),
-            catch_up_bytes: options
-                .catch_up_bytes
-                .unwrap_or(StartOptions::CATCH_UP_BYTES),
-            generation: options.generation.unwrap_or(0),
+            memberships: known_memberships(recovered),
+            standing,
+            list_number: list_number(&list),
+            list,
+            has_own_host: cluster.is_own,
             set_generation: None,
-            deployment: options.deployment,
-            setup: Setup {
-                standing,
-                list_number: list_number(&list),
-                list,
-                takes_generation: false,
-                has_own_host: cluster.is_own,
-            },
             wish,
             exclusion_cause: exclusion_cause.unwrap_or_default(),
         })
-    }
-
-    /// Lets the node, while its log is empty, take a later generation from its peers.
-    pub(crate) fn take_generation(&mut self, set: SetGeneration) {
-        (self.setup.takes_generation, self.set_generation) = (true, Some(set));
     }
 }
 

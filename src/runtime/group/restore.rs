@@ -12,7 +12,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use storage::feed::{FeedStart, FeedWriter};
+use storage::feed::FeedStart;
 use storage::{Dir, Log, Membership, Recovered, SnapshotMeta, StorageError, StoredHold};
 
 use crate::config::Config;
@@ -21,10 +21,9 @@ use crate::flow::apply::history::stamp_in;
 use crate::flow::apply::settings;
 use crate::flow::apply::timers::NOT_DURABLE;
 use crate::flow::background::restore::{open, restore};
+use crate::flow::context::StartState;
 use crate::flow::shared::gap::Gap;
-
 use crate::state_machine::call::attempt;
-use crate::state_machine::timers::Timers;
 use crate::state_machine::{Checkpoint, EntryStamp, Kind, StateMachine, format_of};
 use crate::types::Index;
 
@@ -32,23 +31,6 @@ use crate::types::Index;
 const MOST_UNFLUSHED: u64 = 1 << 32;
 /// No log is that long.
 const MOST_ENTRIES: u64 = 1 << 60;
-
-/// The state after which the log is applied.
-pub(crate) struct StartState {
-    pub(crate) meta: SnapshotMeta,
-    /// `None` if the log reaches the state.
-    pub(crate) gap: Option<Arc<Gap>>,
-    pub(crate) timers: Timers,
-    /// Continues the notes after the state.
-    pub(crate) feed: FeedWriter,
-    pub(crate) holds: Vec<StoredHold>,
-    /// The machine's own files have the entries up to here already.
-    pub(crate) replays_to: Index,
-    /// The state is from the machine's own files, and no checkpoint has its timers.
-    pub(crate) has_lost_timers: bool,
-    /// The machine takes checkpoints, and the newest snapshot is a copy of its state.
-    pub(crate) owes_checkpoint: bool,
-}
 
 /// What a state machine has found in its own files.
 struct Opened {

@@ -11,7 +11,7 @@ use crate::flow::rings::{
     SendSmall, SendTransfer, SnapshotRequest, TransferEvent, bit,
 };
 use crate::flow::transfer::{self, CHUNK_BYTES};
-use crate::runtime::group::wakers::Wakers;
+use crate::flow::wakers::Wakers;
 
 /// Slots of the rings that have no option of their own.
 #[derive(Clone, Copy, Debug)]

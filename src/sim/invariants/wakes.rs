@@ -12,9 +12,9 @@ use ringbuf::{ReadySet, Sleeper, Waker};
 
 use crate::error::Fault;
 use crate::flow::shared::Shared;
+use crate::flow::wakers::Wakers;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
-use crate::runtime::group::wakers::Wakers;
 use crate::runtime::scheduler::{Agent, Groups, Part};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::disk::SimDisk;

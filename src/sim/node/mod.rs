@@ -14,20 +14,21 @@ use storage::{Log, Memory, Reader, Recovered, StorageError};
 use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::error::{Fault, RequestError, StartError};
+use crate::flow::context::{Context, MemberStart};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
+use crate::flow::wakers::Wakers;
 use crate::node::Node;
 use crate::node::subscription::Subscription;
 use crate::request::completion_queue::CompletionQueue;
 use crate::request::own_thread::HostNumber;
 use crate::request::token::Reply;
-use crate::runtime::group::origin::{self, Beginning, HostCluster};
+use crate::runtime::group::Group;
+use crate::runtime::group::origin::{self, HostCluster};
 use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
-use crate::runtime::group::wakers::Wakers;
-use crate::runtime::group::{self, Group, Parts};
 use crate::sim::invariants::events::Subscriber;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::logs::{DurableState, LogModel};
@@ -162,31 +163,27 @@ impl Process {
         let (group, node) = (config.group.id, config.host.id.0.into());
         let open = |cluster| Log::open(dir.clone(), of_log.clone(), cluster, group, node);
         let (log, recovered) = origin::open_log(config, &options, cluster, open)?;
-        let beginning = Beginning::read((config, &options), cluster, &log, &recovered)?;
+        let member = MemberStart::read(config, &options, cluster, &log, &recovered)?;
         let state = restore_state(machine.as_mut(), &log, &recovered, config)?;
         let reader = log.reader();
+        let context = Context {
+            config,
+            options: &options,
+            log,
+            recovered: &recovered,
+            member,
+            nonce,
+            wakers,
+            host,
+            budgets: config.host.budgets(),
+            clock: Clock::Simulated(clock.clone()),
+            rejected: Arc::default(),
+        };
         let Group {
             handles,
             stages,
             background,
-        } = group::connect(
-            config,
-            Parts {
-                log,
-                replaces: Arc::new(AtomicBool::new(group::replaces_lost_directory(&recovered))),
-                recovered: recovered.clone(),
-                beginning,
-                state,
-                machine,
-                budgets: config.host.budgets(),
-                clock: Clock::Simulated(clock.clone()),
-                rejected: Arc::default(),
-                nonce,
-                host,
-                wakers,
-                rings,
-            },
-        );
+        } = Group::new(context, rings, machine, state);
         let (shared, ending) = (handles.shared.clone(), handles.ending.clone());
         let node = Node::new(handles, config, None);
         let queue = node

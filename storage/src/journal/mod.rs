@@ -38,6 +38,7 @@ mod newer;
 mod overlay;
 mod pace;
 mod replay;
+mod rounds;
 mod run;
 mod stepped;
 #[cfg(test)]
@@ -58,7 +59,6 @@ use std::{fmt, io};
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
 use direct::Guard;
 use flags::Flags;
-use format::STEP;
 use gathered::{Gathered, Live, Phase, Round, Writing, Written};
 pub use overlay::{NoFlusher, Overlay, OverlayFile};
 use pace::Pace;
@@ -445,191 +445,6 @@ impl<D: Dir> Core<D> {
     fn release_all(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
         let files = self.gathered().files_in(dir);
         files.iter().try_for_each(|live| self.sync(&live.file))
-    }
-
-    /// Creates the files. If that fails, the logs go on without a journal.
-    fn create(&self) {
-        let mut writer = locked(&self.writer);
-        let is_shared = self.gathered().is_shared();
-        if !is_shared && !self.is_worth_creating() {
-            return self.gathered().not_created();
-        }
-        // Many logs lose more without a journal than beside its zeros.
-        let paced = (!is_shared).then_some(&self.is_stopping);
-        *writer = Writer::create(&self.root, self.options.file_bytes, paced).ok();
-        if let Some(writer) = writer.as_mut() {
-            self.flags.run.get_or_init(|| writer.run);
-            let takes_direct = self.direct.is_some() && writer.allow_direct();
-            self.gathered().takes_direct = takes_direct;
-        }
-        self.gathered().created(writer.is_some());
-    }
-
-    /// Writes a round. Returns the file that has to be flushed, if there is anything in it.
-    fn write(
-        self: &Arc<Self>,
-        writer: &mut Option<Writer<D>>,
-        round: &mut Round<D::File>,
-    ) -> io::Result<Option<D::File>> {
-        round.flush_apart();
-        if round.count == 0 {
-            return Ok(None); // Everything is in earlier rounds, or failed.
-        }
-        if let Phase::Failed(error) = &self.gathered().phase {
-            return Err(io::Error::new(error.kind(), error.clone()));
-        }
-        let writer = writer.as_mut().ok_or_else(writer::closed)?;
-        let in_other = writer.end_of_other();
-        if !writer.has_room(round.bytes.len() + self.most_bytes()) && self.gathered().is_in_use() {
-            // If this fails, the other file cannot be reused. The logs need the rest of this one to leave the journal.
-            drop(self.write_back(in_other));
-        }
-        round.live_from = self.gathered().written_back;
-        let confirmation = usize::from(self.gathered().is_voided_by(round)) * STEP as usize;
-        if !writer.has_room(round.bytes.len() + confirmation) {
-            self.write_back(in_other)?;
-            if self.gathered().void_below < in_other {
-                self.mark(writer)?;
-            }
-            writer.turn_over();
-            round.live_from = self.gathered().written_back;
-            if !self.is_run_by_logs() {
-                self.write_back_soon(writer.end_of_other());
-            }
-        }
-        let file = writer.write(round)?;
-        if self.gathered().is_voided_by(round) {
-            return writer.confirm(round.live_from).map(Some);
-        }
-        Ok(Some(file))
-    }
-
-    /// Records, durably, which entries are void by now.
-    fn mark(&self, writer: &mut Writer<D>) -> io::Result<()> {
-        let below = self.gathered().written_back;
-        writer.mark(below)?;
-        self.gathered().void(below);
-        Ok(())
-    }
-
-    /// Reports the end of a round to its logs.
-    fn finish(&self, round: &mut Round<D::File>, outcome: io::Result<()>) {
-        let error = outcome.err().map(Arc::new);
-        match &error {
-            None => self.gathered().is_durable(round),
-            Some(error) => self.gathered().phase = Phase::Failed(error.clone()),
-        }
-        round.report(&self.root, error.as_ref(), false);
-        // A thread that found its flush incomplete is asleep once this gets the lock.
-        drop(self.gathered());
-        self.wake_all();
-    }
-
-    /// Flushes the files with entries below this number.
-    fn write_back(&self, below: u64) -> io::Result<()> {
-        while self.step_write_back(below)? {}
-        Ok(())
-    }
-
-    /// Lists the files for that, or flushes one of the list, whichever thread has made it. `false`: nothing was left to do.
-    fn step_write_back(&self, wanted: u64) -> io::Result<bool> {
-        let is_done = || self.gathered().written_back >= wanted;
-        if is_done() {
-            return Ok(false); // Without waiting for the write-back of later entries.
-        }
-        let (listed, files) = &mut *locked(&self.writing_back);
-        if is_done() {
-            return Ok(false);
-        }
-        let below = *listed;
-        match files.pop().map(|live| live.write_back(below)) {
-            Some(Ok(())) => {}
-            Some(Err(error)) => {
-                files.clear();
-                self.gathered().leave();
-                // The caller may not need that file.
-                return if wanted < below { Ok(true) } else { Err(error) };
-            }
-            None => {
-                *listed = wanted;
-                self.gathered().to_write_back(wanted, files);
-                files.reverse();
-            }
-        }
-        if files.is_empty() {
-            self.gathered().written_back = *listed;
-        }
-        Ok(true)
-    }
-
-    /// For idle moments, called again and again: writes everything back, and then records that. The next start has nothing to do
-    /// then, and no file stays open here.
-    fn settle(self: &Arc<Self>) {
-        let gathered = self.gathered();
-        let next = gathered.next;
-        if gathered.is_settled() || !gathered.is_in_use() {
-            return;
-        }
-        if gathered.written_back < next {
-            drop(gathered);
-            return self.write_back_soon(next);
-        }
-        drop(gathered);
-        let mut writer = locked(&self.writer);
-        // A direct write may have begun, or failed, meanwhile. None begins while the writer is locked.
-        let is_free =
-            |gathered: Guard<'_, D>| gathered.writing == Writing::Nothing && gathered.is_in_use();
-        if let Some(writer) = writer.as_mut().filter(|writer| writer.has_room(0))
-            && is_free(self.gathered())
-            && let Err(error) = self.mark(writer)
-        {
-            self.gathered().phase = Phase::Failed(Arc::new(error));
-        }
-    }
-
-    fn close(self: &Arc<Self>) -> io::Result<()> {
-        self.stop();
-        if !D::BACKGROUND {
-            self.run_until_asleep();
-        }
-        while self.gathered().writing == Writing::Direct {
-            self.poll_direct(true);
-        }
-        if self.gathered().writing == Writing::ToRepeat {
-            self.repeat_direct();
-        }
-        if locked(&self.writer).take().is_none() {
-            return Ok(());
-        }
-        let next = self.gathered().next;
-        self.write_back(next)?;
-        self.clear_flags()?;
-        writer::remove(&self.root)?;
-        let mut gathered = self.gathered();
-        gathered.void(next);
-        gathered.to_close.clear();
-        gathered.phase = Phase::Leaving;
-        Ok(())
-    }
-
-    /// Ends the thread, and keeps others from creating files.
-    fn stop(&self) {
-        let mut gathered = self.gathered();
-        gathered.stop = true;
-        if matches!(gathered.phase, Phase::Missing | Phase::Creating) {
-            gathered.phase = Phase::Leaving;
-        }
-        drop(gathered);
-        self.wake_all();
-        self.is_stopping.store(true, Ordering::Relaxed);
-        let thread = locked(&self.thread).take();
-        // A callback of a log may drop the last user. Then this is the thread itself, and it ends next.
-        if let Some(thread) =
-            thread.filter(|held| held.thread().id() != std::thread::current().id())
-        {
-            // It catches all panics.
-            let _ = thread.join();
-        }
     }
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod handle;
 pub(crate) mod loaded;
 pub(crate) mod origin;
 pub(crate) mod preallocate;
+mod purge;
 pub(crate) mod reader;
 pub(crate) mod segment;
 pub(crate) mod tail_marker;

@@ -1,7 +1,7 @@
 //! Preallocates the next segment, and reuses purged ones.
 //!
 //! A background thread allocates a segment while the log fills the one before. Segments purged from the front of the log
-//! are reused once no reader holds them.
+//! (`purge.rs`) are reused once no reader holds them.
 //!
 //! The first segments of a log are too short for that, so its first purge frees less than the later ones. A log that has a
 //! snapshot, and will be purged, keeps one more file in reserve until then. So it reuses files from its first purge on.
@@ -10,7 +10,6 @@
 //!
 //! Invariants:
 //! - A file gets its final name only after its spare header is durable.
-//! - Purged segments leave the log one by one, each durably before the next, so that a crash leaves no gap.
 //! - The jobs of a log are done in order. All logs share the thread, but none depends on the jobs of another: what the
 //!   thread has not begun when the log needs it, the log does itself.
 
@@ -29,10 +28,6 @@ use crate::log::tail_marker::{MarkerKind, TailMarker};
 use crate::medium::worker::Work;
 use crate::medium::{Dir, File, Map};
 use crate::snapshot::id::FOLDER;
-
-/// Purged segments kept for reuse; any more are removed. By default a snapshot purges as many, so a log under steady
-/// load creates no new files.
-const MAX_IDLE: usize = 4;
 
 /// A file in reserve is created only if the disk has room for so many of them. Snapshots need the space more.
 const RESERVE_MARGIN: u64 = 16;
@@ -119,7 +114,12 @@ impl<D: Dir> SegmentFactory<D> {
         .encode()
     }
 
-    fn write_spare_header(&self, file: &D::File, seq: u64, len: u64) -> Result<(), StorageError> {
+    pub(super) fn write_spare_header(
+        &self,
+        file: &D::File,
+        seq: u64,
+        len: u64,
+    ) -> Result<(), StorageError> {
         let header = self.spare_header(seq, len);
         self.write_durably(file, &[(0, &header)])
     }
@@ -262,91 +262,6 @@ impl<D: Dir> SegmentFactory<D> {
         let parts = [(0, &header.encode()[..]), (RECORDS_AT, &marker.encode())];
         let created = self.create(header.len, &parts, &AtomicBool::new(false))?;
         Ok(created.into_segment(base, prev_term))
-    }
-
-    /// Takes a purged segment that neither a reader nor a slice holds.
-    fn take_unread(&mut self) -> Option<Segment<D::File>> {
-        // Only this list can share these views, so an unread one stays unread.
-        let at = self.idle.iter().position(|s| !s.view.is_read())?;
-        self.idle.remove(at)
-    }
-
-    /// Removes the purged segments that are too short by now.
-    fn remove_short(&mut self) -> Result<(), StorageError> {
-        let is_short = |s: &Segment<_>| (s.view.map.len() as u64) < self.wanted_bytes;
-        while let Some(at) = self.idle.iter().position(is_short) {
-            let segment = self.idle.remove(at).expect("it was found there");
-            self.remove(&segment)?;
-        }
-        Ok(())
-    }
-
-    /// Removes a segment from the front of the log, durably.
-    fn retire(&mut self, segment: Segment<D::File>) {
-        self.retiring.push_back(segment);
-        self.retire_waiting();
-    }
-
-    /// Retires the waiting segments one by one, in order.
-    fn retire_waiting(&mut self) {
-        while self.failed.is_none()
-            && let Some(mut segment) = self.retiring.pop_front()
-        {
-            match segment.file.open() {
-                Err(error) if error.is_exhausted() => {
-                    self.retiring.push_front(segment);
-                    return;
-                }
-                Err(error) => self.failed = Some(Box::new(error)),
-                Ok(_) => self.failed = self.try_retire(segment).err().map(Box::new),
-            }
-        }
-    }
-
-    fn try_retire(&mut self, mut segment: Segment<D::File>) -> Result<(), StorageError> {
-        segment.view.lease.leave();
-        let len = segment.view.map.len() as u64;
-        if !(self.wanted_bytes..=self.segment_bytes).contains(&len) {
-            return self.remove(&segment);
-        }
-        let seq = segment.view.seq;
-        self.write_spare_header(segment.file.file(), seq, len)?;
-        segment.file.close(&self.dir, segment_name(seq));
-        self.idle.push_back(segment);
-        if self.idle.len() > MAX_IDLE {
-            // Prefer one that is still read, because it cannot be reused soon.
-            let read = self.idle.iter().position(|s| s.view.is_read());
-            let segment = self
-                .idle
-                .remove(read.unwrap_or(0))
-                .expect("it was found there");
-            self.remove(&segment)?;
-        }
-        Ok(())
-    }
-
-    fn remove(&self, segment: &Segment<D::File>) -> Result<(), StorageError> {
-        self.remove_name(segment)?;
-        self.sync_names()
-    }
-
-    fn remove_name(&self, segment: &Segment<D::File>) -> Result<(), StorageError> {
-        let name = segment_name(segment.view.seq);
-        self.dir
-            .remove(&name)
-            .doing("remove", &self.dir.path(&name))
-    }
-
-    /// Removes the files of a whole log, durably. They are not reused: they may hold records above the index at which
-    /// the new log begins, and one of those could return after a new record.
-    fn clear(&self, segments: &VecDeque<Segment<D::File>>) -> Result<(), StorageError> {
-        if let Some(failed) = &self.failed {
-            return Err((**failed).clone());
-        }
-        for segment in segments.iter().rev() {
-            self.remove_name(segment)?;
-        }
-        self.sync_names()
     }
 }
 

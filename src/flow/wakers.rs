@@ -15,7 +15,7 @@ pub(crate) struct Wakers {
 }
 
 impl Wakers {
-    pub(in crate::runtime) fn all(&self) -> Vec<Waker> {
+    pub(crate) fn all(&self) -> Vec<Waker> {
         vec![
             self.consensus.clone(),
             self.append.clone(),

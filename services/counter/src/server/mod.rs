@@ -6,6 +6,8 @@
 //!
 //! If the node is driven, this thread also runs its stages: at the beginning of each turn, and in between if a turn is long.
 
+mod submit;
+
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -15,15 +17,12 @@ use common::clients;
 use common::event_loop::{EventLoop, Listener, Service, Slots, Socket, Turn};
 use common::outbox::Outbox;
 use ringraft::session::SessionMetrics;
-use ringraft::{
-    CompletionQueue, Consistency, Driver, Guard, Index, Node, ProposeError, ReadError,
-    RequestError, ShutdownError, Watch,
-};
+use ringraft::{CompletionQueue, Driver, Guard, Node, ProposeError, ShutdownError, Watch};
 
 use crate::access::Access;
 use crate::administration::Administration;
 use crate::client::Context;
-use crate::commands::{Action, dispatch, write_reply};
+use crate::commands::{Action, dispatch};
 use crate::connection::{Connection, NUMBER_BITS};
 use crate::limits::{ClientStats, Limits, MAX_CLIENTS};
 use crate::local::not_member;
@@ -264,7 +263,7 @@ impl Server {
         let (slots, queue) = (&mut self.slots, self.completions.id());
         let mut refuse = |tag, error: ProposeError| {
             self.reservations.release(tag);
-            answer(slots, tag, Err(error.into()), &[]);
+            submit::answer(slots, tag, Err(error.into()), &[]);
         };
         self.gathered.submit(&self.node, queue, &mut refuse);
         // Their connections propose them again, until the time for retries is up.
@@ -290,7 +289,7 @@ impl Server {
     fn drain_completions(&mut self) -> usize {
         self.completions.drain(8192, |completion| {
             self.reservations.release(completion.tag);
-            answer(
+            submit::answer(
                 &mut self.slots,
                 completion.tag,
                 completion.result,
@@ -472,153 +471,6 @@ impl Server {
             Err(text) => connection.reply(|out| Writer { out, resp3 }.error(&text)),
         }
     }
-
-    /// Submits a read to the node, or gathers a write for it. Returns false if it has to wait.
-    fn submit(
-        &mut self,
-        connection: &mut Connection,
-        index: usize,
-        is_read: bool,
-        is_watch: bool,
-    ) -> bool {
-        let consistency = is_read.then_some(connection.client.reads);
-        let tag = tag(
-            index,
-            self.slots.generation(index),
-            connection.next_number(),
-        );
-        if !self
-            .reservations
-            .reserve(tag, &self.encoded, self.stats.buffer_bytes)
-        {
-            self.slots.retry_later(index);
-            return false;
-        }
-        let submitted = self.check_leader(consistency).and_then(|()| match is_read {
-            true => self.propose_or_read(tag, consistency, &self.encoded),
-            false => {
-                self.gathered
-                    .push(tag, |out| out.extend_from_slice(&self.encoded));
-                Ok(())
-            }
-        });
-        match submitted.inspect_err(|_| self.reservations.release(tag)) {
-            Ok(()) => {
-                self.busy_since = None;
-                connection.submitted(is_read, is_watch, &self.encoded);
-                true
-            }
-            Err(
-                RequestError::Propose(ProposeError::Busy | ProposeError::NotLeader { .. })
-                | RequestError::Read(ReadError::Busy | ReadError::NotLeader { .. }),
-            ) if self.busy_since.get_or_insert_with(Instant::now).elapsed()
-                < self.retry_timeout =>
-            {
-                self.slots.retry_later(index);
-                false
-            }
-            Err(error) => {
-                let resp3 = connection.client.resp3;
-                connection.client.watches.failed |= is_watch;
-                connection.reply(|out| write_outcome(Err(error), &[], out, resp3));
-                true
-            }
-        }
-    }
-
-    /// Resubmits refused requests, unless that would reorder them or the retry timeout has passed.
-    fn resubmit_refused(&mut self, connection: &mut Connection, index: usize) {
-        let Some(first) = connection.resubmit_from() else {
-            return;
-        };
-        let refused_for = connection.refused_since.map(|since| since.elapsed());
-        let end = connection.next_number();
-        let first = if refused_for > Some(self.retry_timeout) {
-            end
-        } else {
-            first
-        };
-        let resp3 = connection.client.resp3;
-        connection.fail_refused(first, |error, out| {
-            write_outcome(Err(error), &[], out, resp3);
-        });
-        for number in (0..end.wrapping_sub(first)).map(|step| first.wrapping_add(step)) {
-            let Some((consistency, command)) = connection.refused_command(number) else {
-                continue;
-            };
-            let tag = tag(index, self.slots.generation(index), number);
-            let is_submitted = self.check_leader(consistency).is_ok()
-                && self
-                    .reservations
-                    .reserve(tag, command, self.stats.buffer_bytes)
-                && self.propose_or_read(tag, consistency, command).is_ok();
-            if !is_submitted {
-                self.reservations.release(tag);
-                self.slots.retry_later(index);
-                return;
-            }
-            connection.resubmitted(number);
-        }
-    }
-
-    /// Refuses a request that needs a leader while there is none. `consistency`: that of a read.
-    fn check_leader(&self, consistency: Option<Consistency>) -> Result<(), RequestError> {
-        let needs_leader = !matches!(
-            consistency,
-            Some(Consistency::Stale | Consistency::BoundedStaleness { .. })
-        );
-        if needs_leader && self.node.leader().is_none() && !self.watch.state().removed {
-            return Err(match consistency {
-                Some(_) => ReadError::NotLeader { leader: None }.into(),
-                None => ProposeError::NotLeader { leader: None }.into(),
-            });
-        }
-        Ok(())
-    }
-
-    fn propose_or_read(
-        &self,
-        tag: u64,
-        consistency: Option<Consistency>,
-        command: &[u8],
-    ) -> Result<(), RequestError> {
-        let id = self.completions.id();
-        match consistency {
-            Some(consistency) => self.node.read_to(id, tag, command, consistency)?,
-            None => self.node.propose_to(id, tag, command)?,
-        }
-        Ok(())
-    }
-}
-
-/// Passes the outcome of a request to its connection.
-fn answer(
-    slots: &mut Slots<Connection>,
-    tag: u64,
-    outcome: Result<Index, RequestError>,
-    reply: &[u8],
-) {
-    let (index, _, number) = untag(tag);
-    let Some(connection) = connection_of(slots, tag) else {
-        return;
-    };
-    let resp3 = connection.client.resp3;
-    match outcome {
-        // A leader at its limit of uncommitted entries answers `Busy` to the commands of other nodes.
-        Err(
-            error @ (RequestError::Propose(
-                ProposeError::NotLeader { .. } | ProposeError::Dropped | ProposeError::Busy,
-            )
-            | RequestError::Read(
-                ReadError::NotLeader { .. } | ReadError::Unconfirmed | ReadError::Busy,
-            )),
-        ) => connection.refuse(number, error),
-        _ if connection.update_watches(number, outcome.is_ok().then_some(reply)) => {
-            connection.complete(number, |out| Writer { out, resp3 }.simple("OK"));
-        }
-        _ => connection.complete(number, |out| write_outcome(outcome, reply, out, resp3)),
-    }
-    slots.mark_ready(index);
 }
 
 /// The connection whose request has this tag; `None` if the client has disconnected.
@@ -643,26 +495,6 @@ fn untag(tag: u64) -> (usize, u64, u32) {
     let number = tag as u32 % (1 << NUMBER_BITS);
     let generation = tag >> NUMBER_BITS & ((1 << GENERATION_BITS) - 1);
     ((tag >> (64 - SLOT_BITS)) as usize, generation, number)
-}
-
-fn write_outcome(
-    outcome: Result<Index, RequestError>,
-    reply: &[u8],
-    out: &mut Vec<u8>,
-    resp3: bool,
-) {
-    match outcome {
-        Ok(_) => write_reply(reply, out, resp3),
-        Err(
-            error @ (RequestError::Propose(ProposeError::Unknown)
-            | RequestError::Read(ReadError::TimedOut)),
-        ) => Writer { out, resp3 }.error(&format!("UNKNOWN {error}")),
-        Err(
-            error @ (RequestError::Propose(ProposeError::TooLarge { .. })
-            | RequestError::Read(ReadError::TooLarge { .. })),
-        ) => Writer { out, resp3 }.error(&format!("ERR {error}")),
-        Err(error) => Writer { out, resp3 }.error(&format!("TRYAGAIN {error}")),
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,180 @@
+//! Submits requests to the node, resubmits those that it has refused, and passes the outcomes to their connections.
+
+use std::time::Instant;
+
+use common::event_loop::{Service, Slots};
+use ringraft::{Consistency, Index, ProposeError, ReadError, RequestError};
+
+use crate::commands::write_reply;
+use crate::connection::Connection;
+use crate::resp::Writer;
+use crate::server::{Server, connection_of, tag, untag};
+
+impl Server {
+    /// Submits a read to the node, or gathers a write for it. Returns false if it has to wait.
+    pub(super) fn submit(
+        &mut self,
+        connection: &mut Connection,
+        index: usize,
+        is_read: bool,
+        is_watch: bool,
+    ) -> bool {
+        let consistency = is_read.then_some(connection.client.reads);
+        let tag = tag(
+            index,
+            self.slots.generation(index),
+            connection.next_number(),
+        );
+        if !self
+            .reservations
+            .reserve(tag, &self.encoded, self.stats.buffer_bytes)
+        {
+            self.slots.retry_later(index);
+            return false;
+        }
+        let submitted = self.check_leader(consistency).and_then(|()| match is_read {
+            true => self.propose_or_read(tag, consistency, &self.encoded),
+            false => {
+                self.gathered
+                    .push(tag, |out| out.extend_from_slice(&self.encoded));
+                Ok(())
+            }
+        });
+        match submitted.inspect_err(|_| self.reservations.release(tag)) {
+            Ok(()) => {
+                self.busy_since = None;
+                connection.submitted(is_read, is_watch, &self.encoded);
+                true
+            }
+            Err(
+                RequestError::Propose(ProposeError::Busy | ProposeError::NotLeader { .. })
+                | RequestError::Read(ReadError::Busy | ReadError::NotLeader { .. }),
+            ) if self.busy_since.get_or_insert_with(Instant::now).elapsed()
+                < self.retry_timeout =>
+            {
+                self.slots.retry_later(index);
+                false
+            }
+            Err(error) => {
+                let resp3 = connection.client.resp3;
+                connection.client.watches.failed |= is_watch;
+                connection.reply(|out| write_outcome(Err(error), &[], out, resp3));
+                true
+            }
+        }
+    }
+
+    /// Resubmits refused requests, unless that would reorder them or the retry timeout has passed.
+    pub(super) fn resubmit_refused(&mut self, connection: &mut Connection, index: usize) {
+        let Some(first) = connection.resubmit_from() else {
+            return;
+        };
+        let refused_for = connection.refused_since.map(|since| since.elapsed());
+        let end = connection.next_number();
+        let first = if refused_for > Some(self.retry_timeout) {
+            end
+        } else {
+            first
+        };
+        let resp3 = connection.client.resp3;
+        connection.fail_refused(first, |error, out| {
+            write_outcome(Err(error), &[], out, resp3);
+        });
+        for number in (0..end.wrapping_sub(first)).map(|step| first.wrapping_add(step)) {
+            let Some((consistency, command)) = connection.refused_command(number) else {
+                continue;
+            };
+            let tag = tag(index, self.slots.generation(index), number);
+            let is_submitted = self.check_leader(consistency).is_ok()
+                && self
+                    .reservations
+                    .reserve(tag, command, self.stats.buffer_bytes)
+                && self.propose_or_read(tag, consistency, command).is_ok();
+            if !is_submitted {
+                self.reservations.release(tag);
+                self.slots.retry_later(index);
+                return;
+            }
+            connection.resubmitted(number);
+        }
+    }
+
+    /// Refuses a request that needs a leader while there is none. `consistency`: that of a read.
+    fn check_leader(&self, consistency: Option<Consistency>) -> Result<(), RequestError> {
+        let needs_leader = !matches!(
+            consistency,
+            Some(Consistency::Stale | Consistency::BoundedStaleness { .. })
+        );
+        if needs_leader && self.node.leader().is_none() && !self.watch.state().removed {
+            return Err(match consistency {
+                Some(_) => ReadError::NotLeader { leader: None }.into(),
+                None => ProposeError::NotLeader { leader: None }.into(),
+            });
+        }
+        Ok(())
+    }
+
+    fn propose_or_read(
+        &self,
+        tag: u64,
+        consistency: Option<Consistency>,
+        command: &[u8],
+    ) -> Result<(), RequestError> {
+        let id = self.completions.id();
+        match consistency {
+            Some(consistency) => self.node.read_to(id, tag, command, consistency)?,
+            None => self.node.propose_to(id, tag, command)?,
+        }
+        Ok(())
+    }
+}
+
+/// Passes the outcome of a request to its connection.
+pub(super) fn answer(
+    slots: &mut Slots<Connection>,
+    tag: u64,
+    outcome: Result<Index, RequestError>,
+    reply: &[u8],
+) {
+    let (index, _, number) = untag(tag);
+    let Some(connection) = connection_of(slots, tag) else {
+        return;
+    };
+    let resp3 = connection.client.resp3;
+    match outcome {
+        // A leader at its limit of uncommitted entries answers `Busy` to the commands of other nodes.
+        Err(
+            error @ (RequestError::Propose(
+                ProposeError::NotLeader { .. } | ProposeError::Dropped | ProposeError::Busy,
+            )
+            | RequestError::Read(
+                ReadError::NotLeader { .. } | ReadError::Unconfirmed | ReadError::Busy,
+            )),
+        ) => connection.refuse(number, error),
+        _ if connection.update_watches(number, outcome.is_ok().then_some(reply)) => {
+            connection.complete(number, |out| Writer { out, resp3 }.simple("OK"));
+        }
+        _ => connection.complete(number, |out| write_outcome(outcome, reply, out, resp3)),
+    }
+    slots.mark_ready(index);
+}
+
+fn write_outcome(
+    outcome: Result<Index, RequestError>,
+    reply: &[u8],
+    out: &mut Vec<u8>,
+    resp3: bool,
+) {
+    match outcome {
+        Ok(_) => write_reply(reply, out, resp3),
+        Err(
+            error @ (RequestError::Propose(ProposeError::Unknown)
+            | RequestError::Read(ReadError::TimedOut)),
+        ) => Writer { out, resp3 }.error(&format!("UNKNOWN {error}")),
+        Err(
+            error @ (RequestError::Propose(ProposeError::TooLarge { .. })
+            | RequestError::Read(ReadError::TooLarge { .. })),
+        ) => Writer { out, resp3 }.error(&format!("ERR {error}")),
+        Err(error) => Writer { out, resp3 }.error(&format!("TRYAGAIN {error}")),
+    }
+}

@@ -1,0 +1,438 @@
+//! The duties of the consensus stage. A duty states in one place whether it has work, when it is due, and what it does in a turn.
+//!
+//! The stage sleeps while no duty has work, until the earliest deadline. The one list below yields the turn and both answers, so a duty
+//! cannot be missing from one of them.
+
+use crate::flow::consensus::{Consensus, Engine, Inputs, TURN};
+use crate::flow::rings::bit;
+
+trait Duty {
+    /// Whether a poll would do something now. A duty without this method only follows the clock or other duties.
+    fn has_work(_: &mut Engine, _: &Inputs) -> bool {
+        false
+    }
+
+    /// The time at which the duty has to be polled without any input.
+    fn deadline_us(_: &Engine) -> u64 {
+        u64::MAX
+    }
+
+    /// Does a bounded amount of work, and returns how much.
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize;
+}
+
+/// Defines the stage by its duties, in the order of a turn. Those `with_room` run only while the output rings have room.
+macro_rules! duties {
+    (always: $($always:ident),+; with_room: $($with_room:ident),+;) => {
+        impl Consensus {
+            /// Runs one turn. Returns the number of inputs taken.
+            pub(crate) fn poll(&mut self, now_us: u64) -> usize {
+                let Self { inputs, engine } = self;
+                let mut work = 0;
+                $(work += $always::poll(engine, inputs, now_us);)+
+                if engine.has_room() {
+                    $(work += $with_room::poll(engine, inputs, now_us);)+
+                }
+                work
+            }
+
+            pub(crate) fn has_work(&mut self) -> bool {
+                let Self { inputs, engine } = self;
+                $($always::has_work(engine, inputs))||+
+                    || engine.has_room() && ($($with_room::has_work(engine, inputs))||+)
+            }
+
+            pub(crate) fn deadline_us(&self) -> u64 {
+                u64::MAX
+                    $(.min($always::deadline_us(&self.engine)))+
+                    $(.min($with_room::deadline_us(&self.engine)))+
+            }
+        }
+    };
+}
+
+duties! {
+    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, TrimTimer, ReviewTimer, Pacing;
+    with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, BulkMessages, Proposals,
+        JointChange, Reset, MemberReview, LeadershipTransfer, Trimming, Status;
+}
+
+/// Tells the apply stage when this node begins or ceases to lead.
+struct LeadershipNotice;
+
+impl Duty for LeadershipNotice {
+    fn poll(engine: &mut Engine, _: &mut Inputs, _: u64) -> usize {
+        engine.notify_leadership();
+        0
+    }
+}
+
+/// Wakes a quiescent group when the metadata on acknowledgements has changed: a follower has to send it, and a leader to publish it.
+struct AckMetadata;
+
+impl Duty for AckMetadata {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        Self::is_new(engine) && engine.has_room()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        if Self::is_new(engine) {
+            engine.wake(now_us);
+        }
+        0
+    }
+}
+
+impl AckMetadata {
+    fn is_new(engine: &Engine) -> bool {
+        engine.core.is_resting()
+            && if engine.core.is_leader() {
+                engine.publisher.has_new_metadata
+            } else {
+                engine.shared.ack_metadata.has_changed()
+            }
+    }
+}
+
+/// Passes on the writes that the clock caused while the entry ring was full.
+struct HeldWrites;
+
+impl Duty for HeldWrites {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        !engine.held.is_empty() && engine.outputs.entry.has_room(1)
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, _: u64) -> usize {
+        let mut held = std::mem::take(&mut engine.held);
+        held.send(|seq, operation| engine.try_send_write(seq, operation, |_| {}));
+        engine.held = held;
+        0
+    }
+}
+
+/// Runs the timers of the core: heartbeats and elections.
+struct CoreTimers;
+
+impl Duty for CoreTimers {
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine.core.next_deadline()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        if now_us < Self::deadline_us(engine) {
+            return 0;
+        }
+        if engine.list.awaits_successor {
+            engine.core.stay_awake(now_us);
+        }
+        engine.core.tick(now_us, &engine.sizes);
+        engine.act(now_us, None);
+        1
+    }
+}
+
+/// Gives up proposals that were forwarded over a connection that has ended.
+struct LostForwards;
+
+impl Duty for LostForwards {
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine.lost_forwards_due_us()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        engine.give_up_lost_forwards(now_us)
+    }
+}
+
+/// Makes [`Trimming`] due when no large batch was sent for a while.
+struct TrimTimer;
+
+impl Duty for TrimTimer {
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine.trim_entry.due_us().min(engine.trim_bulk.due_us())
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        engine.begin_trim(now_us);
+        0
+    }
+}
+
+/// Makes [`MemberReview`] due. Nothing is in progress in a quiescent group, and whatever wakes it leads to a review.
+struct ReviewTimer;
+
+impl Duty for ReviewTimer {
+    fn deadline_us(engine: &Engine) -> u64 {
+        if engine.core.is_resting() {
+            u64::MAX
+        } else {
+            engine.list.due_us
+        }
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        if now_us >= Self::deadline_us(engine) {
+            (engine.list.is_due, engine.list.due_us) = (true, u64::MAX);
+        }
+        0
+    }
+}
+
+/// Ends the pause between two batches.
+struct Pacing;
+
+impl Duty for Pacing {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.pacer.is_waiting() && (engine.shared.intake.is_open() || !engine.may_pace())
+    }
+
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine.pacer.deadline_us()
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        let has_ended = engine.pacer.is_waiting()
+            && engine
+                .pacer
+                .end_wait(now_us, !engine.may_pace(), &engine.shared.intake);
+        if has_ended {
+            inputs.rings.mark(bit::PROPOSE);
+        }
+        has_ended.into()
+    }
+}
+
+/// Takes votes, heartbeats, acknowledgements and changes of the connections.
+struct SmallMessages;
+
+impl Duty for SmallMessages {
+    fn has_work(_: &mut Engine, inputs: &Inputs) -> bool {
+        inputs.rings.has_slots(bit::IN_SMALL, &inputs.small)
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        inputs
+            .rings
+            .visit(bit::IN_SMALL, &mut inputs.small, |ring| {
+                ring.drain_while(TURN, |slot| engine.small(now_us, slot))
+            })
+    }
+}
+
+/// Asks the leader for its commit index while the state on disk is ahead of the log.
+struct CommitIndexQuery;
+
+impl Duty for CommitIndexQuery {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.can_ask_for_commit_index()
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        let asks = Self::has_work(engine, inputs) && engine.has_room();
+        if asks {
+            engine.ask_for_commit_index(now_us);
+        }
+        asks.into()
+    }
+}
+
+/// Finds the index of new reads, and of those that have waited for the next leader.
+struct Reads;
+
+impl Duty for Reads {
+    fn has_work(engine: &mut Engine, inputs: &Inputs) -> bool {
+        inputs.rings.has_slots(bit::READ, &inputs.read) || engine.can_repeat_reads()
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        if engine.can_repeat_reads() {
+            return engine.reads(now_us, &mut inputs.read);
+        }
+        inputs.rings.visit(bit::READ, &mut inputs.read, |ring| {
+            engine.reads(now_us, ring)
+        })
+    }
+}
+
+/// Tells the core which writes are durable.
+struct DurableWrites;
+
+impl Duty for DurableWrites {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.shared.watermarks.durable_write.get() > engine.durable_write
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        let durable = engine.shared.watermarks.durable_write.get();
+        if durable == engine.durable_write || !engine.has_room() {
+            return 0;
+        }
+        engine.durable_write = durable;
+        engine.pacer.on_durable(now_us, durable);
+        engine.core.persisted(now_us, durable, &engine.sizes);
+        engine.act(now_us, None);
+        if engine.publisher.is_truncating() {
+            engine.publish_commit();
+        }
+        1
+    }
+}
+
+/// Takes the outcomes of snapshot transfers.
+struct SnapshotEvents;
+
+impl Duty for SnapshotEvents {
+    fn has_work(_: &mut Engine, inputs: &Inputs) -> bool {
+        inputs
+            .rings
+            .has_slots(bit::TRANSFER_EVENT, &inputs.transfer)
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        inputs
+            .rings
+            .visit(bit::TRANSFER_EVENT, &mut inputs.transfer, |ring| {
+                ring.drain_while(TURN, |slot| engine.transfer(now_us, slot))
+            })
+    }
+}
+
+/// Compacts the log.
+struct Compaction;
+
+impl Duty for Compaction {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.can_compact()
+    }
+
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine.retention_due_us()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        engine.compact(now_us)
+    }
+}
+
+/// Takes entries from the leader, and proposals from the followers.
+struct BulkMessages;
+
+impl Duty for BulkMessages {
+    fn has_work(engine: &mut Engine, inputs: &Inputs) -> bool {
+        engine.has_bulk_room()
+            && inputs.rings.has_slots(bit::IN_BULK, &inputs.bulk)
+            && !engine.holds_proposals()
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        inputs.rings.visit(bit::IN_BULK, &mut inputs.bulk, |ring| {
+            ring.drain_while(TURN, |slot| engine.bulk(now_us, slot))
+        })
+    }
+}
+
+/// Appends or forwards this node's proposals, and tells the pacer of the batch.
+struct Proposals;
+
+impl Duty for Proposals {
+    fn has_work(engine: &mut Engine, inputs: &Inputs) -> bool {
+        inputs.rings.has_slots(bit::PROPOSE, &inputs.propose)
+            && engine.takes_proposals()
+            && engine.has_bulk_room()
+    }
+
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        let work = inputs
+            .rings
+            .visit(bit::PROPOSE, &mut inputs.propose, |ring| {
+                engine.proposals(now_us, ring)
+            });
+        let appended = std::mem::take(&mut engine.appended);
+        if appended.commands > 0 && engine.may_pace() {
+            let (last, intake) = (engine.core.last_index(), &engine.shared.intake);
+            engine.pacer.on_batch(now_us, appended, last, intake);
+        }
+        work
+    }
+}
+
+/// Appends the entry that ends joint consensus.
+struct JointChange;
+
+impl Duty for JointChange {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.core.due_membership().is_some() && engine.has_bulk_room()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        engine.continue_change(now_us)
+    }
+}
+
+/// Makes the node leave its group, once no message of the former peers is left in the rings.
+struct Reset;
+
+impl Duty for Reset {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.is_reset_due() && engine.has_bulk_room()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        engine.finish_reset(now_us)
+    }
+}
+
+/// Makes the automatic change of the members that is due.
+struct MemberReview;
+
+impl Duty for MemberReview {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.list.is_due && engine.has_bulk_room()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        engine.review_members(now_us)
+    }
+}
+
+/// Transfers the leadership at a shutdown, after the last proposal, and answers a requested transfer.
+struct LeadershipTransfer;
+
+impl Duty for LeadershipTransfer {
+    fn poll(engine: &mut Engine, inputs: &mut Inputs, now_us: u64) -> usize {
+        let has_proposals =
+            engine.pacer.is_waiting() || inputs.rings.has_slots(bit::PROPOSE, &inputs.propose);
+        let work = if has_proposals {
+            0
+        } else {
+            engine.leave(now_us)
+        };
+        engine.finish_transfer();
+        work
+    }
+}
+
+/// Shrinks the buffers of the output rings.
+struct Trimming;
+
+impl Duty for Trimming {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.can_trim()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, _: u64) -> usize {
+        engine.trim()
+    }
+}
+
+/// Publishes the state of the peers, and whether the group is quiescent.
+struct Status;
+
+impl Duty for Status {
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        engine.publish_peers(now_us);
+        engine.publish_rest();
+        engine.record_peers();
+        0
+    }
+}

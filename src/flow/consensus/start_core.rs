@@ -1,0 +1,170 @@
+//! Starts the Raft core from the configuration and the recovered log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use storage::{Dir, Membership, Recovered};
+
+use crate::config::Config;
+use crate::flow::context::Context;
+use crate::flow::shared::members::Own;
+use crate::raft::{self, Core};
+use crate::util::clock::micros;
+
+/// The minimum time for which a new cluster waits for all of its members before a majority elects a leader.
+const FOUNDING_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a new commit index may wait for an append that carries it. A shorter time would not be kept: the poll of the
+/// connections sleeps for whole milliseconds.
+const COMMIT_DELAY_US: u64 = 1000;
+
+pub(super) fn start_core<D: Dir>(
+    context: &Context<'_, D>,
+    applied: u64,
+    has_met_nobody: bool,
+) -> Core {
+    let Context {
+        config,
+        recovered,
+        member,
+        ..
+    } = context;
+    let wait = if context.options.found_with_all {
+        Duration::MAX
+    } else {
+        founding_wait(config)
+    };
+    let state = initial_state(recovered, &member.memberships, applied, has_met_nobody);
+    Core::new(
+        core_config(config, wait, context.nonce),
+        state,
+        context.clock.now_us(),
+    )
+}
+
+/// How long a new cluster waits for all of its members before a majority elects a leader. A listed node with history has to get a word in.
+fn founding_wait(config: &Config) -> Duration {
+    FOUNDING_WAIT
+        .max(config.group.election_timeout * 3)
+        .max(config.host.redial_time())
+}
+
+fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::CoreConfig {
+    raft::CoreConfig {
+        id: u64::from(config.host.id.0),
+        election_timeout_us: micros(config.group.election_timeout),
+        fail_back_us: micros(config.group.fail_back),
+        heartbeat_us: micros(config.group.heartbeat_interval()),
+        seed,
+        max_append_bytes: config.group.max_append_bytes as u64,
+        max_inflight_messages: config.group.max_inflight_messages,
+        max_inflight_bytes: config.group.max_inflight_bytes as u64,
+        disk_stall_us: micros(config.group.election_timeout * 4),
+        founding_wait_us: micros(founding_wait),
+        rest_after_us: config.group.rest_after.map_or(u64::MAX, micros),
+        commit_delay_us: COMMIT_DELAY_US,
+        lease_us: config.group.lease.map(|lease| {
+            raft::lease_duration_us(
+                micros(config.group.election_timeout),
+                lease.max_clock_drift_ppm,
+            )
+        }),
+    }
+}
+
+fn initial_state(
+    recovered: &Recovered,
+    memberships: &[Arc<Membership>],
+    applied: u64,
+    has_met_nobody: bool,
+) -> raft::InitialState {
+    let own = Own::of(recovered);
+    raft::InitialState {
+        term: recovered.vote.term,
+        vote: recovered.vote.voted_for,
+        base_index: recovered.first_index - 1,
+        base_term: recovered.prev_term,
+        term_runs: recovered.term_runs.clone(),
+        last_index: recovered.last_index,
+        // The machine's own disk may be behind a snapshot that the log does not begin with.
+        committed: applied.max(recovered.snapshot.as_ref().map_or(0, |(id, _)| id.index)),
+        data_loss: recovered.data_loss.as_ref().map(|loss| raft::DataLoss {
+            upto: loss.upto,
+            term: loss.term,
+            vote_lost: loss.vote_lost,
+            has_new_directory: loss.replaces,
+        }),
+        excluded: recovered.excluded.is_some(),
+        has_met_nobody,
+        memberships: memberships
+            .iter()
+            .map(|membership| (membership.index, own.ids_of(membership)))
+            .collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::record::{self, Header};
+    use storage::{Log, Member, Memory, Options};
+
+    use super::*;
+    use crate::entry::{KIND_MEMBERSHIP, KIND_TERM_START};
+    use crate::flow::consensus::log_sizes::LogSizes;
+    use crate::flow::context::known_memberships;
+    use crate::flow::shared::watermarks::Watermarks;
+    use crate::raft::{Append, Message};
+    use crate::types::NodeId;
+
+    /// Its leader had not committed the entry that added it, and the next one has another entry there.
+    #[test]
+    fn a_node_that_joined_can_lose_its_first_members_again() {
+        let config = Config::joining(NodeId(4), "unused", "n4:1", "test");
+        let memory = Memory::new(1);
+        let open = || {
+            let log = Log::open(memory.clone(), Options::default(), 1, 0, 4);
+            log.expect("the directory is intact")
+        };
+        let (mut log, _) = open();
+        let members = vec![Member::voter(1, "n1:1"), Member::voter(4, "n4:1")];
+        let members = Membership::new(7, 2, members).expect("two members");
+        let mut records = Vec::new();
+        for (index, kind, payload) in [
+            (1, KIND_TERM_START, Vec::new()),
+            (2, KIND_MEMBERSHIP, members.encode()),
+        ] {
+            let (term, time_us, origin, token) = (1, 0, 0, 0);
+            let header = Header {
+                index,
+                term,
+                time_us,
+                origin,
+                token,
+                kind,
+            };
+            record::encode_into(&mut records, &header, &payload);
+        }
+        log.append(&records, 1, 2).expect("there is room");
+        drop(log);
+
+        let (log, recovered) = open();
+        let memberships = known_memberships(&recovered);
+        let initial = initial_state(&recovered, &memberships, 0, true);
+        let mut core = Core::new(core_config(&config, founding_wait(&config), 1), initial, 0);
+        assert_eq!(core.membership().0, 2);
+        let mut append = Append {
+            term: 2,
+            prev_index: 1,
+            prev_term: 1,
+            last: 2,
+            commit: 0,
+            round: 0,
+            bytes: 0,
+            runs: Default::default(),
+        };
+        assert!(append.runs.push(2, 2), "there is room for one");
+        let sizes = LogSizes::new(log.reader(), Watermarks::default(), 2);
+        core.receive(0, 1, &Message::Append(append), &[], &sizes);
+        assert_eq!(core.membership(), (0, &raft::Membership::default()));
+    }
+}

@@ -1,0 +1,86 @@
+//! The context of a group: the configuration, and what the start has found on disk. Each stage builds itself from it, and from its ends of the rings.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use storage::feed::FeedWriter;
+use storage::{Dir, ExclusionCause, Log, Membership, Recovered, SnapshotMeta, StoredHold};
+
+use crate::config::Config;
+use crate::config::start::StartOptions;
+use crate::flow::handoff::peer_files::SetGeneration;
+use crate::flow::life_cycle::wish::Wish;
+use crate::flow::shared::gap::Gap;
+use crate::flow::wakers::Wakers;
+use crate::request::own_thread::HostNumber;
+use crate::state_machine::timers::Timers;
+use crate::types::Index;
+use crate::util::clock::Clock;
+use crate::util::rate_limit::Budgets;
+use crate::wire::standing::Standing;
+
+pub(crate) struct Context<'a, D: Dir> {
+    pub(crate) config: &'a Config,
+    pub(crate) options: &'a StartOptions,
+    /// The append stage takes the log, so it is built last.
+    pub(crate) log: Log<D>,
+    pub(crate) recovered: &'a Recovered,
+    pub(crate) member: MemberStart,
+    /// A random number, drawn when the group opens.
+    pub(crate) nonce: u64,
+    pub(crate) wakers: Wakers,
+    pub(crate) host: HostNumber,
+    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) clock: Clock,
+    /// The number of connections that the host has rejected.
+    pub(crate) rejected: Arc<AtomicU64>,
+}
+
+/// The node's position in the life cycle of its group, at the start.
+pub(crate) struct MemberStart {
+    /// The memberships from the last one that is certainly committed. The last one is in force.
+    pub(crate) memberships: Vec<Arc<Membership>>,
+    /// The parts of the node's standing that do not change while it runs.
+    pub(crate) standing: Standing,
+    /// The list with which the node was started.
+    pub(crate) list: Membership,
+    /// A checksum of that list (`storage::Origin::gave_up_with`).
+    pub(crate) list_number: u32,
+    pub(crate) wish: Option<Wish>,
+    /// The group is the only one of its host, and so decides which cluster that is.
+    pub(crate) has_own_host: bool,
+    /// Set if the node, while its log is empty, takes a later generation from its peers.
+    pub(crate) set_generation: Option<SetGeneration>,
+    pub(crate) exclusion_cause: ExclusionCause,
+}
+
+/// The state after which the log is applied.
+pub(crate) struct StartState {
+    pub(crate) meta: SnapshotMeta,
+    /// `None` if the log reaches the state.
+    pub(crate) gap: Option<Arc<Gap>>,
+    pub(crate) timers: Timers,
+    /// Continues the notes after the state.
+    pub(crate) feed: FeedWriter,
+    pub(crate) holds: Vec<StoredHold>,
+    /// The machine's own files have the entries up to here already.
+    pub(crate) replays_to: Index,
+    /// The state is from the machine's own files, and no checkpoint has its timers.
+    pub(crate) has_lost_timers: bool,
+    /// The machine takes checkpoints, and the newest snapshot is a copy of its state.
+    pub(crate) owes_checkpoint: bool,
+}
+
+/// The memberships from the last one that is certainly committed. For a node that joined, they begin with one without members: its log
+/// may lose the entry that added it.
+pub(crate) fn known_memberships(recovered: &Recovered) -> Vec<Arc<Membership>> {
+    let joined = recovered.membership().is_none().then(Arc::default);
+    let known = recovered.memberships().cloned().map(Arc::new);
+    joined.into_iter().chain(known).collect()
+}
+
+/// Whether the directory replaces a lost one, and the node has not yet recovered what it may have had.
+pub(crate) fn replaces_lost_directory(recovered: &Recovered) -> bool {
+    let data_loss = recovered.data_loss.as_ref();
+    data_loss.is_some_and(|loss| loss.replaces)
+}
