@@ -269,8 +269,8 @@ pub(crate) struct EventLog {
     by_name: [AtomicU64; NAMES.len()],
 }
 
-type Place = Mutex<Option<(u64, Record)>>;
-type Chunk = OnceLock<Box<[Place; CHUNK as usize]>>;
+type EventSlot = Mutex<Option<(u64, Record)>>;
+type Chunk = OnceLock<Box<[EventSlot; CHUNK as usize]>>;
 
 /// The write side; held by the consensus stage.
 #[derive(Debug)]
@@ -342,7 +342,7 @@ impl EventLog {
         }
     }
 
-    fn place(&self, number: u64) -> &Place {
+    fn place(&self, number: u64) -> &EventSlot {
         let (chunk, place) = (number % KEPT / CHUNK, number % CHUNK);
         let chunk = match (chunk as usize).checked_sub(1) {
             None => &self.first,

@@ -9,7 +9,7 @@ use storage::{Dir, ExclusionCause, Log, Membership, Recovered, SnapshotMeta, Sto
 use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::flow::handoff::peer_files::SetGeneration;
-use crate::flow::life_cycle::wish::Wish;
+use crate::flow::life_cycle::desired::DesiredMembers;
 use crate::flow::shared::gap::Gap;
 use crate::flow::wakers::Wakers;
 use crate::request::own_thread::HostNumber;
@@ -17,7 +17,7 @@ use crate::state_machine::timers::Timers;
 use crate::types::Index;
 use crate::util::clock::Clock;
 use crate::util::rate_limit::Budgets;
-use crate::wire::standing::Standing;
+use crate::wire::member_status::MemberStatus;
 
 pub(crate) struct Context<'a, D: Dir> {
     pub(crate) config: &'a Config,
@@ -40,13 +40,13 @@ pub(crate) struct Context<'a, D: Dir> {
 pub(crate) struct MemberStart {
     /// The memberships from the last one that is certainly committed. The last one is in force.
     pub(crate) memberships: Vec<Arc<Membership>>,
-    /// The parts of the node's standing that do not change while it runs.
-    pub(crate) standing: Standing,
+    /// The parts of the node's member status that do not change while it runs.
+    pub(crate) member_status: MemberStatus,
     /// The list with which the node was started.
     pub(crate) list: Membership,
     /// A checksum of that list (`storage::Origin::gave_up_with`).
     pub(crate) list_number: u32,
-    pub(crate) wish: Option<Wish>,
+    pub(crate) desired: Option<DesiredMembers>,
     /// The group is the only one of its host, and so decides which cluster that is.
     pub(crate) has_own_host: bool,
     /// Set if the node, while its log is empty, takes a later generation from its peers.

@@ -5,8 +5,8 @@ use storage::scrub::record_repair::NotFetched;
 use crate::raft::{
     Append, Core, CoreConfig, EntrySizes, InitialState, Membership, Message, Outcome, Output,
 };
+use crate::wire::member_status::{MEMBER_STATUS, MemberStatus};
 use crate::wire::presence::{self, PresenceFrame};
-use crate::wire::standing::{STANDING, Standing};
 use crate::wire::transfer::TransferMessage;
 use crate::wire::{self, Frame, Head};
 
@@ -46,10 +46,13 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
     Some(Reread { kind, head, text })
 }
 
-/// Decodes a head about open groups, or a standing, and encodes it again; `None` if it is invalid.
+/// Decodes a head about open groups, or a member status, and encodes it again; `None` if it is invalid.
 pub fn reread_presence(kind: u8, head: &[u8]) -> Option<Vec<u8>> {
-    if kind == STANDING {
-        return Standing::decode(head).ok().as_ref().map(Standing::encode);
+    if kind == MEMBER_STATUS {
+        return MemberStatus::decode(head)
+            .ok()
+            .as_ref()
+            .map(MemberStatus::encode);
     }
     Some(match presence::decode(kind, head).ok()? {
         PresenceFrame::Announce(rows) => presence::announce(&rows.iter().collect::<Vec<_>>()),

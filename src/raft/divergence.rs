@@ -9,7 +9,7 @@
 //!   The node excludes itself (`exclusion.rs`), and keeps its log for the operator.
 //! - **The copy itself**, if it was the only voter then and leads again, in a term that the group has given to a later voter.
 //! - **A follower with entries of a term that the copy has led again.** The core cannot tell these from the leader's, see
-//!   `flow/network/term_check.rs`.
+//!   `flow/network/comparison/term_check.rs`.
 //! - **A follower whose leader has only the front of one of its records.** Logs take records whole, so the leader has either led a
 //!   term again, or has a snapshot inside a committed record whose rest a majority has lost.
 //!

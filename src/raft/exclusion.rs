@@ -2,7 +2,7 @@
 //!
 //! A node that starts with an empty directory cannot know whether its cluster is new or the volume with its log is not
 //! mounted. Its peers can: each has recorded the incarnations of its peers' directories, and refuses a member with a
-//! different one (`src/flow/network/peers.rs`). Two rules build on that.
+//! different one (`src/flow/network/admission/peers.rs`). Two rules build on that.
 //!
 //! **Exclusion.** A node that a peer has refused for its incarnation may have made promises, in another directory, that this
 //! one does not record. It takes no part from then on: it steps down, neither campaigns nor votes, follows no leader and

@@ -21,13 +21,13 @@ pub(crate) struct HostQueue {
     marks: ReadySet,
     sleeper: Sleeper,
     /// By mark.
-    places: Vec<Place>,
+    places: Vec<GroupQueues>,
     /// The places that may have answers, in the order of their turns.
     due: VecDeque<usize>,
 }
 
 #[derive(Default)]
-struct Place {
+struct GroupQueues {
     /// Several if a closed group, which had the same number, may still have answers. The oldest is first.
     queues: Vec<GroupQueue>,
     is_due: bool,
@@ -135,7 +135,7 @@ impl HostQueue {
         }
         for (mark, queue) in self.inbox.arrivals().drain(..) {
             if self.places.len() <= mark {
-                self.places.resize_with(mark + 1, Place::default);
+                self.places.resize_with(mark + 1, GroupQueues::default);
             }
             let place = &mut self.places[mark];
             place.queues.reserve_exact(1);
@@ -146,7 +146,7 @@ impl HostQueue {
     }
 }
 
-impl Place {
+impl GroupQueues {
     fn make_due(&mut self, mark: usize, due: &mut VecDeque<usize>) {
         if !std::mem::replace(&mut self.is_due, true) {
             due.push_back(mark);

@@ -53,12 +53,12 @@ struct Queue {
     reader: AtomicU64,
     /// The number of the host's queue that the open one is a part of; otherwise 0.
     host_queue: AtomicU64,
-    place: Mutex<Place>,
+    place: Mutex<QueueSlot>,
 }
 
 /// A place for one completion queue at a time.
 #[derive(Default)]
-pub(super) struct Place {
+pub(super) struct QueueSlot {
     generation: u64,
     is_open: bool,
     /// The sleeper that the list wakes, while no queue is open.
@@ -139,7 +139,7 @@ impl Sinks {
         &self.queues.get_or_init(Box::default)[at]
     }
 
-    fn place(&self, at: usize) -> MutexGuard<'_, Place> {
+    fn place(&self, at: usize) -> MutexGuard<'_, QueueSlot> {
         let place = self.queue(at).place.lock();
         place.unwrap_or_else(PoisonError::into_inner)
     }

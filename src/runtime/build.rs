@@ -263,7 +263,7 @@ pub(crate) fn open_group(
     let (append, clock) = (wakers.append.clone(), host.clock());
     let (log, recovered) = open_log(config, options, format, cluster, disk, append, &clock)?;
     let mut member = MemberStart::read(config, options, cluster, &log, &recovered)?;
-    if member.standing.replaces && !has_generation {
+    if member.member_status.replaces && !has_generation {
         member.set_generation = Some(generation::setter(&host.directory()?, config.group.id));
     }
     let config = &with_stored_members(config, &recovered);

@@ -146,8 +146,8 @@ impl Link for Connections {
         self.net.contest(peer);
     }
 
-    fn send_standing(&mut self, to: u64, group: u32, head: &[u8]) {
-        self.multiplexer.queue_standing(to, group, head);
+    fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]) {
+        self.multiplexer.queue_member_status(to, group, head);
         self.announce();
     }
 
@@ -171,7 +171,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
         let timeout_us = network.election_timeout_us();
         self.multiplexer.open(announcement, timeout_us);
         self.set_members(announcement.group, members);
-        network.tell_standing(self);
+        network.tell_member_status(self);
     }
 
     fn closed(&mut self, group: u32) {

@@ -72,14 +72,14 @@ impl<A: Agent> Drop for OwnThread<A> {
 }
 
 /// The threads on which a group runs, by its number there.
-pub(super) struct Place<'a> {
+pub(super) struct GroupThreads<'a> {
     pub(super) number: usize,
     pub(super) inboxes: &'a Inboxes,
     /// The state machine has a thread of its own.
     pub(super) own_apply: Option<OwnThread<Apply>>,
 }
 
-impl Place<'_> {
+impl GroupThreads<'_> {
     /// The wakers of the group. Stages that share a thread have the same one.
     pub(super) fn wakers(&self) -> Wakers {
         let (number, inboxes) = (self.number, self.inboxes);

@@ -21,7 +21,7 @@ use crate::runtime::agents::SharedAgent;
 use crate::runtime::connections::{Connections, ConsensusPulse, OnClient};
 use crate::runtime::driver::DrivenThread;
 use crate::runtime::flushes::Flushes;
-use crate::runtime::inboxes::{Inboxes, OwnThread, Place, StageInboxes};
+use crate::runtime::inboxes::{GroupThreads, Inboxes, OwnThread, StageInboxes};
 use crate::runtime::layout::{Layout, cores};
 use crate::runtime::lifetime::Lifetime;
 use crate::runtime::scheduler::{Agent, Common};
@@ -201,13 +201,17 @@ impl HostThreads {
     }
 
     /// Finds the threads for a group.
-    pub(super) fn place(&self, number: usize, config: &Config) -> Result<Place<'_>, StartError> {
+    pub(super) fn place(
+        &self,
+        number: usize,
+        config: &Config,
+    ) -> Result<GroupThreads<'_>, StartError> {
         let is_shared = matches!(self.inboxes.stages, StageInboxes::Shared(_));
         let own_apply = match config.group.own_apply_thread && !is_shared {
             true => Some(self.start_apply_thread(config)?),
             false => None,
         };
-        Ok(Place {
+        Ok(GroupThreads {
             number,
             inboxes: &self.inboxes,
             own_apply,

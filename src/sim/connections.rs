@@ -59,8 +59,8 @@ impl Link for SimConnections {
         state.send(self.me, to, lane == Lane::Bulk, frame)
     }
 
-    fn send_standing(&mut self, to: u64, group: u32, head: &[u8]) {
-        self.multiplexer.queue_standing(to, group, head);
+    fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]) {
+        self.multiplexer.queue_member_status(to, group, head);
         self.announce();
     }
 

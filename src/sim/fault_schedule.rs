@@ -1,6 +1,6 @@
 //! When the next fault is injected, and when lasting ones end.
 
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
 
@@ -24,7 +24,7 @@ pub(crate) struct FaultSchedule {
     /// Once the time has come: polls left until the fault is injected.
     pub(super) in_polls: Option<u64>,
     /// The next fault is a power cut of this node's host.
-    pub(super) aimed: Option<Place>,
+    pub(super) aimed: Option<Replica>,
     pub(super) undos: Vec<(u64, Undo)>,
 }
 
@@ -51,7 +51,7 @@ impl FaultSchedule {
     }
 
     /// Cuts the power of a node's host before the next poll.
-    pub(super) fn aim_power_cut(&mut self, at: Place) {
+    pub(super) fn aim_power_cut(&mut self, at: Replica) {
         (self.aimed, self.in_polls) = (Some(at), Some(0));
     }
 

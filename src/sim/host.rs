@@ -10,7 +10,7 @@ use crate::sim::journal::SimJournal;
 use crate::sim::network::SimNetwork;
 use crate::sim::node::ArmedFaults;
 use crate::sim::node::clock::{NodeClock, TRUE_RATE};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
 
@@ -35,7 +35,7 @@ impl HostProcess {
     }
 
     /// The wakers of a group.
-    pub(crate) fn wakers(&self, at: Place) -> Wakers {
+    pub(crate) fn wakers(&self, at: Replica) -> Wakers {
         let of_threads = self.threads.wakers(at.number());
         let Some(driver) = &self.driver else {
             return of_threads;

@@ -8,12 +8,12 @@ use crate::sim::node::SimNode;
 
 /// A node: the member of a group on a host. Groups and hosts count from 0; ids count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Replica {
     pub(crate) group: usize,
     pub(crate) host: usize,
 }
 
-impl Place {
+impl Replica {
     /// The node with this id.
     pub(crate) fn of(group: usize, id: u64) -> Self {
         let host = id as usize - 1;
@@ -56,21 +56,21 @@ impl Nodes {
     }
 
     /// The places on a host.
-    pub(crate) fn places(&self, host: usize) -> impl Iterator<Item = Place> + use<> {
-        (0..self.groups).map(move |group| Place { group, host })
+    pub(crate) fn places(&self, host: usize) -> impl Iterator<Item = Replica> + use<> {
+        (0..self.groups).map(move |group| Replica { group, host })
     }
 }
 
-impl Index<Place> for Nodes {
+impl Index<Replica> for Nodes {
     type Output = SimNode;
 
-    fn index(&self, at: Place) -> &SimNode {
+    fn index(&self, at: Replica) -> &SimNode {
         &self.nodes[at.host * self.groups + at.group]
     }
 }
 
-impl IndexMut<Place> for Nodes {
-    fn index_mut(&mut self, at: Place) -> &mut SimNode {
+impl IndexMut<Replica> for Nodes {
+    fn index_mut(&mut self, at: Replica) -> &mut SimNode {
         &mut self.nodes[at.host * self.groups + at.group]
     }
 }
@@ -90,7 +90,7 @@ impl NodesOfHost<'_> {
         nodes.map(|node| node.disk.steps()).sum()
     }
 
-    fn place(&self, group: u32) -> Option<Place> {
+    fn place(&self, group: u32) -> Option<Replica> {
         let mut places = self.nodes.places(self.host);
         places.find(|&at| self.nodes[at].config.group.id == group)
     }

@@ -2,7 +2,7 @@
 //!
 //! For an [`Action`] that changes members, the operator has an [`Edit`] of their list. It reads the list on a node, makes the next step,
 //! and sends the new list with the index of the one that it has read; sometimes with another index, which must be refused. It repeats
-//! this until the members are as wished, also if an outcome is unknown. `world/operations.rs` carries the actions out.
+//! this until the members are as desired, also if an outcome is unknown. `world/operations.rs` carries the actions out.
 //!
 //! A further action takes a row in [`ACTIONS`], an arm where it begins, and an [`Asked`] whose outcome is checked.
 
@@ -64,7 +64,7 @@ pub(crate) const ACTIONS: [(Action, &str); 16] = [
 
 /// What shall become of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum Goal {
     Votes,
     Learns,
     Leaves,
@@ -76,17 +76,17 @@ pub(crate) enum Wish {
 #[derive(Clone, Debug)]
 pub(crate) struct Edit {
     pub(crate) action: Action,
-    pub(crate) wishes: Vec<(NodeId, Wish)>,
+    pub(crate) goals: Vec<(NodeId, Goal)>,
     /// How often the operator tries before it gives up.
     pub(crate) attempts: u64,
 }
 
 impl Edit {
-    /// The next list to ask for. `None`: the members are as wished, or the wish makes no sense any more.
+    /// The next list to ask for. `None`: the members are as desired, or the goal makes no sense any more.
     pub(crate) fn next_list(&self, list: &[Member]) -> Option<Vec<Member>> {
         let mut next = list.to_vec();
-        for (id, wish) in &self.wishes {
-            let joins = matches!(wish, Wish::Votes | Wish::Learns);
+        for (id, goal) in &self.goals {
+            let joins = matches!(goal, Goal::Votes | Goal::Learns);
             if joins && !list.iter().any(|member| member.id == *id) {
                 next.push(Member::learner(*id, format!("sim:{id}")));
             }
@@ -94,17 +94,17 @@ impl Edit {
         if next.len() > list.len() {
             return Some(next); // New nodes have to catch up before the rest.
         }
-        for (id, wish) in &self.wishes {
-            match wish {
-                Wish::Leaves => next.retain(|member| member.id != *id),
-                Wish::Votes | Wish::Learns | Wish::IsAt(_) | Wish::HasPriority(_) => {
+        for (id, goal) in &self.goals {
+            match goal {
+                Goal::Leaves => next.retain(|member| member.id != *id),
+                Goal::Votes | Goal::Learns | Goal::IsAt(_) | Goal::HasPriority(_) => {
                     let Some(member) = next.iter_mut().find(|member| member.id == *id) else {
                         continue;
                     };
-                    match wish {
-                        Wish::IsAt(addr) => member.addr.clone_from(addr),
-                        Wish::HasPriority(priority) => member.priority = Some(*priority),
-                        _ => member.votes = *wish == Wish::Votes,
+                    match goal {
+                        Goal::IsAt(addr) => member.addr.clone_from(addr),
+                        Goal::HasPriority(priority) => member.priority = Some(*priority),
+                        _ => member.votes = *goal == Goal::Votes,
                     }
                 }
             }
@@ -220,7 +220,7 @@ mod tests {
     fn a_node_is_replaced_once_the_new_one_is_a_learner() {
         let edit = Edit {
             action: Action::Replace,
-            wishes: vec![(NodeId(3), Wish::Leaves), (NodeId(4), Wish::Votes)],
+            goals: vec![(NodeId(3), Goal::Leaves), (NodeId(4), Goal::Votes)],
             attempts: 1,
         };
         let voter = |id| Member::voter(NodeId(id), format!("sim:{id}"));

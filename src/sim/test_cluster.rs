@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::request::own_thread::{Current, Entered};
 use crate::sim::MAX_GROUPS;
 use crate::sim::invariants::Violation;
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::plan::{RunPlan, Workload};
 use crate::sim::rng::Rng;
 use crate::sim::service::MachineSource;
@@ -187,7 +187,7 @@ impl TestCluster {
     /// If it does not run now, or there is no such group.
     pub fn node_of(&self, group: usize, id: NodeId) -> Node {
         self.check_group(group);
-        let process = self.world.nodes[Place {
+        let process = self.world.nodes[Replica {
             group,
             ..self.place(id)
         }]
@@ -217,14 +217,14 @@ impl TestCluster {
         let (is_cut, cut_links) = (self.is_cut.clone(), self.cut_links.clone());
         self.until("a majority follows a leader", |world| {
             let connected = |id: u64| {
-                let at = Place::of(group, id);
+                let at = Replica::of(group, id);
                 world.nodes[at]
                     .process
                     .as_ref()
                     .filter(|_| !is_cut[at.host])
             };
             let leads = |id: &u64| {
-                let role = world.nodes[Place::of(group, *id)].last_role.0;
+                let role = world.nodes[Replica::of(group, *id)].last_role.0;
                 let Some(process) = connected(*id).filter(|_| role == Role::Leader) else {
                     return false;
                 };
@@ -416,14 +416,14 @@ impl TestCluster {
         }
     }
 
-    fn place(&self, id: NodeId) -> Place {
+    fn place(&self, id: NodeId) -> Replica {
         let count = self.is_cut.len();
         let host = (id.0 as usize).wrapping_sub(1);
         assert!(
             host < count,
             "there is no node {id}: the ids are 1 to {count}"
         );
-        Place { group: 0, host }
+        Replica { group: 0, host }
     }
 
     /// Lets time pass until `check` has a result.

@@ -18,12 +18,12 @@ use crate::sim::invariants::leadership::{Leadership, LogCopy};
 use crate::sim::invariants::logs::LogModel;
 use crate::sim::node::SimNode;
 use crate::sim::node::task::Task;
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::restart::ProcessEnd;
 use crate::status::Role;
 use crate::wire;
+use crate::wire::member_status::{MEMBER_STATUS, MemberStatus, address_number};
 use crate::wire::presence::{Announcement, GroupRefusal};
-use crate::wire::standing::{STANDING, Standing, address_number};
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
@@ -143,8 +143,8 @@ fn is_excluded(world: &World<'_>, host: usize) -> bool {
 }
 
 /// The node of the first group on this host.
-fn on(host: usize) -> Place {
-    Place { group: 0, host }
+fn on(host: usize) -> Replica {
+    Replica { group: 0, host }
 }
 
 fn check_of<T>(outcome: Result<T, Violation>) -> &'static str {
@@ -344,7 +344,7 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
         }));
         // The peer then says which group it means.
         let (members, address) = (process.shared.report.members.get(), format!("sim:{by}"));
-        let standing = Standing {
+        let member_status = MemberStatus {
             history: network.announcement().history,
             incarnation: 7,
             has_history: true,
@@ -357,12 +357,12 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
                 _ => Dialed::new(members.clone(), &members).places(),
             },
             address,
-            ..Standing::default()
+            ..MemberStatus::default()
         };
         network.on(LinkEvent::Frame {
             peer: by,
-            kind: STANDING,
-            head: &standing.encode(),
+            kind: MEMBER_STATUS,
+            head: &member_status.encode(),
             body: &[],
         });
         // Simulated nodes may rejoin, so consensus has to see that this one has entries.
@@ -376,7 +376,7 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
 }
 
 /// A cluster of three nodes that have rested for a short time, with its leader and a follower.
-fn resting_cluster() -> (World<'static>, Place, Place) {
+fn resting_cluster() -> (World<'static>, Replica, Replica) {
     let worlds = (0..).map(|seed| World::new(&one_group(seed), None));
     let mut world = worlds
         .take(100)
@@ -401,7 +401,7 @@ fn run_for_timeouts(world: &mut World<'_>, count: u64) {
     world.run(until_us, u64::MAX).expect("a sound seed");
 }
 
-fn shared(world: &World<'_>, at: Place) -> Arc<Shared> {
+fn shared(world: &World<'_>, at: Replica) -> Arc<Shared> {
     let process = world.nodes[at].process.as_ref();
     process.expect("it runs").shared.clone()
 }
@@ -444,7 +444,7 @@ impl Link for Nowhere {
 
     fn announce_anew(&mut self, _announcement: Announcement) {}
 
-    fn send_standing(&mut self, _to: u64, _group: u32, _head: &[u8]) {}
+    fn send_member_status(&mut self, _to: u64, _group: u32, _head: &[u8]) {}
 
     fn amend(&mut self, _announcement: Announcement) {}
 }

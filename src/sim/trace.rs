@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use crate::raft::Transition;
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::rng::mix;
 use crate::sim::transitions::{self, Stamp};
 
@@ -70,7 +70,7 @@ impl<'a> Trace<'a> {
     }
 
     /// A line about a node.
-    pub(crate) fn node_line(&mut self, now_us: u64, at: Place, what: fmt::Arguments<'_>) {
+    pub(crate) fn node_line(&mut self, now_us: u64, at: Replica, what: fmt::Arguments<'_>) {
         match self.names_groups {
             true => self.line(
                 now_us,
@@ -89,7 +89,7 @@ impl<'a> Trace<'a> {
         self.transitions.is_some()
     }
 
-    pub(crate) fn transitions(&mut self, now_us: u64, at: Place, transitions: &[Transition]) {
+    pub(crate) fn transitions(&mut self, now_us: u64, at: Replica, transitions: &[Transition]) {
         let Some(listener) = &mut self.transitions else {
             return;
         };

@@ -5,9 +5,9 @@ pub(crate) mod entry_mark;
 pub(crate) mod forward;
 pub(crate) mod host_heartbeat;
 pub(crate) mod level;
+pub(crate) mod member_status;
 pub(crate) mod presence;
 pub(crate) mod ready;
-pub(crate) mod standing;
 pub(crate) mod time;
 pub(crate) mod transfer;
 

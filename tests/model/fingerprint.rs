@@ -3,7 +3,7 @@
 //! Directories are sorted by traits that have no names in them, and everything is numbered in that order. A tie can leave two equivalent
 //! states apart, which costs time and hides nothing.
 
-use crate::world::{CORRECT_LIST, Disk, Log, MAX_NODES, Place, Set, Slot, World, each};
+use crate::world::{CORRECT_LIST, Disk, Location, Log, MAX_NODES, Set, Slot, World, each};
 
 const MAX_DISKS: usize = Set::BITS as usize;
 
@@ -46,7 +46,7 @@ pub fn fingerprint(world: &World) -> u64 {
         | u64::from(world.moves_left) << 17
         | u64::from(world.was_restored) << 16
         | u64::from(world.acknowledged);
-    let shelved = world.select(|_, disk| disk.place == Place::Unmounted) & !kept;
+    let shelved = world.select(|_, disk| disk.place == Location::Unmounted) & !kept;
     hash |= each(shelved).fold(0, |all, at| all | u64::from(disks[at].log.commands)) << 32;
     for &(_, traits, at) in &order {
         let disk = &disks[at];
@@ -75,7 +75,7 @@ pub fn fingerprint(world: &World) -> u64 {
 
 /// The directories that can still run. After the last error, a volume is mounted only on advice, for which a log has to name it.
 fn in_play(world: &World) -> Set {
-    let volumes = world.select(|_, disk| disk.place == Place::Unmounted);
+    let volumes = world.select(|_, disk| disk.place == Location::Unmounted);
     let mut kept = world.select(|_, disk| disk.is_started());
     if world.moves_left != 0 {
         return kept | volumes;

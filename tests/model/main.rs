@@ -26,7 +26,7 @@ use life_cycle::{Meeting, Side};
 use operator::Move;
 use rules::Rules;
 use search::{Model, Moves};
-use world::Place;
+use world::Location;
 
 const ALL: Moves = Moves {
     name: "all",
@@ -41,7 +41,7 @@ const PLAIN: Moves = Moves {
     name: "plain",
     allows: |action| match *action {
         Move::Clone(_) | Move::Restore(_) => false,
-        Move::Wipe { old, replaces, .. } => old == Place::Unmounted && !replaces,
+        Move::Wipe { old, replaces, .. } => old == Location::Unmounted && !replaces,
         _ => true,
     },
 };

@@ -6,7 +6,7 @@
 use crate::life_cycle::{Admission, History, Verdict, is_stand_in, names_stand_ins};
 use crate::rules::{Rules, are_in_reach};
 use crate::world::{
-    Disk, Log, MAX_NODES, Place, Set, Slot, Stop, World, each, incarnation, subsets,
+    Disk, Location, Log, MAX_NODES, Set, Slot, Stop, World, each, incarnation, subsets,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -280,7 +280,7 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
     }
     for (waiting, disk) in world.disks.iter().enumerate() {
         let waits = disk.runs()
-            && disk.place == Place::Mounted
+            && disk.place == Location::Mounted
             && disk.joined.is_some()
             && disk.log.version == 0;
         if !waits || node.is_alone || disk.id == node.id || !node.history().fits(disk.history()) {

@@ -1,6 +1,6 @@
 //! The moves of an operator who errs, and of one who obeys the first advice.
 
-use crate::world::{Disk, Log, MAX_NODES, Place, Set, Slot, World, each, subsets};
+use crate::world::{Disk, Location, Log, MAX_NODES, Set, Slot, World, each, subsets};
 
 const BACKUP_NUMBER: u64 = 0xbac << 48 | 2;
 
@@ -9,7 +9,7 @@ pub enum Move {
     /// Starts the node with an empty directory. The old one goes to the place `old`.
     Wipe {
         disk: usize,
-        old: Place,
+        old: Location,
         replaces: bool,
     },
     /// Mounts an old volume, and unmounts the present one.
@@ -35,13 +35,13 @@ pub fn errors(world: &World) -> Vec<Move> {
     if world.moves_left == 0 {
         return moves;
     }
-    let mounted = world.select(|_, disk| disk.place == Place::Mounted);
+    let mounted = world.select(|_, disk| disk.place == Location::Mounted);
     for at in each(mounted) {
         let disk = &world.disks[at];
-        if world.select(|_, disk| disk.place == Place::Clone) == 0 {
+        if world.select(|_, disk| disk.place == Location::Clone) == 0 {
             moves.push(Move::Clone(at));
         }
-        for old in [Place::Unmounted, Place::Destroyed] {
+        for old in [Location::Unmounted, Location::Destroyed] {
             moves.extend([false, true].map(|replaces| Move::Wipe {
                 disk: at,
                 old,
@@ -62,7 +62,7 @@ pub fn errors(world: &World) -> Vec<Move> {
             moves.push(Move::Reset(at));
         }
     }
-    moves.extend(each(world.select(|_, disk| disk.place == Place::Unmounted)).map(Move::Mount));
+    moves.extend(each(world.select(|_, disk| disk.place == Location::Unmounted)).map(Move::Mount));
     if !world.was_restored {
         moves.extend(
             subsets(mounted)
@@ -76,13 +76,14 @@ pub fn errors(world: &World) -> Vec<Move> {
 /// The first advice, when the nodes have done all they can. `serves`: some history serves.
 pub fn advice(world: &World, serves: bool) -> Vec<Move> {
     let running = world.select(|_, disk| disk.runs());
-    let volumes = world.select(|_, disk| disk.place == Place::Unmounted && disk.stop.is_none());
+    let volumes = world.select(|_, disk| disk.place == Location::Unmounted && disk.stop.is_none());
     let start_empty = |disk| Move::Wipe {
         disk,
-        old: Place::Unmounted,
+        old: Location::Unmounted,
         replaces: true,
     };
-    if let Some(clone) = each(running).find(|&at| !serves && world.disks[at].place == Place::Clone)
+    if let Some(clone) =
+        each(running).find(|&at| !serves && world.disks[at].place == Location::Clone)
     {
         return vec![Move::ShutDown(clone)];
     }
@@ -92,7 +93,7 @@ pub fn advice(world: &World, serves: bool) -> Vec<Move> {
                 && each(running).any(|peer| world.disks[peer].log.names(volume))
         };
         return vec![match each(volumes).find(is_right) {
-            _ if world.disks[at].place == Place::Clone => Move::ShutDown(at),
+            _ if world.disks[at].place == Location::Clone => Move::ShutDown(at),
             Some(volume) => Move::Mount(volume),
             None => start_empty(at),
         }];
@@ -135,11 +136,12 @@ pub fn make(world: &mut World, action: Move) {
         }
         Move::Mount(volume) => {
             let id = world.disks[volume].id;
-            for at in each(world.select(|_, disk| disk.id == id && disk.place == Place::Mounted)) {
-                world.disks[at].place = Place::Unmounted;
+            for at in each(world.select(|_, disk| disk.id == id && disk.place == Location::Mounted))
+            {
+                world.disks[at].place = Location::Unmounted;
             }
             let disk = &mut world.disks[volume];
-            disk.place = Place::Mounted;
+            disk.place = Location::Mounted;
             disk.knows_seats &= !disk.records_peers();
         }
         Move::StartAlone(at) => {
@@ -160,14 +162,14 @@ pub fn make(world: &mut World, action: Move) {
         }
         Move::Clone(at) => {
             world.disks.push(Disk {
-                place: Place::Clone,
+                place: Location::Clone,
                 ..Disk::founder(world.disks[at].id, node_count)
             });
         }
         Move::Restore(disks) => {
             let (version, commands) = (world.draw(), world.new_command());
             for at in each(disks) {
-                world.disks[at].place = Place::Unmounted;
+                world.disks[at].place = Location::Unmounted;
                 let mut disk = Disk::founder(world.disks[at].id, node_count);
                 disk.log = Log {
                     version,
@@ -196,6 +198,6 @@ pub fn make(world: &mut World, action: Move) {
             (disk.knows_seats, disk.met) = (true, [None; MAX_NODES]);
         }
         Move::Resume(at) => world.disks[at].stop = None,
-        Move::ShutDown(at) => world.disks[at].place = Place::Unmounted,
+        Move::ShutDown(at) => world.disks[at].place = Location::Unmounted,
     }
 }

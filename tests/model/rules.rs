@@ -3,7 +3,7 @@
 use crate::life_cycle::{
     self, Admission, Cause, Directory, Has, History, Known, Meeting, Seat, Side, Verdict,
 };
-use crate::world::{Disk, Place, Slot, World, incarnation};
+use crate::world::{Disk, Location, Slot, World, incarnation};
 
 /// The rules that a test can break.
 #[derive(Clone, Copy)]
@@ -78,7 +78,7 @@ pub fn are_in_reach(a: &Disk, b: &Disk) -> bool {
 }
 
 fn dials(node: &Disk, other: &Disk) -> bool {
-    other.place == Place::Mounted && has(node, other) != Has::Not
+    other.place == Location::Mounted && has(node, other) != Has::Not
 }
 
 fn side(node: &Disk, other: &Disk, has_leader: bool) -> Side {

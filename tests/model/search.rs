@@ -8,7 +8,7 @@ use crate::nodes::{self, Step};
 use crate::operator::{self, Move};
 use crate::promises;
 use crate::rules::Rules;
-use crate::world::{Place, World};
+use crate::world::{Location, World};
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -183,7 +183,7 @@ impl Model {
             .disks
             .iter()
             .enumerate()
-            .filter(|(_, disk)| disk.place != Place::Destroyed)
+            .filter(|(_, disk)| disk.place != Location::Destroyed)
         {
             let (log, history) = (&disk.log, disk.history());
             let slots = &log.slots[..self.node_count];

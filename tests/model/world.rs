@@ -35,7 +35,7 @@ pub struct Log {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Place {
+pub enum Location {
     Mounted,
     /// On a second machine with this id, which dials the others and is never dialed.
     Clone,
@@ -55,7 +55,7 @@ pub struct Stop {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Disk {
     pub id: u8,
-    pub place: Place,
+    pub place: Location,
     /// The list has only the node itself. Any other list has all ids.
     pub is_alone: bool,
     pub replaces: bool,
@@ -133,7 +133,7 @@ impl Disk {
         log.slots[..node_count].fill(Slot::Founder);
         Self {
             id,
-            place: Place::Mounted,
+            place: Location::Mounted,
             is_alone: false,
             replaces: false,
             joined: None,
@@ -152,7 +152,7 @@ impl Disk {
     }
 
     pub fn is_started(&self) -> bool {
-        matches!(self.place, Place::Mounted | Place::Clone)
+        matches!(self.place, Location::Mounted | Location::Clone)
     }
 
     pub fn runs(&self) -> bool {
@@ -214,7 +214,7 @@ impl World {
         let kept = self
             .disks
             .iter()
-            .filter(|disk| disk.place != Place::Destroyed);
+            .filter(|disk| disk.place != Location::Destroyed);
         kept.fold(0, |all, disk| all | disk.log.commands)
     }
 

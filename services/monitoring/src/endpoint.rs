@@ -148,7 +148,7 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
         }
         match accepted {
             Ok((stream, _)) => {
-                let Some(place) = Place::take(server, stream) else {
+                let Some(place) = ConnectionPermit::take(server, stream) else {
                     continue;
                 };
                 // Without a thread, the connection is closed.
@@ -163,7 +163,7 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
 }
 
 /// One of the connections that there may be at a time.
-struct Place {
+struct ConnectionPermit {
     // Dropped in this order: the descriptor is free before the place is.
     stream: Arc<TcpStream>,
     counted: Counted,
@@ -179,7 +179,7 @@ impl Drop for Counted {
     }
 }
 
-impl Place {
+impl ConnectionPermit {
     fn take(server: &Arc<Server>, stream: TcpStream) -> Option<Self> {
         let mut connections = locked(&server.connections);
         while connections.count == MAX_CONNECTIONS {
@@ -241,7 +241,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.keep();
     }

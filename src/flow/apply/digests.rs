@@ -24,9 +24,9 @@ const SECOND_US: u64 = 1_000_000;
 const NEVER: u64 = u64::MAX;
 
 pub(crate) struct DigestTrigger {
-    /// The bits that are 0 in the index of a checkpoint; all, if the state machine has no digests.
+    /// The bits that are 0 in a digest index; all, if the state machine has no digests.
     mask: u64,
-    /// The log time of the last checkpoint, in seconds.
+    /// The log time of the last digest index, in seconds.
     second: u64,
     /// The applied index when the timer was set, or when it last expired.
     seen: Index,
@@ -52,7 +52,7 @@ impl DigestTrigger {
 
     /// The next index after `applied` at which a batch has to end.
     #[inline]
-    pub(super) fn next_checkpoint(&self, applied: Index) -> Index {
+    pub(super) fn next_digest_index(&self, applied: Index) -> Index {
         (applied | self.mask).saturating_add(1)
     }
 
@@ -92,9 +92,9 @@ impl Apply {
         Ok(later.map_or(slice.last(), |header| header.index - 1))
     }
 
-    /// A batch has ended at a checkpoint.
+    /// A batch has ended at a digest index.
     #[cold]
-    pub(super) fn checkpoint(&mut self) -> Result<(), Fault> {
+    pub(super) fn reach_digest_index(&mut self) -> Result<(), Fault> {
         let second = self.time_us / SECOND_US;
         match std::mem::replace(&mut self.digests.second, second) == second {
             true => Ok(()),

@@ -260,8 +260,8 @@ impl Apply {
         self.budget.begin(self.shared.clock.now_us());
         while self.applied < target {
             let first = self.applied + 1;
-            let checkpoint = self.digests.next_checkpoint(self.applied);
-            let last = self.digest_between_seconds(target)?.min(checkpoint);
+            let digest_index = self.digests.next_digest_index(self.applied);
+            let last = self.digest_between_seconds(target)?.min(digest_index);
             let last = last.min(self.applied + self.budget.entries());
             // SAFETY: committed entries are never truncated, and a snapshot replaces the log by other files. Only entries up to the
             // watermark `applied` are repaired, which rises after the last look at these. This stage keeps the directory locked.
@@ -281,8 +281,8 @@ impl Apply {
             }
             self.watermarks.set_applied(self.applied);
             self.shared.hops.pass(Stamp::Applied, self.applied);
-            if self.applied == checkpoint {
-                self.checkpoint()?;
+            if self.applied == digest_index {
+                self.reach_digest_index()?;
             }
             let now_us = self.shared.clock.now_us();
             let took_us = self.budget.call_time(now_us);

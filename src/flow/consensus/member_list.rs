@@ -1,4 +1,4 @@
-//! The consensus stage's part in the life cycle of a group: it follows what becomes of this node's list (`life_cycle/wish.rs`), makes
+//! The consensus stage's part in the life cycle of a group: it follows what becomes of this node's list (`life_cycle/desired.rs`), makes
 //! the changes that are due while it leads (`life_cycle/reconcile.rs`), and tells the operator what keeps them from being made.
 //!
 //! It looks when a peer, the leader or the members have changed, and by the clock only while something is under way.
@@ -14,14 +14,14 @@ use crate::event::public_index;
 use crate::flow::consensus::Engine;
 use crate::flow::context::Context;
 use crate::flow::handoff::peer_files::UpdateRequest;
+use crate::flow::life_cycle::desired::{DesiredMembers, is_as_listed};
 use crate::flow::life_cycle::dialed::Dialed;
 use crate::flow::life_cycle::reconcile::{FOLLOWS_LIST, Group, Step, lost_quorum};
-use crate::flow::life_cycle::wish::{Wish, is_as_listed};
 use crate::flow::rings::Proposal;
 use crate::flow::shared::Stop;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
-use crate::wire::standing::Standing;
+use crate::wire::member_status::MemberStatus;
 
 /// For so many election timeouts a node is without a leader before it says that the majority may be lost.
 const LEADERLESS_TIMEOUTS: u64 = 3;
@@ -31,9 +31,9 @@ const TRANSFER_TIMEOUTS: u64 = 10;
 /// The state of a node that asks for changes: its members follow its list, or it asks for the seat of its lost directory.
 struct Requester {
     /// `None`: it was started without a list.
-    wish: Option<Wish>,
-    /// The parts of its standing that do not change while it runs.
-    standing: Standing,
+    desired: Option<DesiredMembers>,
+    /// The parts of its member status that do not change while it runs.
+    member_status: MemberStatus,
     /// The directory of the group, for the operator.
     dir: String,
     deployment: Deployment,
@@ -65,14 +65,14 @@ enum Problem {
 impl MemberList {
     pub(super) fn new<D: Dir>(context: &Context<'_, D>, files: &Arc<UpdateRequest>) -> Self {
         let (config, member) = (context.config, &context.member);
-        let requester = member.standing.replaces.then(|| {
+        let requester = member.member_status.replaces.then(|| {
             let dir = config
                 .host
                 .data_dir
                 .join(format!("group-{}", config.group.id));
             Box::new(Requester {
-                wish: member.wish.clone(),
-                standing: member.standing.clone(),
+                desired: member.desired.clone(),
+                member_status: member.member_status.clone(),
                 dir: dir.display().to_string(),
                 deployment: context.options.deployment,
                 files: files.clone(),
@@ -88,8 +88,8 @@ impl MemberList {
         }
     }
 
-    fn wish(&mut self) -> Option<&mut Wish> {
-        self.requester.as_mut()?.wish.as_mut()
+    fn desired(&mut self) -> Option<&mut DesiredMembers> {
+        self.requester.as_mut()?.desired.as_mut()
     }
 }
 
@@ -97,8 +97,8 @@ impl Engine {
     /// Other members are in force.
     pub(super) fn follow_members(&mut self, members: &Arc<Membership>) {
         let is_new = members.index > self.core.commit();
-        if let Some(wish) = self.list.wish() {
-            wish.follow(members.clone(), is_new);
+        if let Some(desired) = self.list.desired() {
+            desired.follow(members.clone(), is_new);
         }
         self.list.is_due = true;
     }
@@ -109,12 +109,12 @@ impl Engine {
         let list = Arc::new(list.expect("this process has encoded it"));
         let outcome = match self.list.requester.as_deref_mut() {
             Some(Requester {
-                wish: Some(wish),
-                standing,
+                desired: Some(desired),
+                member_status,
                 ..
             }) => {
-                wish.replace(list.clone());
-                standing.list = Some(list.clone());
+                desired.replace(list.clone());
+                member_status.list = Some(list.clone());
                 *self.shared.life_cycle.new_list.lock() = Some(list);
                 // The network stage takes the list with the members.
                 self.shared.report.members.publish(self.membership());
@@ -130,13 +130,16 @@ impl Engine {
     }
 
     /// Publishes the node's place in its group.
-    pub(super) fn publish_standing(&mut self) {
+    pub(super) fn publish_member_status(&mut self) {
         let life = &self.shared.life_cycle;
         let own = self.core.membership().1.has(self.own.id);
         life.is_member
             .set(own && !self.core.is_excluded() && !self.shared.is_removed());
         let has_entries = self.core.leader().is_some() && self.core.last_index() > 0;
-        let is_pending = self.list.wish().is_some_and(|wish| wish.is_pending());
+        let is_pending = self
+            .list
+            .desired()
+            .is_some_and(|desired| desired.is_pending());
         if (has_entries && life.has_history.set(true))
             | life.is_pending.set(is_pending)
             | life.has_leader.set(self.has_leader())
@@ -160,15 +163,15 @@ impl Engine {
         let is_seating = self.write_seats(now_us);
         let members = self.membership();
         let is_settled = !members.joint && members.index <= self.core.commit();
-        if let Some(wish) = self.list.wish().filter(|_| is_settled) {
-            wish.settle(&members);
+        if let Some(desired) = self.list.desired().filter(|_| is_settled) {
+            desired.settle(&members);
         }
         self.save_list();
-        self.publish_standing();
+        self.publish_member_status();
         let leaderless_us = self.list.leaderless_us.or(Some(now_us));
         self.list.leaderless_us = leaderless_us.filter(|_| !self.has_leader());
 
-        let standings = self.standings(&members);
+        let statuses = self.statuses(&members);
         let is_own = |id| id == self.own.id;
         let group = Group {
             members: &members,
@@ -176,7 +179,7 @@ impl Engine {
             has_waited: &|theirs| {
                 now_us >= theirs.since_us.saturating_add(self.limits.succession_us)
             },
-            standings: &standings,
+            statuses: &statuses,
             is_up: &|id| is_own(id) || self.events.is_up(id),
             has_caught_up: &|id| is_own(id) || self.core.has_caught_up(id),
         };
@@ -193,7 +196,7 @@ impl Engine {
         };
 
         let is_asked =
-            !standings.is_empty() || members.members().iter().any(Member::is_returning_voter);
+            !statuses.is_empty() || members.members().iter().any(Member::is_returning_voter);
         let acts = self.core.is_leader() && is_asked && self.shared.stop() == Stop::No;
         // A leader takes some time to have its first entry, and a follower to get it.
         let awaits_entry =
@@ -225,7 +228,7 @@ impl Engine {
     }
 
     fn save_list(&mut self) {
-        if let Some(unsaved) = self.list.wish().and_then(Wish::take_unsaved)
+        if let Some(unsaved) = self.list.desired().and_then(DesiredMembers::take_unsaved)
             && let Some(requester) = &self.list.requester
         {
             requester.files.save_list(unsaved);
@@ -233,19 +236,19 @@ impl Engine {
     }
 
     /// Those of the peers, and this node's own.
-    fn standings(&self, members: &Arc<Membership>) -> Vec<(u64, Arc<Standing>)> {
-        let mut standings = self.shared.life_cycle.standings();
+    fn statuses(&self, members: &Arc<Membership>) -> Vec<(u64, Arc<MemberStatus>)> {
+        let mut statuses = self.shared.life_cycle.statuses();
         if let Some(requester) = &self.list.requester {
-            let wish = requester.wish.as_ref();
-            let list = wish.map_or(members, Wish::list);
-            let own = Standing {
-                is_pending: wish.is_some_and(Wish::is_pending),
+            let desired = requester.desired.as_ref();
+            let list = desired.map_or(members, DesiredMembers::list);
+            let own = MemberStatus {
+                is_pending: desired.is_some_and(DesiredMembers::is_pending),
                 places: Dialed::new(members.clone(), list).places(),
-                ..requester.standing.clone()
+                ..requester.member_status.clone()
             };
-            standings.push((self.own.id, Arc::new(own)));
+            statuses.push((self.own.id, Arc::new(own)));
         }
-        standings
+        statuses
     }
 
     fn change_by_itself(&mut self, now_us: u64, next: Vec<Member>, reason: &str) {
@@ -306,11 +309,14 @@ impl Engine {
                 return (Some(Problem::Error(problem)), u64::MAX);
             }
         }
-        let wish = requester.wish.as_ref().filter(|wish| wish.is_pending());
-        let problem = match (step, wish) {
+        let desired = requester
+            .desired
+            .as_ref()
+            .filter(|desired| desired.is_pending());
+        let problem = match (step, desired) {
             (Step::Absent(line), _) => Some(Problem::Note(self.absent(line, requester.deployment))),
-            (Step::None, Some(wish)) if !is_as_listed(group.members, wish.list()) => {
-                let (count, enough) = group.support(wish.list());
+            (Step::None, Some(desired)) if !is_as_listed(group.members, desired.list()) => {
+                let (count, enough) = group.support(desired.list());
                 Some(Problem::Note(
                     requester.deployment.too_few_lists(count, enough),
                 ))
@@ -334,9 +340,13 @@ impl Engine {
     /// The voters that are left cannot be a majority: the others are not on the changed list, are back without their directories, or
     /// have open seats.
     fn lost_majority(&self, requester: &Requester, group: &Group<'_>) -> Option<String> {
-        let wish = requester.wish.as_ref().filter(|wish| wish.is_pending());
-        let is_dropped =
-            |id| wish.is_some_and(|wish| wish.list().member(id).is_none()) && !(group.is_up)(id);
+        let desired = requester
+            .desired
+            .as_ref()
+            .filter(|desired| desired.is_pending());
+        let is_dropped = |id| {
+            desired.is_some_and(|desired| desired.list().member(id).is_none()) && !(group.is_up)(id)
+        };
         let is_gone = |one: &Member| {
             is_dropped(one.id)
                 || group.has_other_directory(one)

@@ -285,7 +285,7 @@ impl Consensus {
         engine.publish_commit();
         engine.follow_seats();
         engine.follow_levels();
-        engine.publish_standing();
+        engine.publish_member_status();
         Self { inputs, engine }
     }
 
@@ -468,7 +468,7 @@ impl Engine {
             PeerEvent::Outranked if self.is_giving_up() => return Take::Stop,
             PeerEvent::Outranked => self.yield_to_history(now_us),
             PeerEvent::Undecided(is_undecided) => self.core.set_undecided(is_undecided),
-            PeerEvent::Reset | PeerEvent::Standing => {}
+            PeerEvent::Reset | PeerEvent::MemberStatus => {}
         }
         self.act(now_us, None);
         Take::Taken

@@ -1,8 +1,8 @@
 //! Carries out the decisions of the core: writes to the log and messages, each on its ring. Also shrinks the buffers of these rings.
 
 use ringbuf::Sender;
+use storage::entries;
 use storage::record::{self, Header};
-use storage::{Dir, entries};
 
 use crate::entry::KIND_TERM_START;
 use crate::flow::consensus::{BULK_ENTRY_ROOM, Engine, Outputs, ROOM};

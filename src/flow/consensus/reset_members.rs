@@ -1,5 +1,5 @@
 //! This node leaves its group: it goes on alone, by order of its operator, because most members are gone for good
-//! (`raft/lost_majority.rs`); or it gives up founding, and waits to join (`network/admission.rs` has these steps).
+//! (`raft/lost_majority.rs`); or it gives up founding, and waits to join (`network/admission/mod.rs` has these steps).
 //!
 //! The danger: a message of a former member, received before, reaches the core after the reset, and the node follows the old group
 //! again. So the network stage goes first:

@@ -10,7 +10,7 @@ use storage::{Member, Membership};
 
 use crate::flow::shared::members::seat_of;
 use crate::life_cycle::{Has, Seat};
-use crate::wire::standing::{Place, address_number};
+use crate::wire::member_status::{DialedNode, address_number};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Dialed {
@@ -69,7 +69,7 @@ impl Dialed {
         all.map_or_else(|_| self.members.clone(), Arc::new)
     }
 
-    pub(crate) fn places(&self) -> Vec<Place> {
+    pub(crate) fn places(&self) -> Vec<DialedNode> {
         let members = self.members.members().iter().map(|member| {
             let has = match seat_of(&self.members, member.id) {
                 Seat::None | Seat::Founder => Has::Member,
@@ -82,7 +82,7 @@ impl Dialed {
             .listed
             .iter()
             .map(|(id, address)| (*id, address, Has::Listed));
-        let place = |(id, address, has): (u64, &String, Has)| Place {
+        let place = |(id, address, has): (u64, &String, Has)| DialedNode {
             id: id as u32,
             address: address_number(address),
             has,

@@ -1,17 +1,17 @@
 //! The life cycle of a group: who founds it, who waits to join, and how its members follow the operators' lists.
 //!
-//! The rules are functions of what the nodes say about themselves (`wire/standing.rs`):
+//! The rules are functions of what the nodes say about themselves (`wire/member_status.rs`):
 //!
 //! | file | rule | carried out by |
 //! |---|---|---|
-//! | `src/life_cycle.rs` | whose votes count, and which of two groups stops | `network/peers.rs`, `network/standings.rs`, `consensus/seats.rs` |
-//! | `wish.rs` | when this node's list asks for a change | `consensus/member_list.rs` |
+//! | `src/life_cycle.rs` | whose votes count, and which of two groups stops | `network/admission/peers.rs`, `network/admission/statuses.rs`, `consensus/seats.rs` |
+//! | `desired.rs` | when this node's list asks for a change | `consensus/member_list.rs` |
 //! | `reconcile.rs` | which change the leader makes, for lists and for lost directories | `consensus/member_list.rs` |
-//! | `dialed.rs` | which addresses the node dials | `network/standings.rs` |
+//! | `dialed.rs` | which addresses the node dials | `network/admission/statuses.rs` |
 //!
 //! `published.rs` is what the stages tell each other about it.
 
+pub(crate) mod desired;
 pub(crate) mod dialed;
 pub(crate) mod published;
 pub(crate) mod reconcile;
-pub(crate) mod wish;

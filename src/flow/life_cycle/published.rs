@@ -9,10 +9,10 @@ use crate::flow::context::{Context, replaces_lost_directory};
 use crate::types::{Member, NodeId};
 use crate::util::sparse::Sparse;
 use crate::wire::level::Level;
-use crate::wire::standing::Standing;
+use crate::wire::member_status::MemberStatus;
 
-/// Maximum peers whose standing is kept: any node of the cluster can connect.
-const MAX_STANDINGS: usize = 128;
+/// Maximum peers whose member status is kept: any node of the cluster can connect.
+const MAX_MEMBER_STATUSES: usize = 128;
 
 /// A fact that one stage writes.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ pub(crate) struct LifeCycle {
     /// consensus → handles: the members in force include the node, and it is neither removed nor excluded.
     pub(crate) is_member: Flag,
     /// network → consensus: what the connected peers have said last.
-    standings: Sparse<Vec<(u64, Arc<Standing>)>>,
+    statuses: Sparse<Vec<(u64, Arc<MemberStatus>)>>,
     /// network → status: the lines of the list that the members do not have.
     listed: Sparse<Vec<(u64, String)>>,
     /// consensus → status.
@@ -67,7 +67,7 @@ pub(crate) struct LifeCycle {
 
 impl LifeCycle {
     pub(crate) fn at_start<D: Dir>(context: &Context<'_, D>) -> Self {
-        let (own, recovered) = (&context.member.standing, context.recovered);
+        let (own, recovered) = (&context.member.member_status, context.recovered);
         let (known, has_entries) = (context.log.known_peers(), recovered.last_index > 0);
         // The entries of a directory that was restored just now are from before its group.
         let has_taken_part = !known.list().is_empty() || recovered.vote.voted_for.is_some();
@@ -84,24 +84,29 @@ impl LifeCycle {
         }
     }
 
-    pub(crate) fn standings(&self) -> Vec<(u64, Arc<Standing>)> {
-        self.standings.lock().clone()
+    pub(crate) fn statuses(&self) -> Vec<(u64, Arc<MemberStatus>)> {
+        self.statuses.lock().clone()
     }
 
-    pub(crate) fn standing(&self, peer: u64) -> Option<Arc<Standing>> {
-        let standings = self.standings.lock();
-        let found = standings.iter().find(|known| known.0 == peer);
+    pub(crate) fn member_status(&self, peer: u64) -> Option<Arc<MemberStatus>> {
+        let statuses = self.statuses.lock();
+        let found = statuses.iter().find(|known| known.0 == peer);
         found.map(|known| known.1.clone())
     }
 
     /// `None` forgets it. Returns whether that is a change.
-    pub(crate) fn set_standing(&self, peer: u64, standing: Option<Arc<Standing>>) -> bool {
-        let mut standings = self.standings.lock();
-        let at = standings.iter().position(|known| known.0 == peer);
-        let before = at.map(|at| standings.remove(at).1);
-        let has_changed = before != standing;
-        if let Some(standing) = standing.filter(|_| standings.len() < MAX_STANDINGS) {
-            standings.push((peer, standing));
+    pub(crate) fn set_member_status(
+        &self,
+        peer: u64,
+        member_status: Option<Arc<MemberStatus>>,
+    ) -> bool {
+        let mut statuses = self.statuses.lock();
+        let at = statuses.iter().position(|known| known.0 == peer);
+        let before = at.map(|at| statuses.remove(at).1);
+        let has_changed = before != member_status;
+        if let Some(member_status) = member_status.filter(|_| statuses.len() < MAX_MEMBER_STATUSES)
+        {
+            statuses.push((peer, member_status));
         }
         has_changed
     }

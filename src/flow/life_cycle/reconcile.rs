@@ -7,7 +7,7 @@
 //! | a voter is back with another directory that asks for its seat, and the holder has had time to connect again | it becomes a learner, marked as a returning voter |
 //! | a learner is back in the same way | the log names its new directory |
 //! | a returning voter has caught up | it votes |
-//! | no list is pending on a majority of the voters (`wish.rs`) | none |
+//! | no list is pending on a majority of the voters (`desired.rs`) | none |
 //! | a node that the list adds or moves has not connected with that list | none, so a wrong line changes no member. A leader that is not on the list lets a listed voter lead, because that node dials only listed ones |
 //! | the same, and the listed voters bear as many failures without the absent new nodes | the list counts without their lines |
 //! | the list has new nodes | they become learners |
@@ -20,10 +20,10 @@ use std::sync::Arc;
 
 use storage::{Author, Member, Membership};
 
-use crate::flow::life_cycle::wish::is_as_listed;
+use crate::flow::life_cycle::desired::is_as_listed;
 use crate::flow::shared::members::seat_of;
 use crate::life_cycle::Seat;
-use crate::wire::standing::{Standing, address_number};
+use crate::wire::member_status::{MemberStatus, address_number};
 
 /// The reason for each step towards a list.
 pub(crate) const FOLLOWS_LIST: &str = "a majority of the voters has a new list";
@@ -34,12 +34,12 @@ pub(crate) struct Group<'a> {
     /// Of the history. After a skipped command it is not that of the members.
     pub(crate) number: u64,
     /// Those that have said something, this node among them.
-    pub(crate) standings: &'a [(u64, Arc<Standing>)],
+    pub(crate) statuses: &'a [(u64, Arc<MemberStatus>)],
     /// Whether a node is connected, and counts.
     pub(crate) is_up: &'a dyn Fn(u64) -> bool,
     pub(crate) has_caught_up: &'a dyn Fn(u64) -> bool,
     /// Whether a node has been connected for so long that an earlier process with its id, which it has displaced, would be back.
-    pub(crate) has_waited: &'a dyn Fn(&Standing) -> bool,
+    pub(crate) has_waited: &'a dyn Fn(&MemberStatus) -> bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,25 +76,25 @@ impl Group<'_> {
         }
     }
 
-    fn standing(&self, id: u64) -> Option<&Standing> {
-        let found = self.standings.iter().find(|known| known.0 == id);
+    fn member_status(&self, id: u64) -> Option<&MemberStatus> {
+        let found = self.statuses.iter().find(|known| known.0 == id);
         found.map(|known| &*known.1)
     }
 
     /// Whether the member runs with another directory than that of its seat: a new one, or one that was replaced.
     pub(crate) fn has_other_directory(&self, member: &Member) -> bool {
-        let is_other = |theirs: &Standing| {
+        let is_other = |theirs: &MemberStatus| {
             // One with a leader is of a group that has begun with the same backup.
             !theirs.has_leader
                 && theirs.history.number == self.number
                 && ![0, theirs.incarnation].contains(&member.incarnation)
         };
-        self.has_lost_directory(member) || self.standing(member.id).is_some_and(is_other)
+        self.has_lost_directory(member) || self.member_status(member.id).is_some_and(is_other)
     }
 
     /// Whether the member is back with a new directory.
     fn has_lost_directory(&self, member: &Member) -> bool {
-        let Some(theirs) = self.standing(member.id).filter(|it| it.has_joined) else {
+        let Some(theirs) = self.member_status(member.id).filter(|it| it.has_joined) else {
             return false;
         };
         let is_lost = match seat_of(self.members, member.id) {
@@ -108,9 +108,9 @@ impl Group<'_> {
 
     /// The node that takes the member's place. One at another address may be a second machine with the same id, by mistake: so that
     /// address has to be on the list of another member.
-    fn successor(&self, member: &Member) -> Option<&Standing> {
-        let theirs = self.standing(member.id)?;
-        let others = self.standings.iter();
+    fn successor(&self, member: &Member) -> Option<&MemberStatus> {
+        let theirs = self.member_status(member.id)?;
+        let others = self.statuses.iter();
         let mut others = others.filter(|(id, _)| *id != member.id && self.is_voter(*id));
         let is_in_place = theirs.own_address == address_number(&member.address)
             || theirs.replaces_anywhere
@@ -159,19 +159,19 @@ impl Group<'_> {
     pub(crate) fn support(&self, list: &Membership) -> (usize, usize) {
         let author = self.members.author();
         let follows_lists = author.map_or(self.members.index == 0, |it| it < Author::Administrator);
-        let asks = |(id, theirs): &&(u64, Arc<Standing>)| {
+        let asks = |(id, theirs): &&(u64, Arc<MemberStatus>)| {
             let is_counted = self.is_voter(*id) && (self.is_up)(*id);
             let agrees = theirs.is_pending || follows_lists;
             is_counted && agrees && theirs.list.as_deref() == Some(list)
         };
-        let count = self.standings.iter().filter(asks).count();
+        let count = self.statuses.iter().filter(asks).count();
         (count, majority_of(self.members.members()))
     }
 
     /// Of the voters whose list asks for a change.
-    fn pending(&self) -> impl Iterator<Item = &Standing> {
-        let standings = self.standings.iter();
-        let asking = standings.filter(|(id, theirs)| theirs.is_pending && self.is_voter(*id));
+    fn pending(&self) -> impl Iterator<Item = &MemberStatus> {
+        let statuses = self.statuses.iter();
+        let asking = statuses.filter(|(id, theirs)| theirs.is_pending && self.is_voter(*id));
         asking.map(|(_, theirs)| &**theirs)
     }
 
@@ -180,7 +180,7 @@ impl Group<'_> {
         let list = self.agreed_list()?;
         let is_unreached = list.member(leader).is_none() && !(self.is_up)(absent.id);
         let has_list = |id| {
-            self.standing(id)
+            self.member_status(id)
                 .is_some_and(|it| it.list.as_deref() == Some(list))
         };
         let mut voters = list
@@ -202,11 +202,11 @@ impl Group<'_> {
 
     /// Whether the node of a line that differs from the members is there, and agrees.
     fn is_confirmed(&self, line: &Member, list: &Membership) -> bool {
-        let agrees = |theirs: &Standing| match theirs.list.as_deref() {
+        let agrees = |theirs: &MemberStatus| match theirs.list.as_deref() {
             Some(own) => own == list,
             None => theirs.own_address == address_number(&line.address),
         };
-        (self.is_up)(line.id) && self.standing(line.id).is_some_and(agrees)
+        (self.is_up)(line.id) && self.member_status(line.id).is_some_and(agrees)
     }
 
     fn towards(&self, list: &Membership) -> Step {
@@ -288,32 +288,32 @@ fn reserve_of(members: &[Member]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flow::life_cycle::wish::tests::members;
+    use crate::flow::life_cycle::desired::tests::members;
 
     /// A node that runs with this list.
-    fn node(id: u64, list: &str, is_pending: bool) -> (u64, Arc<Standing>) {
+    fn node(id: u64, list: &str, is_pending: bool) -> (u64, Arc<MemberStatus>) {
         let list = members(0, list);
         let address = list.member(id).unwrap().address.clone();
-        let standing = Standing {
+        let member_status = MemberStatus {
             incarnation: id,
             replaces: true,
             is_pending,
             own_address: address_number(&address),
             address,
             list: Some(list),
-            ..Standing::default()
+            ..MemberStatus::default()
         };
-        (id, Arc::new(standing))
+        (id, Arc::new(member_status))
     }
 
     /// The same with a new directory.
-    fn empty(id: u64, list: &str) -> (u64, Arc<Standing>) {
-        let standing = Standing {
+    fn empty(id: u64, list: &str) -> (u64, Arc<MemberStatus>) {
+        let member_status = MemberStatus {
             incarnation: 10 * id,
             has_joined: true,
             ..(*node(id, list, false).1).clone()
         };
-        (id, Arc::new(standing))
+        (id, Arc::new(member_status))
     }
 
     #[test]
@@ -334,12 +334,12 @@ mod tests {
         assert_eq!(voters([1, 5]), None);
     }
 
-    fn step(members: &Membership, standings: &[(u64, Arc<Standing>)], behind: u64) -> Step {
-        let is_up = |id| standings.iter().any(|node| node.0 == id);
+    fn step(members: &Membership, statuses: &[(u64, Arc<MemberStatus>)], behind: u64) -> Step {
+        let is_up = |id| statuses.iter().any(|node| node.0 == id);
         let group = Group {
             members,
             number: 0,
-            standings,
+            statuses,
             has_waited: &|theirs| theirs.since_us == 0,
             is_up: &is_up,
             has_caught_up: &|id| is_up(id) && id != behind,
@@ -348,8 +348,8 @@ mod tests {
     }
 
     /// The members after each step, and then why there is no further one.
-    fn steps(from: &str, standings: &[(u64, Arc<Standing>)]) -> Vec<String> {
-        steps_of(Author::Administrator, from, standings)
+    fn steps(from: &str, statuses: &[(u64, Arc<MemberStatus>)]) -> Vec<String> {
+        steps_of(Author::Administrator, from, statuses)
     }
 
     /// Members with seats, each held by the directory of `node`.
@@ -362,10 +362,10 @@ mod tests {
         Arc::new(Membership::new(0, 1, all).unwrap())
     }
 
-    fn steps_of(author: Author, from: &str, standings: &[(u64, Arc<Standing>)]) -> Vec<String> {
+    fn steps_of(author: Author, from: &str, statuses: &[(u64, Arc<MemberStatus>)]) -> Vec<String> {
         let (mut current, mut steps) = (seated(author, from), Vec::new());
         while steps.len() < 9 {
-            let mut next = match step(&current, standings, 0) {
+            let mut next = match step(&current, statuses, 0) {
                 Step::Change(next, _) => next,
                 Step::Absent(line) => {
                     return [steps, vec![format!("{} is absent", line.id)]].concat();
@@ -376,12 +376,12 @@ mod tests {
             for member in next.iter_mut().filter(|one| one.voter) {
                 // As `with_roles` does.
                 member.set_returning_voter(false);
-                let standing = standings.iter().find(|node| node.0 == member.id);
+                let member_status = statuses.iter().find(|node| node.0 == member.id);
                 if current
                     .member(member.id)
                     .is_some_and(|before| before.learner)
                 {
-                    member.incarnation = standing.unwrap().1.incarnation;
+                    member.incarnation = member_status.unwrap().1.incarnation;
                 } else {
                     member.incarnation = current.member(member.id).unwrap().incarnation;
                 }
@@ -442,13 +442,13 @@ mod tests {
         returning.set_returning_voter(true);
         let current = Membership::new(0, 1, current).unwrap();
         let wrong = "1 2 3@x";
-        let standings = [
+        let statuses = [
             node(1, wrong, true),
             node(2, wrong, true),
             empty(3, "1 2 3"),
         ];
-        assert_eq!(step(&current, &standings, 3), Step::CatchUp);
-        assert!(matches!(step(&current, &standings, 0), Step::Change(..)));
+        assert_eq!(step(&current, &statuses, 3), Step::CatchUp);
+        assert!(matches!(step(&current, &statuses, 0), Step::Change(..)));
     }
 
     #[test]
@@ -480,7 +480,7 @@ mod tests {
     #[test]
     fn a_leader_that_a_new_node_does_not_dial_lets_a_listed_voter_lead() {
         let (old, list) = (members(0, "1 2 3"), "1 3 4");
-        let standings = [
+        let statuses = [
             node(1, list, true),
             node(2, "1 2 3", false),
             node(3, list, true),
@@ -489,7 +489,7 @@ mod tests {
             members: &old,
             number: 0,
             has_waited: &|_| true,
-            standings: &standings,
+            statuses: &statuses,
             is_up: &|id| id != 4,
             has_caught_up: &|_| false, // It was just elected.
         };
@@ -566,7 +566,7 @@ mod tests {
     #[test]
     fn a_second_machine_with_the_id_of_a_member_does_not_replace_it() {
         let (id, second) = empty(3, "1 2 3@x");
-        let with = |change: fn(&mut Standing)| {
+        let with = |change: fn(&mut MemberStatus)| {
             let mut second = (*second).clone();
             change(&mut second);
             steps("1 2 3", &[node(1, "1 2 3", false), (id, Arc::new(second))])

@@ -38,7 +38,7 @@ pub(crate) enum LinkEvent<'a> {
     Disconnected {
         peer: u64,
     },
-    /// A node of another cluster has shown its standing.
+    /// A node of another cluster has shown its member status.
     Foreign {
         peer: u64,
         cluster: u64,
@@ -50,7 +50,7 @@ pub(crate) enum LinkEvent<'a> {
         peer: u64,
         silent_us: u64,
     },
-    /// A frame of a peer that is up, or the standing of any connected one.
+    /// A frame of a peer that is up, or the member status of any connected one.
     Frame {
         peer: u64,
         kind: u8,
@@ -76,8 +76,8 @@ pub(crate) trait Link {
             });
         }
     }
-    /// Sends the group's standing. Nothing repeats it on a connection, so it waits if the lane is full.
-    fn send_standing(&mut self, to: u64, group: u32, head: &[u8]);
+    /// Sends the group's member status. Nothing repeats it on a connection, so it waits if the lane is full.
+    fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]);
     /// The group, which is the only one of its host, belongs to this cluster, and shows nodes of others this note. Nothing to do for a
     /// link within one cluster.
     fn introduce(&mut self, _cluster: u64, _note: Vec<u8>) {}

@@ -1,23 +1,18 @@
 //! The network stage: messages leave for the peers (`send.rs`, rings 4, 5 and 11) and arrive from them (`receive.rs`, rings 6, 7
 //! and 12). `presence.rs` knows which groups the peers have open, `multiplexer.rs` shares the connections of a host among its groups, and
 //! `link.rs` is what passes between the two. `host_heartbeats.rs` notices a host that does not run its groups any more.
-//! `digests.rs` and `comparison.rs` compare the state with those of the peers, and `term_check.rs` the log with the leader's.
-//! `admission.rs` decides who takes part in the group, by `peers.rs` and `standings.rs`.
+//! `admission/` decides who takes part in the group, and `comparison/` compares state and log with those of the peers.
 
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod backlog;
 pub(crate) mod body;
 mod comparison;
-mod digests;
 pub(crate) mod host_heartbeats;
 pub(crate) mod link;
 pub(crate) mod multiplexer;
-pub(crate) mod peers;
 pub(crate) mod presence;
 pub(crate) mod receive;
 mod send;
-pub(crate) mod standings;
-mod term_check;
 
 use std::sync::Arc;
 
@@ -90,7 +85,7 @@ impl Network {
                 has_joined: false,
                 replaces: false,
             },
-            rejoins: context.member.standing.replaces_anywhere,
+            rejoins: context.member.member_status.replaces_anywhere,
             election_timeout_us: micros(context.config.group.election_timeout),
             outbound: Outbound::new(shared.group, inputs, context.log.reader(), shared.clone()),
             announced: (inbound.group(), inbound.generation),
@@ -121,9 +116,9 @@ impl Network {
         self.inbound.dialed()
     }
 
-    /// Tells the peers, and nodes of other clusters, what has changed in this node's standing.
-    pub(crate) fn tell_standing(&mut self, link: &mut impl Link) {
-        self.inbound.tell_standing(link);
+    /// Tells the peers, and nodes of other clusters, what has changed in this node's member status.
+    pub(crate) fn tell_member_status(&mut self, link: &mut impl Link) {
+        self.inbound.tell_member_status(link);
     }
 
     /// Queues the messages that wait in the rings. First the link learns of new members, to which some may go.
@@ -165,7 +160,7 @@ impl Network {
             self.inbound.obey(order);
         }
         // First, so that a node that has changed its cluster announces nothing to the former one.
-        self.tell_standing(link);
+        self.tell_member_status(link);
         if self.is_announcement_outdated() {
             self.announce_anew(link);
         }

@@ -12,8 +12,8 @@ use crate::flow::network::host_heartbeats::HostHeartbeats;
 use crate::flow::network::link::LinkEvent;
 use crate::flow::network::presence::Presence;
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
+use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::{Announcement, is_presence};
-use crate::wire::standing::STANDING;
 
 /// The groups of a host, as the connections see them.
 pub(crate) trait OpenGroups {
@@ -29,8 +29,8 @@ pub(crate) trait OpenGroups {
 pub(crate) struct Multiplexer {
     presence: Presence,
     heartbeats: HostHeartbeats,
-    /// Standings that wait for room in a lane, by peer and group.
-    standings: BTreeMap<(u64, u32), Vec<u8>>,
+    /// Member statuses that wait for room in a lane, by peer and group.
+    statuses: BTreeMap<(u64, u32), Vec<u8>>,
 }
 
 impl Multiplexer {
@@ -38,7 +38,7 @@ impl Multiplexer {
         Self {
             presence: Presence::new(node),
             heartbeats: HostHeartbeats::default(),
-            standings: BTreeMap::new(),
+            statuses: BTreeMap::new(),
         }
     }
 
@@ -52,7 +52,7 @@ impl Multiplexer {
     /// A group was closed here, or has failed.
     pub(crate) fn close(&mut self, group: u32) {
         self.heartbeats.close(group);
-        self.standings.retain(|&(_, of), _| of != group);
+        self.statuses.retain(|&(_, of), _| of != group);
         self.presence.close(group);
     }
 
@@ -67,16 +67,16 @@ impl Multiplexer {
         self.presence.amend(announcement);
     }
 
-    /// Whether a frame of the group may pass to and from the peer. A standing also passes between members that refuse each other.
+    /// Whether a frame of the group may pass to and from the peer. A member status also passes between members that refuse each other.
     pub(crate) fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
         self.presence.is_up(peer, group)
-            || kind == STANDING && self.presence.shares_generation(peer, group)
+            || kind == MEMBER_STATUS && self.presence.shares_generation(peer, group)
     }
 
-    /// Queues a group's standing for [`Multiplexer::announce`], in place of an earlier one.
-    pub(crate) fn queue_standing(&mut self, peer: u64, group: u32, head: &[u8]) {
-        if self.passes(peer, group, STANDING) {
-            self.standings.insert((peer, group), head.to_vec());
+    /// Queues a group's member status for [`Multiplexer::announce`], in place of an earlier one.
+    pub(crate) fn queue_member_status(&mut self, peer: u64, group: u32, head: &[u8]) {
+        if self.passes(peer, group, MEMBER_STATUS) {
+            self.statuses.insert((peer, group), head.to_vec());
         }
     }
 
@@ -120,7 +120,7 @@ impl Multiplexer {
                     note(groups, group, LinkEvent::Disconnected { peer });
                 }
                 self.heartbeats.disconnected(peer);
-                self.standings.retain(|&(to, _), _| to != peer);
+                self.statuses.retain(|&(to, _), _| to != peer);
             }
             Event::Refused {
                 peer,
@@ -188,12 +188,12 @@ impl Multiplexer {
         self.deliver_events(groups);
     }
 
-    /// Sends the queued standings, and tells the peers which groups were opened, closed or refused. `send` gets the peer, the group, the
+    /// Sends the queued member statuses, and tells the peers which groups were opened, closed or refused. `send` gets the peer, the group, the
     /// kind and the head of a frame for the small lane, and returns whether the lane had room; if not, the frame is offered again at the next call.
     pub(crate) fn announce(&mut self, mut send: impl FnMut(u64, u32, u8, &[u8]) -> bool) {
-        if !self.standings.is_empty() {
-            self.standings
-                .retain(|&(peer, group), head| !send(peer, group, STANDING, head));
+        if !self.statuses.is_empty() {
+            self.statuses
+                .retain(|&(peer, group), head| !send(peer, group, MEMBER_STATUS, head));
         }
         self.presence
             .send(|peer, kind, head| send(peer, 0, kind, head));
@@ -273,12 +273,12 @@ fn deliver(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
 mod tests {
     use super::*;
 
-    /// A leader that misses the standing of a new directory never gives it a seat.
+    /// A leader that misses the member status of a new directory never gives it a seat.
     #[test]
-    fn the_latest_standing_waits_for_room_in_its_lane() {
+    fn the_latest_member_status_waits_for_room_in_its_lane() {
         let (mut multiplexer, mut sent) = (Multiplexer::new(1), Vec::new());
         for head in [b"old", b"new"] {
-            multiplexer.queue_standing(2, 7, head);
+            multiplexer.queue_member_status(2, 7, head);
             multiplexer.announce(|_, _, _, _| false);
         }
         for _ in 0..2 {
@@ -287,6 +287,6 @@ mod tests {
                 true
             });
         }
-        assert_eq!(sent, [(2, 7, STANDING, b"new".to_vec())]);
+        assert_eq!(sent, [(2, 7, MEMBER_STATUS, b"new".to_vec())]);
     }
 }

@@ -16,12 +16,12 @@ use crate::error::Fault;
 use crate::flow::context::Context;
 use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::network::Outputs;
+use crate::flow::network::admission::peers::Peers;
+use crate::flow::network::admission::statuses::{Outranked, StatusExchange};
 use crate::flow::network::backlog::{Backlog, max_waiting_bytes};
-use crate::flow::network::digests::DigestExchange;
+use crate::flow::network::comparison::digests::DigestExchange;
+use crate::flow::network::comparison::term_check::TermCheck;
 use crate::flow::network::link::LinkEvent;
-use crate::flow::network::peers::Peers;
-use crate::flow::network::standings::{Outranked, Standings};
-use crate::flow::network::term_check::TermCheck;
 use crate::flow::rings::{InBulkMessage, InTransfer, PeerEvent, RecordSummary};
 use crate::flow::shared::Shared;
 use crate::flow::shared::intake::weight;
@@ -31,8 +31,8 @@ use crate::raft::{Append, MAX_RUNS, Message};
 use crate::util::log_limiter::LogLimiter;
 use crate::wire;
 use crate::wire::forward;
+use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::GroupRefusal;
-use crate::wire::standing::STANDING;
 
 /// Forwarded proposals that are refused: the peer, the term in which it forwarded them, and their tokens.
 pub(super) struct RefusedForward {
@@ -52,10 +52,10 @@ pub(crate) struct Inbound {
     max_entry_bytes: usize,
     pub(super) own: Own,
     pub(super) peers: Peers,
-    pub(super) standings: Standings,
+    pub(super) statuses: StatusExchange,
     /// This node is about to wait to join, or is excluded: it takes no further verdict.
     pub(super) outranked: Option<Box<Outranked>>,
-    /// As the consensus stage knows `Standings::is_any_undecided`.
+    /// As the consensus stage knows `StatusExchange::is_any_undecided`.
     pub(super) is_undecided: bool,
     /// Peers that do not know yet that they are refused.
     pub(super) refused: Vec<(u64, GroupRefusal)>,
@@ -91,8 +91,8 @@ impl Inbound {
     ) -> Self {
         let (config, member) = (&context.config.group, &context.member);
         let known = context.log.known_peers().list();
-        let peers = Peers::new(shared.id.0, known, member.standing.history, peer_files);
-        let standings = Standings::new(member, shared.clone());
+        let peers = Peers::new(shared.id.0, known, member.member_status.history, peer_files);
+        let statuses = StatusExchange::new(member, shared.clone());
         let generation = context.options.generation.unwrap_or(0);
         let Outputs {
             small,
@@ -107,7 +107,7 @@ impl Inbound {
             max_entry_bytes: config.max_entry_bytes,
             own: Own::of(context.recovered),
             peers,
-            standings,
+            statuses,
             outranked: None,
             is_undecided: false,
             refused: Vec::new(),
@@ -125,7 +125,7 @@ impl Inbound {
     pub(super) fn has_work(&mut self) -> bool {
         self.peers.has_recorded()
             || self.is_settling()
-            || self.standings.has_work()
+            || self.statuses.has_work()
             || self.term_check.has_work()
             || self.backlog.can_advance()
             || !self.refused_forwards.is_empty()
@@ -182,10 +182,10 @@ impl Inbound {
             } => self.on_note((peer, cluster, was_dialed), note),
             LinkEvent::Frame {
                 peer,
-                kind: STANDING,
+                kind: MEMBER_STATUS,
                 head,
                 ..
-            } => self.on_standing(peer, head),
+            } => self.on_member_status(peer, head),
             LinkEvent::Silent { peer, silent_us } => {
                 if self.peers.is_up(peer) {
                     self.backlog

@@ -292,8 +292,8 @@ pub(crate) enum PeerEvent {
     Outranked,
     /// Whether a listed node has answered without showing whether it has history.
     Undecided(bool),
-    /// The peer's standing has changed (`LifeCycle::standings`).
-    Standing,
+    /// The peer's member status has changed (`LifeCycle::statuses`).
+    MemberStatus,
     /// This node refuses its former peers: nothing of theirs follows on this ring.
     Reset,
 }

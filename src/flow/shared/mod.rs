@@ -152,7 +152,7 @@ impl Shared {
         let in_force = member.memberships.last().expect("one is in force");
         let report = Report::new(config, in_force.clone(), Repairs::of_a_start(recovered));
         if let Some(exclusion) = recovered.excluded {
-            report.set_exclusion(exclusion, member.exclusion_cause, member.wish.is_some());
+            report.set_exclusion(exclusion, member.exclusion_cause, member.desired.is_some());
         }
         Self {
             id: config.host.id,

@@ -10,10 +10,10 @@ use crate::config::Config;
 use crate::config::start::StartOptions;
 use crate::entry::is_command;
 use crate::flow::context::{MemberStart, known_memberships};
-use crate::flow::life_cycle::wish::{Wish, is_as_listed};
-use crate::flow::network::standings::stop_of;
+use crate::flow::life_cycle::desired::{DesiredMembers, is_as_listed};
+use crate::flow::network::admission::statuses::stop_of;
 use crate::life_cycle::History;
-use crate::wire::standing::{Standing, address_number};
+use crate::wire::member_status::{MemberStatus, address_number};
 
 /// What a group has to know of its host.
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +109,7 @@ impl MemberStart {
         let follows = options.follow_list && !list.members().is_empty();
         let settled = recovered.memberships().filter(|one| !one.joint);
         let members = settled.last().cloned().unwrap_or_default();
-        let mut wish = None;
+        let mut desired = None;
         if follows {
             let last = files.start_list().unwrap_or_else(|error| {
                 let (node, group) = (config.host.id.0, config.group.id);
@@ -126,13 +126,13 @@ impl MemberStart {
             let is_saved = last.is_some();
             let last = last.or_else(|| has_created.then(|| as_last_list(&members)));
             let mut started =
-                Wish::at_start(Arc::new(as_list(&list)), last, Arc::new(members.clone()));
+                DesiredMembers::at_start(Arc::new(as_list(&list)), last, Arc::new(members.clone()));
             if !is_saved {
                 started.mark_unsaved();
             }
-            wish = Some(started);
+            desired = Some(started);
         }
-        if !wish.as_ref().is_some_and(Wish::is_pending) {
+        if !desired.as_ref().is_some_and(DesiredMembers::is_pending) {
             warn_if_ignored(config, follows, &list, &members);
         }
         let exclusion_cause = recovered.excluded.map(|_| files.exclusion_cause());
@@ -142,7 +142,7 @@ impl MemberStart {
         let rejoins =
             config.group.rejoin_with_empty_dir || has_consent && recovered.last_index == 0;
         let has_commands = has_commands(log, recovered);
-        let standing = Standing {
+        let member_status = MemberStatus {
             incarnation: recovered.identity.incarnation,
             history: history_of(log, recovered, has_commands),
             has_commands,
@@ -154,17 +154,17 @@ impl MemberStart {
             replaces_anywhere: rejoins,
             own_address: address_number(&config.host.addr),
             address: config.host.addr.clone(),
-            list: wish.as_ref().map(|wish| wish.list().clone()),
-            ..Standing::default()
+            list: desired.as_ref().map(|desired| desired.list().clone()),
+            ..MemberStatus::default()
         };
         Ok(Self {
             memberships: known_memberships(recovered),
-            standing,
+            member_status,
             list_number: list_number(&list),
             list,
             has_own_host: cluster.is_own,
             set_generation: None,
-            wish,
+            desired,
             exclusion_cause: exclusion_cause.unwrap_or_default(),
         })
     }

@@ -11,7 +11,7 @@
 //!   connection breaks.
 //! - A *lossy* one also loses, duplicates and reorders single frames, which the core must tolerate. Forwarded proposals
 //!   are never duplicated: no stream does that, and applying them twice is not harmless. Frames about the presence of
-//!   groups, and the standings of their members, arrive once and in order: like a hello, they are sent once on each connection.
+//!   groups, and the member statuses of their members, arrive once and in order: like a hello, they are sent once on each connection.
 
 mod dialing;
 
@@ -26,8 +26,8 @@ use crate::sim::counts::Counts;
 use crate::sim::network::dialing::Dialing;
 use crate::sim::rng::Rng;
 use crate::wire;
+use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::{self, ANNOUNCE, MAX_ROWS, PresenceFrame, is_presence};
-use crate::wire::standing::STANDING;
 
 pub(crate) use dialing::Rejection;
 
@@ -91,7 +91,7 @@ impl Delivery {
 
     /// Whether it tells which groups are open.
     fn is_presence(&self) -> bool {
-        matches!(&self.packet, Packet::Frame(frame) if is_presence(frame.kind) || frame.kind == STANDING)
+        matches!(&self.packet, Packet::Frame(frame) if is_presence(frame.kind) || frame.kind == MEMBER_STATUS)
     }
 }
 

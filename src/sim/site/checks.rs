@@ -219,14 +219,17 @@ impl Site<'_> {
         let last = server.dir.list.replace(server.list.clone());
         if let Some(last) = last.filter(|last| *last != server.list) {
             server.dir.earlier_lists.push((last, self.now_us));
-            self.end_wishes(at);
+            self.end_desired_lists(at);
             let server = &mut self.servers[at];
-            server.dir.wishes.push((server.list.clone(), u64::MAX));
+            server
+                .dir
+                .desired_lists
+                .push((server.list.clone(), u64::MAX));
         }
     }
 
-    fn end_wishes(&mut self, at: usize) {
-        for (_, until_us) in &mut self.servers[at].dir.wishes {
+    fn end_desired_lists(&mut self, at: usize) {
+        for (_, until_us) in &mut self.servers[at].dir.desired_lists {
             *until_us = self.now_us.min(*until_us);
         }
     }
@@ -243,7 +246,10 @@ impl Site<'_> {
             return Ok(());
         }
         if members.forced {
-            server.dir.wishes.push((server.list.clone(), u64::MAX));
+            server
+                .dir
+                .desired_lists
+                .push((server.list.clone(), u64::MAX));
         }
         if members.members().is_empty() {
             trace!(self, "s{at} waits to join");
@@ -319,12 +325,12 @@ impl Site<'_> {
             cluster.filter(|(_, server)| voters().any(|voter| voter.id == u64::from(server.id.0)));
         let is_recent = |one: &&(Vec<Member>, u64)| self.now_us.saturating_sub(STALL_US) <= one.1;
         let dirs = cluster.map(|(_, server)| server.copies.iter().chain([&server.dir]));
-        let mut wishes = dirs
+        let mut desired_lists = dirs
             .clone()
             .flatten()
-            .flat_map(|dir| &dir.wishes)
+            .flat_map(|dir| &dir.desired_lists)
             .filter(is_recent);
-        wishes.any(|(list, _)| {
+        desired_lists.any(|(list, _)| {
             let is_listed = |one: &Member| {
                 list.iter()
                     .any(|it| (it.id, &it.addr) == (one.id, &one.addr))
@@ -339,7 +345,7 @@ impl Site<'_> {
                 |all: &[(Vec<Member>, u64)]| all.iter().filter(is_recent).any(|it| it.0 == *list);
             let supports = |dir: &Directory| {
                 let runs_with = dir.list.as_ref() == Some(list) || has(&dir.earlier_lists);
-                has(&dir.wishes) || runs_with && !is_administered
+                has(&dir.desired_lists) || runs_with && !is_administered
             };
             let support = dirs.clone().filter(|own| own.clone().any(supports));
             leads_there && 2 * support.count() > voters().count()
@@ -385,7 +391,7 @@ impl Site<'_> {
             self.check_rivals(&rivals)?;
             if wrong.is_none() {
                 self.check_agreement()?;
-                self.fulfil_wishes();
+                self.fulfil_desired_lists();
                 let copies = self.servers.iter_mut().flat_map(|it| &mut it.copies);
                 copies.for_each(|copy| copy.is_unmounted = false);
             }
@@ -394,10 +400,10 @@ impl Site<'_> {
     }
 
     /// A list asks for nothing more once the members are as listed.
-    fn fulfil_wishes(&mut self) {
+    fn fulfil_desired_lists(&mut self) {
         for at in self.wanted.clone() {
             if self.servers[at].list == as_list(&self.servers[at].dir.members) {
-                self.end_wishes(at);
+                self.end_desired_lists(at);
             }
         }
     }

@@ -129,7 +129,7 @@ impl Plan {
             has_faults: rng.chance(700_000),
             skew_us: rng.pick(&[0, 1_000, DAY_US]),
             flush_us: rng.pick(&[100, 3_000]),
-            // Like TCP: nothing repeats a standing that gets lost.
+            // Like TCP: nothing repeats a member status that gets lost.
             conditions: NetworkConditions {
                 delay_us: 20,
                 spread_us: rng.pick(&[50, 500, 5_000]),

@@ -53,7 +53,7 @@ pub(super) struct Directory {
     /// The list of the last start.
     pub(super) list: Option<Vec<Member>>,
     /// The lists that have differed from the one before, each with the time at which it has stopped to ask for a change.
-    pub(super) wishes: Vec<(Vec<Member>, u64)>,
+    pub(super) desired_lists: Vec<(Vec<Member>, u64)>,
     /// The lists of the earlier starts, each with the time at which it was replaced.
     pub(super) earlier_lists: Vec<(Vec<Member>, u64)>,
 }
@@ -71,7 +71,7 @@ impl Directory {
             written: Position::default(),
             members: Arc::default(),
             list: None,
-            wishes: Vec::new(),
+            desired_lists: Vec::new(),
             earlier_lists: Vec::new(),
         }
     }
@@ -255,7 +255,7 @@ impl Site<'_> {
         });
         let group = &mut running.process.stages.network;
         running.connections.open(group);
-        group.tell_standing(&mut running.connections);
+        group.tell_member_status(&mut running.connections);
         server.dir.incarnation = group.announcement().incarnation;
         let (address, incarnation) = (server.address.clone(), server.dir.incarnation);
         self.directories.insert((at, incarnation));

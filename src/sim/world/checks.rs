@@ -9,7 +9,7 @@ use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::{CheckResult, bounds, promises, violation};
 use crate::sim::node::task::Task;
 use crate::sim::node::{Damage, SimNode};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::{World, trace};
 use crate::status::Role;
 
@@ -17,7 +17,7 @@ impl World<'_> {
     /// Checks everything that a poll of `task` may have violated.
     pub(crate) fn check_after_poll(
         &mut self,
-        at: Place,
+        at: Replica,
         task: Task,
         work: usize,
         before: (bool, u64),
@@ -74,7 +74,7 @@ impl World<'_> {
     }
 
     /// Updates the model of the node's log and checks what changed.
-    pub(crate) fn follow_log(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn follow_log(&mut self, at: Replica) -> CheckResult {
         let is_alone = !self.shares_journal();
         let (node, group) = (&mut self.nodes[at], &mut self.groups[at.group]);
         if node.is_left_behind {
@@ -118,7 +118,7 @@ impl World<'_> {
     }
 
     /// Notes which peers the node has stored.
-    pub(crate) fn note_known_peers(&mut self, at: Place) {
+    pub(crate) fn note_known_peers(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
         let process = node.process.as_ref().expect("it runs");
         let known = process.background.transfer.known_peers();
@@ -127,7 +127,7 @@ impl World<'_> {
     }
 
     /// A peer counts only once its incarnation is stored: later the node could not tell it from a wiped one.
-    fn check_known_peers(&self, at: Place) -> CheckResult {
+    fn check_known_peers(&self, at: Replica) -> CheckResult {
         let node = &self.nodes[at];
         let process = node.process.as_ref().expect("it runs");
         let mut heard = process.stages.consensus.core().connected();
@@ -140,14 +140,14 @@ impl World<'_> {
         }
     }
 
-    fn check_events(&mut self, at: Place) -> CheckResult {
+    fn check_events(&mut self, at: Replica) -> CheckResult {
         let process = self.nodes[at].process.as_mut().expect("it runs");
         let core = process.stages.consensus.core();
         process.events.check(at.id(), &process.shared, core)
     }
 
     /// Notes repairs of corrupt records.
-    fn check_repaired(&mut self, at: Place) {
+    fn check_repaired(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
         let Some(process) = &node.process else {
             return;
@@ -164,7 +164,7 @@ impl World<'_> {
     }
 
     /// Notes when the node has durably recorded that it is healed.
-    fn check_healed(&mut self, at: Place) {
+    fn check_healed(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
         let may_heal = [Some(Damage::Corrupt), Some(Damage::Rejoining)].contains(&node.damaged);
         if !may_heal || node.lost_log.is_none() {
@@ -190,7 +190,7 @@ impl World<'_> {
     /// Checks elections and commits after a poll of the consensus stage.
     pub(crate) fn check_leadership(
         &mut self,
-        at: Place,
+        at: Replica,
         (flushing, term_before): (bool, u64),
     ) -> CheckResult {
         let process = self.nodes[at].process.as_mut().expect("it runs");
@@ -280,7 +280,7 @@ impl World<'_> {
     }
 
     /// Counts what priorities cause.
-    fn note_priorities(&mut self, at: Place) {
+    fn note_priorities(&mut self, at: Replica) {
         let process = self.nodes[at].process.as_ref().expect("it leads");
         let members = process.stages.consensus.core().membership().1;
         let priority = |id| members.priorities.iter().find(|(one, _)| *one == id);
@@ -299,7 +299,7 @@ impl World<'_> {
     }
 
     /// A leader must not be elected while an older leader's lease is valid by that leader's own clock.
-    fn check_leases(&mut self, at: Place, term: u64) -> CheckResult {
+    fn check_leases(&mut self, at: Replica, term: u64) -> CheckResult {
         for (other, node) in self.nodes.of_group(at.group).enumerate() {
             let Some(process) = &node.process else {
                 continue;
@@ -324,7 +324,7 @@ impl World<'_> {
     }
 
     /// Checks a new leader's log once everything before its own term has been written.
-    pub(crate) fn check_completeness(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn check_completeness(&mut self, at: Replica) -> CheckResult {
         let node = &mut self.nodes[at];
         match node.unchecked_leader {
             Some(_) if node.last_role.0 != Role::Leader => node.unchecked_leader = None,
@@ -351,7 +351,7 @@ impl World<'_> {
     }
 
     /// Counts reached limits of a leader.
-    pub(crate) fn note_full_windows(&mut self, at: Place) {
+    pub(crate) fn note_full_windows(&mut self, at: Replica) {
         let config = &self.plan.config;
         let most = (config.group.max_inflight_bytes
             - config
@@ -369,7 +369,7 @@ impl World<'_> {
     }
 
     /// Compares the messages that the node has just sent with its disk.
-    pub(crate) fn check_promises(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn check_promises(&mut self, at: Replica) -> CheckResult {
         let mut state = self.network.state();
         if state.sent_promises.is_empty() {
             return Ok(());

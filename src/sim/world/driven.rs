@@ -11,7 +11,7 @@ use crate::sim::driver::{DrivenGroup, DrivenHost, Embedder, SimDriver, lend};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::disk::SimDisk;
 use crate::sim::node::task::Task;
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::{MAX_SPINS, World, trace};
 use crate::util::clock::micros;
 use crate::util::panic::text;
@@ -122,7 +122,7 @@ impl World<'_> {
     }
 
     /// While an embedder sleeps, no stage of its driver has work, and none becomes due.
-    pub(crate) fn check_embedder_may_sleep(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn check_embedder_may_sleep(&mut self, at: Replica) -> CheckResult {
         let embedder = self.hosts[at.host].driver().map(|driver| driver.embedder);
         let Some(Embedder::Sleeps { until_us }) = embedder else {
             return Ok(());
@@ -169,7 +169,7 @@ impl<'a> Lent<'_, 'a> {
 
 impl DrivenHost for Lent<'_, '_> {
     fn poll(&mut self, group: usize, tasks: &[Task]) -> usize {
-        let at = Place {
+        let at = Replica {
             group,
             host: self.host,
         };
@@ -192,7 +192,7 @@ impl DrivenHost for Lent<'_, '_> {
 
     fn stages(&mut self, group: usize) -> Option<&mut Stages<SimDisk>> {
         let host = self.host;
-        let process = self.world.nodes[Place { group, host }].process.as_mut();
+        let process = self.world.nodes[Replica { group, host }].process.as_mut();
         process.map(|process| &mut process.stages)
     }
 

@@ -7,13 +7,13 @@ use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::machine::model::op_of;
 use crate::sim::machine::reference::{ReferenceHistory, TIMER};
 use crate::sim::node::SimNode;
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::{World, trace};
 use crate::types::Index;
 
 impl World<'_> {
     /// The subscriber of a node reads on, or falls further behind.
-    pub(super) fn follow_subscription(&mut self, at: Place) -> CheckResult {
+    pub(super) fn follow_subscription(&mut self, at: Replica) -> CheckResult {
         let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
         if !group.workload.has_subscribers || self.rng.chance(700_000) {
             return Ok(());
@@ -58,8 +58,8 @@ impl World<'_> {
     /// Deletes the first group and founds it again with the same members, as the next generation. One host misses that at first, and
     /// runs its old replica, whose term and log are ahead of the new group's.
     pub(crate) fn delete_and_found_again(&mut self, until_us: u64) -> CheckResult {
-        let places: Vec<Place> = (0..self.hosts.len())
-            .map(|host| Place { group: 0, host })
+        let places: Vec<Replica> = (0..self.hosts.len())
+            .map(|host| Replica { group: 0, host })
             .collect();
         places.iter().try_for_each(|at| self.end_node(*at))?;
         let id = self.nodes[places[0]].config.group.id;
@@ -83,7 +83,7 @@ impl World<'_> {
     }
 
     /// No member hears a replica of an earlier generation.
-    pub(super) fn check_generations(&self, at: Place) -> CheckResult {
+    pub(super) fn check_generations(&self, at: Replica) -> CheckResult {
         let node = &self.nodes[at];
         let mut heard = node
             .process
@@ -93,7 +93,7 @@ impl World<'_> {
             .consensus
             .core()
             .connected();
-        match heard.find(|id| self.nodes[Place::of(at.group, *id)].generation < node.generation) {
+        match heard.find(|id| self.nodes[Replica::of(at.group, *id)].generation < node.generation) {
             None => Ok(()),
             Some(old) => violation(
                 "old replicas are refused",
@@ -102,7 +102,7 @@ impl World<'_> {
         }
     }
 
-    fn replace_replica(&mut self, at: Place) {
+    fn replace_replica(&mut self, at: Replica) {
         let mut node = SimNode::new(at, &self.plan, &mut self.rng);
         (node.generation, node.start_us) = (1, self.now_us + 1);
         self.nodes[at] = node;

@@ -12,7 +12,7 @@ use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::node::{Damage, SimNode};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::plan::{FAULTS, FaultKind};
 use crate::sim::world::restart::ProcessEnd;
 use crate::sim::world::{World, trace};
@@ -56,7 +56,7 @@ impl World<'_> {
         let leader = self.find(group, |_, node| node.last_role.0 == Role::Leader);
         let at = leader
             .filter(|_| self.faults.rng.chance(400_000))
-            .unwrap_or(Place { group, host });
+            .unwrap_or(Replica { group, host });
         if self.inject(fault, at)? {
             let name = FAULTS.iter().find(|(kind, _)| *kind == fault);
             let name = name.map_or("fault", |(_, name)| *name);
@@ -68,7 +68,7 @@ impl World<'_> {
     }
 
     /// `false`: the fault is not possible now.
-    fn inject(&mut self, fault: FaultKind, at: Place) -> Result<bool, Violation> {
+    fn inject(&mut self, fault: FaultKind, at: Replica) -> Result<bool, Violation> {
         match fault {
             FaultKind::Kill
             | FaultKind::Leave
@@ -95,7 +95,7 @@ impl World<'_> {
         }
     }
 
-    fn inject_process_fault(&mut self, fault: FaultKind, at: Place) -> Result<bool, Violation> {
+    fn inject_process_fault(&mut self, fault: FaultKind, at: Replica) -> Result<bool, Violation> {
         let (host, runs) = (at.host, self.nodes[at].process.is_some());
         let host_runs = self.hosts[host].process.is_some();
         match fault {
@@ -162,7 +162,7 @@ impl World<'_> {
         Ok(true)
     }
 
-    fn inject_network_fault(&mut self, fault: FaultKind, at: Place) -> Result<bool, Violation> {
+    fn inject_network_fault(&mut self, fault: FaultKind, at: Replica) -> Result<bool, Violation> {
         let (count, host) = (self.hosts.len(), at.host);
         match fault {
             _ if count == 1 => return Ok(false),
@@ -204,7 +204,7 @@ impl World<'_> {
         Ok(true)
     }
 
-    fn inject_disk_fault(&mut self, fault: FaultKind, at: Place) -> Result<bool, Violation> {
+    fn inject_disk_fault(&mut self, fault: FaultKind, at: Replica) -> Result<bool, Violation> {
         let runs = self.nodes[at].process.is_some();
         match fault {
             FaultKind::SlowDisk => self.hosts[at.host].slow_until_us = self.draw_fault_end(),
@@ -244,7 +244,7 @@ impl World<'_> {
     ///
     /// A node that rejoins with an empty directory must hear from all others, so no other node may lose data until it is
     /// done, unless that one rejoins too.
-    fn inject_data_loss(&mut self, fault: FaultKind, at: Place) -> Result<bool, Violation> {
+    fn inject_data_loss(&mut self, fault: FaultKind, at: Replica) -> Result<bool, Violation> {
         let some_rejoins = self.is_any_damaged(at.group, |how| how == Damage::Rejoining);
         match fault {
             FaultKind::BitRot | FaultKind::Misdirected if self.may_damage(at) && !some_rejoins => {
@@ -301,13 +301,13 @@ impl World<'_> {
     }
 
     /// Sometimes sends commands to both sides of a cut, so that their logs diverge.
-    fn write_to_both_sides(&mut self, at: Place) -> CheckResult {
+    fn write_to_both_sides(&mut self, at: Replica) -> CheckResult {
         if !self.faults.rng.chance(300_000) {
             return Ok(());
         }
         for host in 0..self.hosts.len() {
             let count = self.faults.rng.between(1, 12) * if host == at.host { 3 } else { 1 };
-            let node = Place { host, ..at };
+            let node = Replica { host, ..at };
             for _ in 0..count {
                 if self.runs(node) {
                     self.start_operation(node)?;
@@ -325,12 +325,12 @@ impl World<'_> {
     }
 
     /// Makes one of the next `most` disk operations fail.
-    fn arm_disk_fault(&mut self, at: Place, fault: Fault, most: u64) {
+    fn arm_disk_fault(&mut self, at: Replica, fault: Fault, most: u64) {
         let disk = &self.nodes[at].disk;
         disk.fail_at(disk.steps() + self.faults.rng.below(most), fault);
     }
 
-    fn begin_shutdown(&mut self, at: Place) {
+    fn begin_shutdown(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
         let Some(process) = &node.process else {
             return;
@@ -397,11 +397,11 @@ impl World<'_> {
     }
 
     /// Whether the node's disk is intact and a quorum of intact disks remains without it.
-    fn may_damage(&self, at: Place) -> bool {
+    fn may_damage(&self, at: Replica) -> bool {
         let node = &self.nodes[at];
         let group = &self.groups[at.group];
         let holds_seat = |id| {
-            let directory = self.nodes[Place::of(at.group, id)].rejoined_with;
+            let directory = self.nodes[Replica::of(at.group, id)].rejoined_with;
             !group.members.lacks_seat(&group.leadership, id, directory)
         };
         let remains = |id| id != at.id() && self.is_intact(at.group, id) && holds_seat(id);
@@ -412,14 +412,14 @@ impl World<'_> {
     }
 
     /// Whether this is a cluster of one host, and the node's disk is intact.
-    fn may_damage_single(&self, at: Place) -> bool {
+    fn may_damage_single(&self, at: Replica) -> bool {
         let node = &self.nodes[at];
         self.hosts.len() == 1 && node.damaged.is_none() && node.starts > 0
     }
 
     /// Whether the founders without their first directory stay a minority when this one loses its own. A majority would found the
     /// group a second time, whoever its members are by now (`docs/operating.md`).
-    pub(super) fn may_lose_founder(&self, at: Place) -> bool {
+    pub(super) fn may_lose_founder(&self, at: Replica) -> bool {
         let founders = self.nodes.of_group(at.group).take(self.plan.founders);
         let is_first = |node: &SimNode| !node.joins() && node.damaged != Some(Damage::Wiped);
         let remaining = founders
@@ -429,7 +429,7 @@ impl World<'_> {
     }
 
     /// Gives a node that is no member an empty directory, with which it can join.
-    pub(super) fn renew(&mut self, at: Place) -> CheckResult {
+    pub(super) fn renew(&mut self, at: Replica) -> CheckResult {
         trace!(self, at => "gets an empty directory, to join");
         self.end_node(at)?;
         let disk = Memory::new(self.faults.rng.next());
@@ -444,7 +444,7 @@ impl World<'_> {
 
     /// Whether every node that may count this one as a voter has stored its incarnation. Only then is a wiped directory recognized
     /// as another one.
-    pub(crate) fn is_known_to_all_peers(&self, at: Place) -> bool {
+    pub(crate) fn is_known_to_all_peers(&self, at: Replica) -> bool {
         let group = &self.groups[at.group];
         let members = &group.members;
         let counts_it = |host: usize, peer: &SimNode| {
@@ -465,7 +465,7 @@ impl World<'_> {
 
     /// Lets the node restart with an empty directory. If `rejoin`, its operator declares the old one lost; otherwise the node
     /// pretends nothing happened.
-    pub(crate) fn wipe(&mut self, at: Place, rejoin: bool) -> CheckResult {
+    pub(crate) fn wipe(&mut self, at: Replica, rejoin: bool) -> CheckResult {
         self.end_node(at)?;
         let disk = Memory::new(self.faults.rng.next());
         let node = &mut self.nodes[at];
@@ -489,7 +489,7 @@ impl World<'_> {
     }
 
     /// Ends the node's process and damages one of its files. `false`: there was nothing to damage.
-    fn damage(&mut self, at: Place, fault: FaultKind) -> Result<bool, Violation> {
+    fn damage(&mut self, at: Replica, fault: FaultKind) -> Result<bool, Violation> {
         self.end_node(at)?;
         let disk = &self.nodes[at].disk;
         let log = disk.list("log").unwrap_or_default();
@@ -540,7 +540,7 @@ impl World<'_> {
     }
 
     /// Flips a bit in an applied record of a running node. `false`: there is none.
-    fn corrupt_applied_record(&mut self, at: Place) -> bool {
+    fn corrupt_applied_record(&mut self, at: Replica) -> bool {
         let node = &mut self.nodes[at];
         let rng = &mut self.faults.rng;
         let process = node.process.as_ref().expect("it runs");

@@ -5,7 +5,7 @@ use ringraft_session::Position;
 use crate::node::subscription::batch::{AppliedBatch, FeedEvent};
 use crate::node::subscription::error::SubscribeError;
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::subscriber::MovingSubscriber;
 use crate::sim::world::World;
 
@@ -13,7 +13,7 @@ const HELD_BYTES: u64 = 20_000;
 
 impl World<'_> {
     /// The subscriber reads from this node, moves to it, or falls further behind.
-    pub(super) fn follow_feed(&mut self, at: Place) -> CheckResult {
+    pub(super) fn follow_feed(&mut self, at: Replica) -> CheckResult {
         let (node, group) = (&self.nodes[at], &mut self.groups[at.group]);
         if !group.workload.has_subscribers || self.rng.chance(700_000) {
             return Ok(());
@@ -57,7 +57,7 @@ impl World<'_> {
         }
     }
 
-    fn take_batch(&mut self, at: Place, batch: &AppliedBatch) -> CheckResult {
+    fn take_batch(&mut self, at: Replica, batch: &AppliedBatch) -> CheckResult {
         let group = &mut self.groups[at.group];
         let (subscriber, reference) = (&mut group.subscriber, group.reference.lock());
         if subscriber.outdated_by.is_some() {
@@ -81,7 +81,7 @@ impl World<'_> {
         subscriber.pass_to(&reference, batch.position().index())
     }
 
-    fn check_refusal(&mut self, at: Place, error: &SubscribeError) -> CheckResult {
+    fn check_refusal(&mut self, at: Replica, error: &SubscribeError) -> CheckResult {
         let (node, group) = (&self.nodes[at], &mut self.groups[at.group]);
         let (process, subscriber) = (
             node.process.as_ref().expect("it runs"),
@@ -131,7 +131,7 @@ impl World<'_> {
     }
 
     /// Records the faults after which a node may have a gap in its feed.
-    pub(super) fn note_faults_of_feed(&mut self, at: Place) {
+    pub(super) fn note_faults_of_feed(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
         // The disk of the checkpoints outlives that of the log.
         let has_checkpoints = self.groups[at.group].workload.has_checkpoints;

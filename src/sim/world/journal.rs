@@ -14,7 +14,7 @@ use crate::sim::journal::SimJournal;
 use crate::sim::node::disk::{self, DiskSpeed, JOURNAL_FILES, SimDisk};
 use crate::sim::node::task::Task;
 use crate::sim::node::{ArmedFaults, SimNode};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::plan::FaultKind;
 use crate::sim::world::{World, trace};
 
@@ -25,7 +25,7 @@ impl World<'_> {
     }
 
     /// The directory of a group, as a folder of its host's.
-    fn mount(&self, at: Place) -> Memory {
+    fn mount(&self, at: Replica) -> Memory {
         let (name, own) = (format!("group-{}", at.number()), &self.nodes[at].disk);
         match self.shares_journal() {
             true => self.hosts[at.host].disk.memory.mount(&name, own),
@@ -36,7 +36,7 @@ impl World<'_> {
     /// The data directory of a host, with the present directories of its groups.
     fn data_directory(&self, host: usize) -> Memory {
         if !self.shares_journal() {
-            return self.mount(Place { group: 0, host });
+            return self.mount(Replica { group: 0, host });
         }
         self.nodes.places(host).for_each(|at| drop(self.mount(at)));
         self.hosts[host].disk.memory.clone()
@@ -60,7 +60,7 @@ impl World<'_> {
     /// The directory of a node that opens, and the callback for its flushes. The first node of a process starts the journal.
     pub(super) fn open_directory(
         &mut self,
-        at: Place,
+        at: Replica,
         append: Waker,
     ) -> Result<(SimDisk, OnComplete), StorageError> {
         if self.hosts[at.host].journal().is_none() {
@@ -88,7 +88,7 @@ impl World<'_> {
     }
 
     /// Lets the power fail during one of the next operations of a node that starts, or of the replay before that.
-    pub(super) fn arm_power_cut_during_recovery(&mut self, at: Place) {
+    pub(super) fn arm_power_cut_during_recovery(&mut self, at: Replica) {
         let may_fail = !self.fault_free && self.plan.faults.contains(&FaultKind::PowerCutInside);
         if !may_fail || !self.rng.chance(200_000) {
             return;

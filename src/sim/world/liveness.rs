@@ -8,7 +8,7 @@ use crate::sim::invariants::members::is_same;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::task::ALL_TASKS;
 use crate::sim::node::{Damage, SimNode};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::World;
 use crate::sim::world::restart::ProcessEnd;
 use crate::status::Role;
@@ -110,17 +110,17 @@ impl World<'_> {
 
     /// Retries open session commands on a random member, but not on a wiped one: its peers refuse it, so each attempt would run
     /// into the time limit, and a short window allows only one attempt at a time.
-    fn try_again(&mut self, leader: Place) {
+    fn try_again(&mut self, leader: Replica) {
         let (count, group) = (self.hosts.len(), leader.group);
         let clients = &mut self.groups[group].clients;
         let first = clients.pick_node(count);
-        let takes_part = |at: &Place| {
+        let takes_part = |at: &Replica| {
             let is_wiped = self.nodes[*at].damaged == Some(Damage::Wiped);
             let is_member = self.members(group).has(at.id());
             self.runs(*at) && (is_member && !is_wiped || *at == leader)
         };
         let at = (first..first + count)
-            .map(|host| Place {
+            .map(|host| Replica {
                 group,
                 host: host % count,
             })
@@ -153,13 +153,13 @@ impl World<'_> {
     }
 
     /// The leader of a group, if all intact nodes agree on it.
-    fn leader(&self, group: usize) -> Option<Place> {
+    fn leader(&self, group: usize) -> Option<Replica> {
         let leads = |node: &SimNode| node.process.is_some() && node.last_role.0 == Role::Leader;
         let nodes = self.nodes.of_group(group).enumerate();
         let (host, _) = nodes
             .filter(|(_, node)| leads(node))
             .max_by_key(|(_, node)| node.last_role.1)?;
-        let leader = Place { group, host };
+        let leader = Replica { group, host };
         let follows = |node: &SimNode| {
             let known = node.process.as_ref().and_then(|own| own.shared.leader());
             known.is_some_and(|known| u64::from(known.0) == leader.id())
@@ -184,7 +184,7 @@ impl World<'_> {
     }
 
     /// Whether no other voter should lead: one has a higher priority, and can.
-    fn is_preferred(&self, group: usize, leader: Place) -> bool {
+    fn is_preferred(&self, group: usize, leader: Replica) -> bool {
         let members = self.members(group);
         let priority = |id| {
             let of = members.priorities.iter().find(|(member, _)| *member == id);
@@ -197,7 +197,7 @@ impl World<'_> {
     }
 
     /// No change of the members is in progress, and nodes that were removed know it.
-    fn are_members_settled(&self, group: usize, leader: Place) -> bool {
+    fn are_members_settled(&self, group: usize, leader: Replica) -> bool {
         let state = &self.groups[group];
         let Some(operator) = &state.operator else {
             return true;

@@ -4,14 +4,14 @@ use crate::flow::shared::members::Own;
 use crate::raft::Membership;
 use crate::sim::invariants::members::{ChangeKind, is_same};
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::plan::FaultKind;
 use crate::sim::world::World;
 use crate::status::Role;
 
 impl World<'_> {
     /// Checks the members that a node has written, and that its core knows the same ones. `replaced`: a snapshot has replaced the log.
-    pub(crate) fn check_members(&mut self, at: Place, replaced: bool) -> CheckResult {
+    pub(crate) fn check_members(&mut self, at: Replica, replaced: bool) -> CheckResult {
         self.check_new_members(at)?;
         let node = &mut self.nodes[at];
         let members = &self.groups[at.group].members;
@@ -58,7 +58,7 @@ impl World<'_> {
 
     /// Opens a gap between a state on disk and its log, with the members of entry `index` in it: slows the disk when the entry `is_new`,
     /// and cuts the power when the state has it and the disk has not. Random faults seldom hit that moment.
-    fn aim_at_gap(&mut self, at: Place, index: u64, is_new: bool) {
+    fn aim_at_gap(&mut self, at: Replica, index: u64, is_new: bool) {
         let (node, workload) = (&self.nodes[at], &self.groups[at.group].workload);
         let is_on_disk = workload.own_disk || workload.has_checkpoints;
         if !is_on_disk || self.fault_free || !self.plan.faults.contains(&FaultKind::PowerCut) {
@@ -74,7 +74,7 @@ impl World<'_> {
     }
 
     /// Checks members that a leader has written.
-    pub(super) fn check_new_members(&mut self, at: Place) -> CheckResult {
+    pub(super) fn check_new_members(&mut self, at: Replica) -> CheckResult {
         let new = self.groups[at.group].registry.take_new_members();
         for (term, stored) in new {
             let group = &mut self.groups[at.group];
@@ -85,7 +85,7 @@ impl World<'_> {
             let (_, before) = members.in_force(log, entry.0 - 1);
             let (_, now) = members.in_force(log, entry.0);
             let mut added = now.members().filter(|id| !before.has(*id));
-            if added.any(|id| self.nodes[Place::of(at.group, id)].model.last() > 0) {
+            if added.any(|id| self.nodes[Replica::of(at.group, id)].model.last() > 0) {
                 self.counts.add("path: removed node returned");
             }
             self.counts.add(match kind {
@@ -104,7 +104,7 @@ impl World<'_> {
     }
 
     /// Only a voter campaigns: of the members in force, or of any since the last ones that it knows to be committed.
-    pub(crate) fn check_may_campaign(&mut self, at: Place, role: Role) -> CheckResult {
+    pub(crate) fn check_may_campaign(&mut self, at: Replica, role: Role) -> CheckResult {
         let group = &self.groups[at.group];
         if group.operator.is_none() || !matches!(role, Role::Candidate | Role::Leader) {
             return Ok(());

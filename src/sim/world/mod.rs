@@ -35,7 +35,7 @@ use crate::sim::journal::SimJournal;
 use crate::sim::network::SimNetwork;
 use crate::sim::node::SimNode;
 use crate::sim::node::task::{ALL_TASKS, CLIENT, RECEIVE, TASKS, Task, UNDRIVEN};
-use crate::sim::nodes::{Nodes, NodesOfHost, Place};
+use crate::sim::nodes::{Nodes, NodesOfHost, Replica};
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
 use crate::sim::trace::{Listener, Trace};
@@ -146,7 +146,7 @@ impl<'a> World<'a> {
     }
 
     /// The tasks of a node that may be polled now.
-    fn ready(&self, at: Place) -> u16 {
+    fn ready(&self, at: Replica) -> u16 {
         self.nodes[at].runnable & self.hosts[at.host].schedulable()
     }
 
@@ -158,7 +158,7 @@ impl<'a> World<'a> {
     }
 
     /// Picks a host with work, and a task of one of its nodes. `RECEIVE` is a task of the host.
-    pub(crate) fn pick(&mut self) -> Option<(Place, u16)> {
+    pub(crate) fn pick(&mut self) -> Option<(Replica, u16)> {
         let count = self.hosts.len();
         let first = self.order.below(count as u64) as usize;
         for turn in 0..count {
@@ -177,7 +177,7 @@ impl<'a> World<'a> {
             }
             let mut skip = self.order.below(ready.into()) as u32;
             if skip < receives {
-                return Some((Place { group: 0, host }, RECEIVE));
+                return Some((Replica { group: 0, host }, RECEIVE));
             }
             skip -= receives;
             for (group, node) in nodes.iter().enumerate() {
@@ -189,14 +189,14 @@ impl<'a> World<'a> {
                 for _ in 0..skip {
                     left &= left - 1;
                 }
-                return Some((Place { group, host }, left & left.wrapping_neg()));
+                return Some((Replica { group, host }, left & left.wrapping_neg()));
             }
         }
         None
     }
 
     /// Lets these tasks of a node be polled. Those of a driver need a wake-up of its own, which is checked when the node sleeps again.
-    pub(crate) fn schedule(&mut self, at: Place, mut tasks: u16) {
+    pub(crate) fn schedule(&mut self, at: Replica, mut tasks: u16) {
         if self.hosts[at.host].is_driven {
             tasks = tasks & UNDRIVEN | CLIENT;
         }
@@ -213,7 +213,7 @@ impl<'a> World<'a> {
         }
     }
 
-    pub(crate) fn step(&mut self, at: Place, bit: u16) -> CheckResult {
+    pub(crate) fn step(&mut self, at: Replica, bit: u16) -> CheckResult {
         self.steps += 1;
         if !self.fault_free && self.order.chance(self.plan.cost_ppm) {
             let cost = self.order.between(1, 30);
@@ -270,7 +270,7 @@ impl<'a> World<'a> {
     }
 
     /// Lets nodes sleep that have nothing left to poll after a poll of this task.
-    fn sleep_if_idle(&mut self, at: Place, polled: u16) -> CheckResult {
+    fn sleep_if_idle(&mut self, at: Replica, polled: u16) -> CheckResult {
         if self.may_receive(at.host) {
             return Ok(());
         }
@@ -289,7 +289,7 @@ impl<'a> World<'a> {
     }
 
     /// Polls a task once and checks the result. `None`: the process ended.
-    pub(crate) fn poll(&mut self, at: Place, task: Task) -> Result<Option<usize>, Violation> {
+    pub(crate) fn poll(&mut self, at: Replica, task: Task) -> Result<Option<usize>, Violation> {
         let node = &mut self.nodes[at];
         let process = node.process.as_mut().expect("it runs");
         let before = (process.stages.append.flushing(), process.shared.term());
@@ -336,7 +336,7 @@ impl<'a> World<'a> {
     }
 
     /// Passes on what the core of a node has done since the last call.
-    fn report_transitions(&mut self, at: Place) {
+    fn report_transitions(&mut self, at: Replica) {
         let process = self.nodes[at].process.as_mut().expect("it runs");
         let transitions = process.stages.consensus.core_mut().take_transitions();
         self.trace.transitions(self.now_us, at, &transitions);
@@ -377,7 +377,7 @@ impl<'a> World<'a> {
         Ok((work, received))
     }
 
-    fn finish_receiving(&mut self, at: Place) -> CheckResult {
+    fn finish_receiving(&mut self, at: Replica) -> CheckResult {
         let Some(process) = &mut self.nodes[at].process else {
             return Ok(()); // A fault of another group has ended the host.
         };
@@ -396,7 +396,7 @@ impl<'a> World<'a> {
     }
 
     /// Decides when a flush of the node's own files will complete.
-    pub(crate) fn schedule_flush(&mut self, at: Place) {
+    pub(crate) fn schedule_flush(&mut self, at: Replica) {
         let speed = self.disk_speed(at.host);
         let node = &mut self.nodes[at];
         let process = node.process.as_mut().expect("it runs");
@@ -412,7 +412,7 @@ impl<'a> World<'a> {
     }
 
     /// All tasks were polled without progress: the node sleeps, unless it reports work.
-    fn sleep(&mut self, at: Place) -> CheckResult {
+    fn sleep(&mut self, at: Replica) -> CheckResult {
         let now_us = self.now_us;
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else {
@@ -559,7 +559,7 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    fn wake_node(&mut self, at: Place) -> CheckResult {
+    fn wake_node(&mut self, at: Replica) -> CheckResult {
         let now_us = self.now_us;
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else {
@@ -593,7 +593,7 @@ impl<'a> World<'a> {
     }
 
     /// Whether the node runs, its host is not paused, and it is not from before a reset.
-    pub(crate) fn runs(&self, at: Place) -> bool {
+    pub(crate) fn runs(&self, at: Replica) -> bool {
         let node = &self.nodes[at];
         node.process.is_some() && !node.is_left_behind && self.hosts[at.host].runs()
     }
@@ -602,9 +602,9 @@ impl<'a> World<'a> {
     pub(crate) fn find(
         &self,
         group: usize,
-        is_it: impl Fn(Place, &SimNode) -> bool,
-    ) -> Option<Place> {
-        let places = (0..self.hosts.len()).map(|host| Place { group, host });
+        is_it: impl Fn(Replica, &SimNode) -> bool,
+    ) -> Option<Replica> {
+        let places = (0..self.hosts.len()).map(|host| Replica { group, host });
         places.into_iter().find(|&at| is_it(at, &self.nodes[at]))
     }
 }
@@ -615,7 +615,7 @@ fn draw_nodes(plan: &RunPlan, rng: &mut Rng) -> (Vec<SimHost>, Nodes) {
     let mut nodes = Vec::new();
     let hosts = (0..plan.hosts).map(|host| {
         let host_is_outside = host >= plan.founders;
-        let places = (0..groups).map(|group| Place { group, host });
+        let places = (0..groups).map(|group| Replica { group, host });
         let here = places.map(|at| SimNode::new(at, plan, rng));
         let mut here: Vec<SimNode> = here.collect();
         let host = SimHost::new(host, plan, rng);

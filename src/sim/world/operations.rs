@@ -8,8 +8,8 @@ use crate::request::token::Reply;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::SimNode;
 use crate::sim::node::task::Task;
-use crate::sim::nodes::Place;
-use crate::sim::operator::{ACTIONS, Action, Asked, Edit, Mailbox, Operator, Request, Wish};
+use crate::sim::nodes::Replica;
+use crate::sim::operator::{ACTIONS, Action, Asked, Edit, Goal, Mailbox, Operator, Request};
 use crate::sim::world::{World, trace};
 use crate::status::Role;
 use crate::types::{Index, Member, NewLeader, NodeId};
@@ -52,7 +52,7 @@ impl World<'_> {
 
     /// Begins an action, if it is possible now.
     fn begin(&mut self, group: usize, action: Action) -> CheckResult {
-        let wishes = match action {
+        let goals = match action {
             Action::Transfer => {
                 self.transfer_leadership(group);
                 return Ok(());
@@ -66,18 +66,18 @@ impl World<'_> {
             | Action::Replace
             | Action::Several
             | Action::Move
-            | Action::Prioritize => self.draw_wishes(group, action),
+            | Action::Prioritize => self.draw_goals(group, action),
         };
         let operator = self.operator(group);
-        operator.edit = wishes.map(|wishes| Edit {
+        operator.edit = goals.map(|goals| Edit {
             action,
-            wishes,
+            goals,
             attempts: operator.rng.between(1, 40),
         });
         Ok(())
     }
 
-    fn draw_wishes(&mut self, group: usize, action: Action) -> Option<Vec<(NodeId, Wish)>> {
+    fn draw_goals(&mut self, group: usize, action: Action) -> Option<Vec<(NodeId, Goal)>> {
         let state = &self.groups[group];
         let members = state.members.committed(&state.leadership).1;
         let all: Vec<u64> = members.members().collect();
@@ -90,48 +90,48 @@ impl World<'_> {
             .copied()
             .filter(|id| !self.is_intact(group, *id))
             .collect();
-        let leader = self.newest_leader(group).map(Place::id);
+        let leader = self.newest_leader(group).map(Replica::id);
         let rng = &mut self.operator(group).rng;
         let mut pick = |of: &[u64]| (!of.is_empty()).then(|| rng.pick(of));
-        let wishes = match action {
-            Action::Add => vec![(pick(&outside)?, Wish::Learns)],
-            Action::Promote => vec![(pick(&learners)?, Wish::Votes)],
-            Action::Demote => vec![(pick(&voters)?, Wish::Learns)],
+        let goals = match action {
+            Action::Add => vec![(pick(&outside)?, Goal::Learns)],
+            Action::Promote => vec![(pick(&learners)?, Goal::Votes)],
+            Action::Demote => vec![(pick(&voters)?, Goal::Learns)],
             Action::Remove => {
                 let leader = leader.filter(|_| rng.chance(300_000));
-                vec![(leader.unwrap_or_else(|| rng.pick(&all)), Wish::Leaves)]
+                vec![(leader.unwrap_or_else(|| rng.pick(&all)), Goal::Leaves)]
             }
             Action::Replace => {
                 let new = pick(&outside)?;
                 let gone = pick(&lost).or_else(|| pick(&all))?;
-                vec![(gone, Wish::Leaves), (new, Wish::Votes)]
+                vec![(gone, Goal::Leaves), (new, Goal::Votes)]
             }
             Action::Several => {
                 let nodes = [all, outside].concat();
-                let wish = |rng: &mut crate::sim::rng::Rng| {
+                let goal = |rng: &mut crate::sim::rng::Rng| {
                     let id = rng.pick(&nodes);
-                    let wishes = [Wish::Votes, Wish::Votes, Wish::Learns, Wish::Leaves];
-                    (id, wishes[rng.below(4) as usize].clone())
+                    let goals = [Goal::Votes, Goal::Votes, Goal::Learns, Goal::Leaves];
+                    (id, goals[rng.below(4) as usize].clone())
                 };
-                let mut wishes = vec![wish(rng), wish(rng), wish(rng)];
-                wishes.sort_by_key(|(id, _)| *id);
-                wishes.dedup_by_key(|(id, _)| *id);
-                wishes
+                let mut goals = vec![goal(rng), goal(rng), goal(rng)];
+                goals.sort_by_key(|(id, _)| *id);
+                goals.dedup_by_key(|(id, _)| *id);
+                goals
             }
             Action::Move => {
                 let id = pick(&all)?;
-                vec![(id, Wish::IsAt(format!("moved-{}:{id}", rng.below(100))))]
+                vec![(id, Goal::IsAt(format!("moved-{}:{id}", rng.below(100))))]
             }
             Action::Prioritize => {
-                let mut wish = |id: &u64| (*id, Wish::HasPriority(rng.pick(&[0, 40, 100])));
-                all.iter().map(&mut wish).collect()
+                let mut goal = |id: &u64| (*id, Goal::HasPriority(rng.pick(&[0, 40, 100])));
+                all.iter().map(&mut goal).collect()
             }
             Action::Transfer | Action::Renew | Action::Reset => return None,
         };
-        let wishes = wishes
+        let goals = goals
             .into_iter()
-            .map(|(id, wish)| (NodeId(id as u32), wish));
-        Some(wishes.collect())
+            .map(|(id, goal)| (NodeId(id as u32), goal));
+        Some(goals.collect())
     }
 
     /// Sends the next list of the operator's edit to a node, mostly to the leader.
@@ -144,7 +144,7 @@ impl World<'_> {
         };
         let host = operator.rng.below(count) as usize;
         let leader = leader.filter(|_| operator.rng.chance(900_000));
-        let at = leader.unwrap_or(Place { group, host });
+        let at = leader.unwrap_or(Replica { group, host });
         if !self.runs(at) {
             return Ok(());
         }
@@ -178,7 +178,7 @@ impl World<'_> {
         Ok(())
     }
 
-    fn send_change(&mut self, at: Place, target: Vec<Member>, expected: u64) {
+    fn send_change(&mut self, at: Replica, target: Vec<Member>, expected: u64) {
         trace!(self, at => "is asked for the members {target:?} after those of entry {expected}");
         let process = self.nodes[at].process.as_ref().expect("it runs");
         let pending = match process.node.change_members(&target, expected) {
@@ -197,7 +197,7 @@ impl World<'_> {
         self.has_asked(at, asked);
     }
 
-    pub(super) fn has_asked(&mut self, at: Place, asked: Asked) {
+    pub(super) fn has_asked(&mut self, at: Replica, asked: Asked) {
         let host = at.host;
         self.operator(at.group).request = Some(Request { host, asked });
         self.schedule(at, Task::Consensus.bit());
@@ -228,11 +228,11 @@ impl World<'_> {
         self.operator(group).edit = None;
         let name = ACTIONS.iter().find(|(action, _)| *action == edit.action);
         self.counts.add(name.map_or("operator", |(_, name)| *name));
-        let removed = edit.wishes.iter().filter(|(_, wish)| *wish == Wish::Leaves);
+        let removed = edit.goals.iter().filter(|(_, goal)| *goal == Goal::Leaves);
         for id in removed.map(|(id, _)| u64::from(id.0)) {
             let is_gone = !self.groups[group].may_be_member(id);
             if is_gone && self.operator(group).rng.chance(200_000) {
-                let at = Place::of(group, id);
+                let at = Replica::of(group, id);
                 trace!(self, at => "is shut down for good");
                 self.counts.add("path: removed node shut down for good");
                 self.nodes[at].retired = true;
@@ -242,22 +242,22 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Gives a former member an empty directory, and wishes that it joins again.
+    /// Gives a former member an empty directory, and asks that it join again.
     fn renew_former_member(
         &mut self,
         group: usize,
-    ) -> Result<Option<Vec<(NodeId, Wish)>>, Violation> {
-        let is_former = |at: Place, node: &SimNode| {
+    ) -> Result<Option<Vec<(NodeId, Goal)>>, Violation> {
+        let is_former = |at: Replica, node: &SimNode| {
             let may_found = !self.groups[group].members.were_reset()
                 && self.plan.founders > at.host
                 && !self.may_lose_founder(at);
             node.starts > 0 && !self.groups[group].may_be_member(at.id()) && !may_found
         };
-        let former: Vec<Place> = self
+        let former: Vec<Replica> = self
             .nodes
             .of_group(group)
             .enumerate()
-            .map(|(host, node)| (Place { group, host }, node))
+            .map(|(host, node)| (Replica { group, host }, node))
             .filter(|(at, node)| is_former(*at, node))
             .map(|(at, _)| at)
             .collect();
@@ -267,8 +267,8 @@ impl World<'_> {
         }
         let (at, votes) = (rng.pick(&former), rng.chance(700_000));
         self.renew(at)?;
-        let wish = if votes { Wish::Votes } else { Wish::Learns };
-        Ok(Some(vec![(NodeId(at.id() as u32), wish)]))
+        let goal = if votes { Goal::Votes } else { Goal::Learns };
+        Ok(Some(vec![(NodeId(at.id() as u32), goal)]))
     }
 
     /// Whether the operator may ask for these members.
@@ -282,7 +282,7 @@ impl World<'_> {
     fn start_new_members(&mut self, group: usize, list: &[Member]) {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
         for member in list {
-            let at = Place::of(group, member.id.0.into());
+            let at = Replica::of(group, member.id.0.into());
             if self.nodes[at].start_us == u64::MAX {
                 let in_us = self.operator(group).rng.around(election_us / 2);
                 self.nodes[at].start_us = self.now_us + in_us;
@@ -292,15 +292,15 @@ impl World<'_> {
 
     /// Whether the node has an intact disk, and is started again if it is down.
     pub(super) fn is_intact(&self, group: usize, id: u64) -> bool {
-        let node = &self.nodes[Place::of(group, id)];
+        let node = &self.nodes[Replica::of(group, id)];
         node.damaged.is_none() && !node.retired && !node.is_left_behind
     }
 
-    fn newest_leader(&self, group: usize) -> Option<Place> {
+    fn newest_leader(&self, group: usize) -> Option<Replica> {
         let nodes = self.nodes.of_group(group).enumerate();
         let leaders = nodes.filter(|(_, node)| node.last_role.0 == Role::Leader);
         let newest = leaders.max_by_key(|(_, node)| node.last_role.1);
-        newest.map(|(host, _)| Place { group, host })
+        newest.map(|(host, _)| Replica { group, host })
     }
 }
 
@@ -434,14 +434,14 @@ impl World<'_> {
     }
 
     /// Whether a node owes the operator an answer.
-    pub(crate) fn has_open_operation(&self, at: Place) -> bool {
+    pub(crate) fn has_open_operation(&self, at: Replica) -> bool {
         let operator = self.groups[at.group].operator.as_ref();
         let request = operator.and_then(|operator| operator.request.as_ref());
         request.is_some_and(|request| request.host == at.host)
     }
 
     /// The process of a node ends. The operator gets no answer that it does not have yet.
-    pub(crate) fn operator_loses_node(&mut self, at: Place) {
+    pub(crate) fn operator_loses_node(&mut self, at: Replica) {
         let operator = self.groups[at.group].operator.as_mut();
         let survivor = operator.and_then(|operator| operator.survivor.as_mut());
         if let Some(survivor) = survivor.filter(|survivor| survivor.host == at.host) {

@@ -6,13 +6,13 @@ use crate::sim::clients::operation;
 use crate::sim::clients::{OperationKind, Outcome};
 use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::node::task::Task;
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::{World, trace};
 use crate::status::Role;
 
 impl World<'_> {
     /// Hands the node's answers to the clients.
-    pub(crate) fn take_answers(&mut self, at: Place, limit: usize) -> Result<usize, Violation> {
+    pub(crate) fn take_answers(&mut self, at: Replica, limit: usize) -> Result<usize, Violation> {
         let Some(process) = &mut self.nodes[at].process else {
             return Ok(0);
         };
@@ -50,7 +50,7 @@ impl World<'_> {
         let clients = &mut self.groups[group].clients;
         let count = clients.due(self.now_us, &self.plan);
         let host = clients.pick_node(self.hosts.len());
-        let at = Place { group, host };
+        let at = Replica { group, host };
         if !self.runs(at) {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl World<'_> {
 
     /// `newer` leads and has just committed or answered something. If an older leader has not stepped down yet, writes
     /// through the new one and reads from the old one: a stale answer would violate linearizability.
-    pub(crate) fn probe_deposed_leader(&mut self, newer: Place) -> CheckResult {
+    pub(crate) fn probe_deposed_leader(&mut self, newer: Replica) -> CheckResult {
         let (role, term) = self.nodes[newer].last_role;
         let older = self.find(newer.group, |at, node| {
             self.runs(at) && node.last_role.0 == Role::Leader && node.last_role.1 < term
@@ -88,11 +88,11 @@ impl World<'_> {
         self.start_operation_of(older, OperationKind::Read)
     }
 
-    pub(crate) fn start_operation(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn start_operation(&mut self, at: Replica) -> CheckResult {
         self.start_operation_of(at, OperationKind::Any)
     }
 
-    fn start_operation_of(&mut self, at: Place, kind: OperationKind) -> CheckResult {
+    fn start_operation_of(&mut self, at: Replica, kind: OperationKind) -> CheckResult {
         self.schedule(at, Task::Consensus.bit() | Task::Apply.bit());
         let process = self.nodes[at].process.as_ref().expect("it runs");
         let own_us = process.clock.now_us();

@@ -18,7 +18,7 @@ use crate::sim::machine::true_time::Service;
 use crate::sim::node::disk::{self, CLUSTER};
 use crate::sim::node::task::Task;
 use crate::sim::node::{ArmedFaults, SimNode};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::operator::{Asked, Mailbox, Survivor};
 use crate::sim::world::restart::ProcessEnd;
 use crate::sim::world::{World, trace};
@@ -38,7 +38,7 @@ impl World<'_> {
             && !state.workload.has_checkpoints;
         let members = state.members.committed(&state.leadership).1;
         let (all, voters) = (members.members(), members.voters.len());
-        let mut left: Vec<Place> = all.map(|id| Place::of(group, id)).collect();
+        let mut left: Vec<Replica> = all.map(|id| Replica::of(group, id)).collect();
         let loses = self.operator(group).rng.chance(LOSES_PPM);
         if !is_possible || !loses || voters < 2 {
             return Ok(());
@@ -55,18 +55,18 @@ impl World<'_> {
             left.swap_remove(place);
         }
         // Of those that are left, the one with the most recent log (`Node::unsafe_reset_members`).
-        let last = |at: &Place| {
+        let last = |at: &Replica| {
             let node = &self.nodes[*at];
             (node.model.term(node.durable()), node.durable())
         };
         let Some(best) = left.iter().copied().max_by_key(last) else {
             return Ok(());
         };
-        let committed = |at: &Place| self.committed_on(*at);
+        let committed = |at: &Replica| self.committed_on(*at);
         let keeps = left.iter().map(committed).max().unwrap_or(0);
         self.counts.add("path: majority lost");
         for host in (0..self.hosts.len()).filter(|host| *host != best.host) {
-            let at = Place { group, host };
+            let at = Replica { group, host };
             if self.nodes[at].has_been_member() {
                 trace!(self, at => "is lost");
                 self.end_node(at)?;
@@ -83,7 +83,7 @@ impl World<'_> {
     }
 
     /// Whether a node could be the only member, once it hears no leader any more.
-    fn can_go_on(&mut self, at: Place) -> bool {
+    fn can_go_on(&mut self, at: Replica) -> bool {
         if !self.runs(at) || !self.is_intact(at.group, at.id()) {
             return false;
         }
@@ -97,7 +97,7 @@ impl World<'_> {
     }
 
     /// How many committed entries a node has on its disk.
-    fn committed_on(&self, at: Place) -> Index {
+    fn committed_on(&self, at: Replica) -> Index {
         let (node, leadership) = (&self.nodes[at], &self.groups[at.group].leadership);
         let mut last = node
             .durable()
@@ -115,7 +115,7 @@ impl World<'_> {
     /// The next step until the node that is left leads alone.
     pub(super) fn continue_reset(&mut self, group: usize, survivor: Survivor) -> CheckResult {
         let Survivor { host, entry, .. } = survivor;
-        let at = Place { group, host };
+        let at = Replica { group, host };
         let committed = self.groups[group].leadership.committed();
         if entry.is_some_and(|entry| entry <= committed) {
             self.counts.add("operator: members reset");
@@ -144,7 +144,7 @@ impl World<'_> {
     }
 
     /// What `ringraft repair --unsafe-reset-members` does.
-    fn reset_while_stopped(&mut self, at: Place) -> CheckResult {
+    fn reset_while_stopped(&mut self, at: Replica) -> CheckResult {
         self.end_host(at.host, ProcessEnd::Killed)?;
         let node = &self.nodes[at];
         node.disk.hold_flushes(false);
@@ -181,7 +181,7 @@ impl World<'_> {
     }
 
     /// Notices when a running node goes on alone.
-    pub(super) fn follow_reset(&mut self, at: Place) -> CheckResult {
+    pub(super) fn follow_reset(&mut self, at: Replica) -> CheckResult {
         let operator = self.groups[at.group].operator.as_mut();
         let survivor = operator.and_then(|operator| operator.survivor.as_mut());
         let Some(survivor) = survivor.filter(|survivor| survivor.host == at.host) else {
@@ -205,7 +205,7 @@ impl World<'_> {
 
     /// A node has made itself the only member, by an entry that follows entries of these terms; `None`: it is compacted. All checks go on
     /// with its log.
-    fn begin_anew(&mut self, at: Place, entry: EntryId, terms: &[Option<u64>]) -> CheckResult {
+    fn begin_anew(&mut self, at: Replica, entry: EntryId, terms: &[Option<u64>]) -> CheckResult {
         let group = &mut self.groups[at.group];
         let committed = group.leadership.committed();
         let mut kept = committed.min(terms.len() as u64);
@@ -248,7 +248,7 @@ impl World<'_> {
         };
         group.members.begin_anew(entry, is_in_log);
         for host in (0..self.hosts.len()).filter(|host| *host != at.host) {
-            let node = &mut self.nodes[Place { host, ..at }];
+            let node = &mut self.nodes[Replica { host, ..at }];
             node.is_left_behind |= node.has_been_member();
             node.former_leader = node.known_leader();
         }
@@ -260,7 +260,7 @@ impl World<'_> {
         let hosts = self.hosts.len() as u64;
         let rng = &mut self.operator(group).rng;
         let (host, returns) = (rng.below(hosts) as usize, rng.chance(700_000));
-        let at = Place { group, host };
+        let at = Replica { group, host };
         let is_sound =
             |node: &SimNode| node.damaged.is_none() && node.armed == ArmedFaults::default();
         let has_returned = |node: &SimNode| node.is_left_behind && !node.retired;
@@ -276,7 +276,7 @@ impl World<'_> {
     }
 
     /// A node from before a reset runs. It finds no new leader.
-    pub(super) fn check_left_behind(&mut self, at: Place, task: Task) -> CheckResult {
+    pub(super) fn check_left_behind(&mut self, at: Replica, task: Task) -> CheckResult {
         match task {
             Task::FinishFlush | Task::Flush => self.schedule_flush(at),
             Task::Send => self.network.state().sent_promises.clear(),

@@ -2,7 +2,7 @@
 
 use crate::raft::Role;
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::World;
 
 /// For how many election timeouts a follower may rest although its leader is gone.
@@ -10,7 +10,7 @@ const ORPHAN_TIMEOUTS: u64 = 12;
 
 impl World<'_> {
     /// Counts how often groups rest, and checks that a node has no timer then.
-    pub(crate) fn check_rest(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn check_rest(&mut self, at: Replica) -> CheckResult {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
         let process = self.nodes[at].process.as_mut().expect("it runs");
         let core = process.stages.consensus.core();
@@ -73,7 +73,7 @@ impl World<'_> {
     }
 
     /// The leader and the term with which a follower rests, if that node does not lead that term any more.
-    fn orphaned_with(&self, at: Place) -> Option<(u64, u64)> {
+    fn orphaned_with(&self, at: Replica) -> Option<(u64, u64)> {
         let process = self.nodes[at].process.as_ref()?;
         let core = process.stages.consensus.core();
         let is_follower = core.is_resting() && !core.is_leader();
@@ -81,7 +81,7 @@ impl World<'_> {
             return None;
         }
         let (leader, term) = (core.leader()?, core.term());
-        let other = self.nodes[Place::of(at.group, leader)].process.as_ref();
+        let other = self.nodes[Replica::of(at.group, leader)].process.as_ref();
         let leads = other.is_some_and(|other| {
             let core = other.stages.consensus.core();
             core.is_leader() && core.term() == term

@@ -22,7 +22,7 @@ use crate::sim::node::task::ALL_TASKS;
 use crate::sim::node::{
     ArmedFaults, Damage, Process, ProcessConfig, SimNode, StartFailure, Started, disk,
 };
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::plan::{RunPlan, lower_limits};
 use crate::sim::rng::Rng;
 use crate::sim::world::{World, trace};
@@ -43,7 +43,7 @@ pub(crate) enum ProcessEnd {
 
 impl World<'_> {
     /// Starts a node from whatever its disk holds, and its host if that does not run.
-    pub(crate) fn start(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn start(&mut self, at: Replica) -> CheckResult {
         self.open(at)?;
         let is_over = self.ends_with_its_node() && self.nodes[at].process.is_none();
         if is_over && self.hosts[at.host].process.take().is_some() {
@@ -57,7 +57,7 @@ impl World<'_> {
         self.groups.len() == 1
     }
 
-    fn open(&mut self, at: Place) -> CheckResult {
+    fn open(&mut self, at: Replica) -> CheckResult {
         if self.nodes[at].is_left_behind {
             match self.open_process(at) {
                 Ok((process, _)) => self.run_process(at, process, LogModel::default()),
@@ -105,7 +105,7 @@ impl World<'_> {
         Ok(())
     }
 
-    fn open_process(&mut self, at: Place) -> Result<Started, StartFailure> {
+    fn open_process(&mut self, at: Replica) -> Result<Started, StartFailure> {
         let now = (self.now_us, self.groups.len());
         self.hosts[at.host].set_clock_back(); // See `set_clock_wrong`.
         let host = self.hosts[at.host].running(at.host, now, &self.network);
@@ -146,7 +146,7 @@ impl World<'_> {
     }
 
     /// Recovery may neither ignore lost records nor find a snapshot that was named before it was complete.
-    fn check_recovery_decisions(&mut self, at: Place, recovered: &Recovered) -> CheckResult {
+    fn check_recovery_decisions(&mut self, at: Replica, recovered: &Recovered) -> CheckResult {
         let node = &self.nodes[at];
         for decision in &recovered.decisions {
             if let (Found::Damaged { flushed, .. }, None) = (&decision.found, &recovered.data_loss)
@@ -175,7 +175,7 @@ impl World<'_> {
     }
 
     /// A snapshot names the members as of its last entry. A node that joined does not know those that founded the group.
-    fn check_snapshot_members(&self, at: Place, recovered: &Recovered) -> CheckResult {
+    fn check_snapshot_members(&self, at: Replica, recovered: &Recovered) -> CheckResult {
         let group = &self.groups[at.group];
         let Some((id, meta)) = &recovered.snapshot else {
             return Ok(());
@@ -200,7 +200,7 @@ impl World<'_> {
     /// loss; but that needs a cause.
     fn expect_after_restart(
         &mut self,
-        at: Place,
+        at: Replica,
         recovered: &Recovered,
     ) -> Result<DurableState, Violation> {
         let node = &mut self.nodes[at];
@@ -235,7 +235,7 @@ impl World<'_> {
     /// Compares the recovered log with `expected`. `None`: the damage went unnoticed, as it can, and the node was stopped.
     fn check_recovered_log(
         &mut self,
-        at: Place,
+        at: Replica,
         process: Process,
         recovered: &Recovered,
         expected: DurableState,
@@ -272,7 +272,7 @@ impl World<'_> {
         Ok(None)
     }
 
-    fn run_process(&mut self, at: Place, mut process: Process, model: LogModel) {
+    fn run_process(&mut self, at: Replica, mut process: Process, model: LogModel) {
         let host = self.hosts[at.host].process.as_mut().expect("it runs");
         host.connections.open(&process.stages.network);
         if let Some(driver) = &host.driver {
@@ -296,7 +296,7 @@ impl World<'_> {
     }
 
     /// A node did not start. It tries again later, unless its damage is permanent.
-    fn on_failed_start(&mut self, at: Place, error: &StartFailure) -> CheckResult {
+    fn on_failed_start(&mut self, at: Replica, error: &StartFailure) -> CheckResult {
         trace!(self, at => "does not start: {error}");
         let now_us = self.now_us;
         let node = &mut self.nodes[at];
@@ -338,7 +338,7 @@ impl World<'_> {
     }
 
     /// Replaces a damaged disk with the copy from before the damage. `false` without a copy.
-    fn restore_backup(&mut self, at: Place) -> bool {
+    fn restore_backup(&mut self, at: Replica) -> bool {
         let node = &mut self.nodes[at];
         let Some(disk) = node.backup.take() else {
             return false;
@@ -353,7 +353,7 @@ impl World<'_> {
     }
 
     /// A stage has stopped the node with a fault, which must have a cause.
-    pub(crate) fn on_fault(&mut self, at: Place, fault: Fault) -> CheckResult {
+    pub(crate) fn on_fault(&mut self, at: Replica, fault: Fault) -> CheckResult {
         trace!(self, at => "stops: {fault}");
         // Part of the last write may have reached the disk. A log that was about to be replaced by a snapshot has neither
         // its old entries nor its new end; the next start checks that.
@@ -408,7 +408,7 @@ impl World<'_> {
     }
 
     /// A fault ends its group on all threads of the host, and no other.
-    fn check_neighbours(&mut self, at: Place, fault: Fault) -> CheckResult {
+    fn check_neighbours(&mut self, at: Replica, fault: Fault) -> CheckResult {
         let host = self.hosts[at.host].process.as_mut().expect("it runs");
         host.threads.fail(at.number(), fault, host.clock.now_us());
         for other in self.nodes.places(at.host).filter(|&other| other != at) {
@@ -429,7 +429,7 @@ impl World<'_> {
     }
 
     /// Hands all answers to the clients. A process that ends cleanly leaves no request open.
-    fn drain_answers(&mut self, at: Place) -> CheckResult {
+    fn drain_answers(&mut self, at: Replica) -> CheckResult {
         while self.take_answers(at, usize::MAX)? > 0 {}
         if let Some(op) = self.groups[at.group].clients.open_operation_on(at.host) {
             violation(
@@ -452,7 +452,7 @@ impl World<'_> {
     }
 
     /// The clean shutdown of a process is complete.
-    pub(crate) fn on_shutdown(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn on_shutdown(&mut self, at: Replica) -> CheckResult {
         let process = self.nodes[at].process.as_mut().expect("it runs");
         if let Err(fault) = process.close() {
             return self.on_fault(at, fault);
@@ -464,12 +464,12 @@ impl World<'_> {
     }
 
     /// Removes the process of a node, and schedules its restart. The host and its other nodes continue, if there are any.
-    pub(crate) fn end_node(&mut self, at: Place) -> CheckResult {
+    pub(crate) fn end_node(&mut self, at: Replica) -> CheckResult {
         self.end_node_by(at, ProcessEnd::Killed)
     }
 
     /// `how`: the end of its host, if that ends with it.
-    fn end_node_by(&mut self, at: Place, how: ProcessEnd) -> CheckResult {
+    fn end_node_by(&mut self, at: Replica, how: ProcessEnd) -> CheckResult {
         if self.ends_with_its_node() {
             return self.end_host(at.host, how);
         }
@@ -545,7 +545,7 @@ impl World<'_> {
     }
 
     /// What the end of a process leaves of a node.
-    fn remove_process(&mut self, at: Place, how: ProcessEnd, restart_us: u64) {
+    fn remove_process(&mut self, at: Replica, how: ProcessEnd, restart_us: u64) {
         self.operator_loses_node(at);
         let node = &mut self.nodes[at];
         let power_cut = matches!(how, ProcessEnd::PowerCut(_)).then_some(self.steps);
@@ -615,7 +615,7 @@ impl SimNode {
         core.leader().map(|leader| (core.term(), leader))
     }
 
-    pub(crate) fn new(at: Place, plan: &RunPlan, rng: &mut Rng) -> Self {
+    pub(crate) fn new(at: Replica, plan: &RunPlan, rng: &mut Rng) -> Self {
         let mut config = plan.config.clone();
         config.host.id = NodeId(at.id() as u32);
         config.host.addr = format!("sim:{}", at.id());

@@ -4,7 +4,7 @@ use crate::sim::fault_schedule::Undo;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::machine::true_time::ClockErrors;
 use crate::sim::node::clock::TRUE_RATE;
-use crate::sim::nodes::Place;
+use crate::sim::nodes::Replica;
 use crate::sim::world::World;
 use crate::util::clock::micros;
 
@@ -25,7 +25,7 @@ impl World<'_> {
     /// Makes a wall clock wrong by years, for a moment, which the checks do not allow for. Only on a host that leads all groups, and
     /// until a node starts there: a node that has nobody to ask can only believe its clock.
     pub(super) fn set_clock_wrong(&mut self, host: usize) -> bool {
-        let leads = |at: Place| {
+        let leads = |at: Replica| {
             let process = self.nodes[at].process.as_ref();
             process.is_some_and(|process| process.stages.consensus.core().is_leader())
         };
@@ -44,7 +44,7 @@ impl World<'_> {
     }
 
     /// Notes the entries that a leader has appended in its last poll.
-    pub(super) fn note_true_time(&self, at: Place) {
+    pub(super) fn note_true_time(&self, at: Replica) {
         let node = &self.nodes[at];
         let core = node
             .process
@@ -61,7 +61,7 @@ impl World<'_> {
     }
 
     /// No timer stays pending while a leader serves.
-    pub(super) fn check_timers_of_leader(&mut self, at: Place) -> CheckResult {
+    pub(super) fn check_timers_of_leader(&mut self, at: Replica) -> CheckResult {
         let process = self.nodes[at].process.as_ref().expect("it runs");
         let (core, shared) = (process.stages.consensus.core(), &process.shared);
         let group = &mut self.groups[at.group];

@@ -28,7 +28,7 @@ const PART_OF_FREE_SPACE: u64 = 16;
 /// A process with a lower limit of open files may need all of them for other things.
 const AMPLE_DESCRIPTORS: u64 = 1024;
 
-pub(super) type Guard<'a, D> = MutexGuard<'a, Gathered<<D as Dir>::File>>;
+pub(super) type GatheredLock<'a, D> = MutexGuard<'a, Gathered<<D as Dir>::File>>;
 
 impl<D: Dir> Core<D> {
     /// Whether to create the files only for short flushes. The logs work well without them, and must not run short because of them.
@@ -46,7 +46,10 @@ impl<D: Dir> Core<D> {
     }
 
     /// Begins the gathered round as a direct write. Returns the lock if that is not possible. No round is being written.
-    pub(super) fn start_direct<'a>(&self, mut gathered: Guard<'a, D>) -> Option<Guard<'a, D>> {
+    pub(super) fn start_direct<'a>(
+        &self,
+        mut gathered: GatheredLock<'a, D>,
+    ) -> Option<GatheredLock<'a, D>> {
         let is_possible = gathered.takes_direct && gathered.is_in_use() && !gathered.stop;
         let Some(direct) = self.direct.as_ref().filter(|_| is_possible) else {
             return Some(gathered);

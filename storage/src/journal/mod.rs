@@ -57,7 +57,7 @@ use std::time::Instant;
 use std::{fmt, io};
 
 pub use dir::{Journaled, JournaledFile, JournaledFlusher};
-use direct::Guard;
+use direct::GatheredLock;
 use flags::Flags;
 use gathered::{Gathered, Live, Phase, Round, Writing, Written};
 pub use overlay::{NoFlusher, Overlay, OverlayFile};
@@ -351,8 +351,9 @@ impl<D: Dir> Core<D> {
     fn zeros_end(&self, path: &Path, write: Range<usize>) -> usize {
         let piece = (self.options.most_of_log() as usize / 4).min(LONGEST_PIECE);
         let begins_piece = write.start.next_multiple_of(piece) < write.end;
-        let is_wanted =
-            |gathered: Guard<'_, D>| gathered.is_shared() && gathered.has(self.name_of(path));
+        let is_wanted = |gathered: GatheredLock<'_, D>| {
+            gathered.is_shared() && gathered.has(self.name_of(path))
+        };
         match begins_piece && is_wanted(self.gathered()) {
             true => write.end.next_multiple_of(piece),
             false => write.end,
@@ -372,7 +373,7 @@ impl<D: Dir> Core<D> {
     }
 
     /// Begins the round that is due, or has the thread do that, unless one is being written. With `wakes`, wakes all threads anyway.
-    fn begin_due(&self, gathered: Guard<'_, D>, mut wakes: bool) {
+    fn begin_due(&self, gathered: GatheredLock<'_, D>, mut wakes: bool) {
         match gathered.is_due && gathered.writing == Writing::Nothing {
             true => wakes |= self.start_direct(gathered).is_some(),
             false => drop(gathered),

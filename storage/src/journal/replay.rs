@@ -15,7 +15,7 @@ use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::journal::format::{self, Entry, HEADER_LEN, Kind, NAMES, ROUND_LEN, Round, STEP, State};
 use crate::journal::overlay::{Overlay, Patch, Patches};
-use crate::journal::run::{self, LastRun, Standing};
+use crate::journal::run::{self, LastRun, Provenance};
 use crate::journal::{newer, writer};
 use crate::medium::{Dir, File, LOCK_NAME, LockError};
 use crate::record::is_zero;
@@ -285,18 +285,18 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
         State::InUse { salt, run } => Some((salt, run)),
         State::Empty => None,
     };
-    let standing = run::standing(root, found)?;
+    let provenance = run::provenance(root, found)?;
     let (current, last) = (found.and_then(|(_, run)| run), LastRun::read(root)?);
     let covered = Covered { current, last };
     let Some((salt, _)) = found else {
         return Ok((Vec::new(), covered));
     };
-    if standing == Standing::Earlier {
+    if provenance == Provenance::Earlier {
         return needed_of_earlier(root, salt, covered);
     }
     let contents = Contents::read(root, salt)?;
     let logs = needed_entries(&contents.rounds(root)?);
-    if standing == Standing::Unknown && !logs.is_empty() {
+    if provenance == Provenance::Unknown && !logs.is_empty() {
         let detail = "the journal is from another directory, or from a later run than the other files; remove `journal-0` and \
                       `journal-1` if a copy has left them here";
         return Err(StorageError::corrupt(&root.path(NAMES[0]), 0, detail));

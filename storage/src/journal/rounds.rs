@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::journal::direct::Guard;
+use crate::journal::direct::GatheredLock;
 use crate::journal::format::STEP;
 use crate::journal::gathered::{Phase, Round, Writing};
 use crate::journal::writer::{self, Writer};
 use crate::journal::{Core, locked};
-use crate::medium::{Dir, File};
+use crate::medium::Dir;
 
 impl<D: Dir> Core<D> {
     /// Creates the files. If that fails, the logs go on without a journal.
@@ -142,8 +142,9 @@ impl<D: Dir> Core<D> {
         drop(gathered);
         let mut writer = locked(&self.writer);
         // A direct write may have begun, or failed, meanwhile. None begins while the writer is locked.
-        let is_free =
-            |gathered: Guard<'_, D>| gathered.writing == Writing::Nothing && gathered.is_in_use();
+        let is_free = |gathered: GatheredLock<'_, D>| {
+            gathered.writing == Writing::Nothing && gathered.is_in_use()
+        };
         if let Some(writer) = writer.as_mut().filter(|writer| writer.has_room(0))
             && is_free(self.gathered())
             && let Err(error) = self.mark(writer)

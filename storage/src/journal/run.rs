@@ -42,7 +42,7 @@ pub(super) struct LastRun {
 
 /// What a journal in use is to its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum Provenance {
     /// Its entries are needed.
     Current,
     /// Its run has ended, or a later one. A replay would bring old bytes back to a log that has gone on.
@@ -157,24 +157,24 @@ pub(super) fn was_replayed_without_flags(last: Option<LastRun>, run: Run) -> boo
 ///
 /// # Errors
 /// Another journal is in the place of a live run's, or that of a run without flags is missing.
-pub(super) fn standing<D: Dir>(
+pub(super) fn provenance<D: Dir>(
     root: &D,
     found: Option<(u64, Option<Run>)>,
-) -> Result<Standing, StorageError> {
+) -> Result<Provenance, StorageError> {
     let Some(last) = LastRun::read(root)? else {
-        return Ok(Standing::Current);
+        return Ok(Provenance::Current);
     };
     let is_earlier =
         |run: Run| run.directory == last.run.directory && run.number <= last.run.number;
     let what = match found {
         Some((_, Some(run))) if last.has_ended && is_earlier(run) => {
-            return Ok(Standing::Earlier);
+            return Ok(Provenance::Earlier);
         }
-        Some((_, Some(_))) if last.has_ended => return Ok(Standing::Unknown),
-        _ if last.has_ended => return Ok(Standing::Current),
-        Some(found) if found == (last.salt, Some(last.run)) => return Ok(Standing::Current),
+        Some((_, Some(_))) if last.has_ended => return Ok(Provenance::Unknown),
+        _ if last.has_ended => return Ok(Provenance::Current),
+        Some(found) if found == (last.salt, Some(last.run)) => return Ok(Provenance::Current),
         Some(_) => "another journal is in the place of the one that was in use",
-        None if last.has_flags => return Ok(Standing::Current),
+        None if last.has_flags => return Ok(Provenance::Current),
         None => "the journal that was in use is missing",
     };
     let detail = format!(

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::journal::direct::Guard;
+use crate::journal::direct::GatheredLock;
 use crate::journal::gathered::Writing;
 use crate::journal::thread::{IDLE, Next, Progress};
 use crate::journal::{Core, Journal, JournalOptions, locked};
@@ -199,7 +199,10 @@ impl<D: Dir> Core<D> {
     }
 
     /// Takes the steps of the thread until the caller would be woken.
-    pub(super) fn run_until_woken(self: &Arc<Self>, gathered: Guard<'_, D>) -> Guard<'_, D> {
+    pub(super) fn run_until_woken(
+        self: &Arc<Self>,
+        gathered: GatheredLock<'_, D>,
+    ) -> GatheredLock<'_, D> {
         let wakes = self.stand_in.wakes();
         drop(gathered);
         while self.stand_in.wakes() == wakes {

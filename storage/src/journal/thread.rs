@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use crate::journal::direct::Guard;
+use crate::journal::direct::GatheredLock;
 use crate::journal::gathered::{Phase, Round, Writing};
 use crate::journal::{Core, locked};
 use crate::medium::{Dir, File};
@@ -38,9 +38,9 @@ pub(super) enum Next<'a, D: Dir> {
     /// Waits for the end of the direct write.
     Reap,
     /// Sleeps until it is woken.
-    Sleep(Guard<'a, D>),
+    Sleep(GatheredLock<'a, D>),
     /// The same, for [`IDLE`] at most. Direct writes do not wake it.
-    SleepUntilIdle(Guard<'a, D>),
+    SleepUntilIdle(GatheredLock<'a, D>),
     End,
 }
 
@@ -137,7 +137,7 @@ impl<D: Dir> Core<D> {
     }
 
     /// The thread has slept for [`IDLE`]. `next` was the number of the next entry before that.
-    pub(super) fn on_timeout(self: &Arc<Self>, gathered: Guard<'_, D>, next: u64) {
+    pub(super) fn on_timeout(self: &Arc<Self>, gathered: GatheredLock<'_, D>, next: u64) {
         let (is_idle, writing, is_due) = (gathered.next == next, gathered.writing, gathered.is_due);
         drop(gathered);
         if is_idle && writing == Writing::Direct {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use crate::error::{Doing, StorageError};
 use crate::log::preallocate::{Segment, SegmentFactory};
 use crate::log::segment::segment_name;
-use crate::medium::{Dir, File};
+use crate::medium::Dir;
 
 /// Purged segments kept for reuse; any more are removed. By default a snapshot purges as many, so a log under steady
 /// load creates no new files.

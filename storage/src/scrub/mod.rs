@@ -29,7 +29,7 @@ use crate::medium::is_medium_error;
 use crate::medium::{Dir, File};
 use crate::record::{self, HEADER_LEN, RecordError};
 use crate::recovery::segment_reader::SegmentReader;
-use crate::scrub::record_repair::{Owner, Place, RecordRepair};
+use crate::scrub::record_repair::{DamageLocation, Owner, RecordRepair};
 
 /// The most bytes read at once.
 const BUFFER: usize = 256 << 10;
@@ -44,7 +44,7 @@ pub struct Scrub<D: Dir> {
     open: Option<Box<OpenSegment<D::File>>>,
     buffer: Vec<u8>,
     /// The damage that the last step found.
-    found: Option<Box<Place>>,
+    found: Option<Box<DamageLocation>>,
     owner: Owner,
     sync: bool,
 }
@@ -161,7 +161,7 @@ impl<D: Dir> Scrub<D> {
                     detail,
                 }) => {
                     if self.is_damage(&view, truncations) {
-                        self.found = Some(Box::new(Place {
+                        self.found = Some(Box::new(DamageLocation {
                             view: view.clone(),
                             offset: (!in_header).then_some(offset),
                             index: self.next,

@@ -46,7 +46,7 @@ pub(crate) struct Owner {
 
 /// The place of some damage.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct DamageLocation {
     pub(crate) view: Arc<View>,
     /// Offset of the record; `None` if the segment header is damaged.
     pub(crate) offset: Option<u64>,
@@ -58,7 +58,7 @@ pub(crate) struct Place {
 /// The repair of one damaged place.
 #[derive(Debug)]
 pub struct RecordRepair<D: Dir> {
-    place: Place,
+    place: DamageLocation,
     file: D::File,
     reader: Reader,
     /// The last index that may be written.
@@ -126,7 +126,7 @@ impl From<StorageError> for RepairError {
 
 impl<D: Dir> RecordRepair<D> {
     pub(crate) fn new(
-        place: Place,
+        place: DamageLocation,
         file: D::File,
         reader: Reader,
         applied: u64,

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use common::event_loop::{Service, Slots};
+use common::event_loop::Slots;
 use ringraft::{Consistency, Index, ProposeError, ReadError, RequestError};
 
 use crate::commands::write_reply;

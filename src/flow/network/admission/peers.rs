@@ -77,7 +77,7 @@ impl Peer {
 
 /// The answer to a peer that has connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(crate) enum Admission {
     Up,
     /// When [`Peers::take_recorded`] reports it.
     Later,
@@ -93,11 +93,11 @@ pub(super) enum Admission {
 
 /// What has become durable.
 #[derive(Debug, Default)]
-pub(super) struct Recorded {
+pub(crate) struct Recorded {
     /// Peers that are up from now on.
-    pub(super) up: Vec<u64>,
-    pub(super) exclusion: Option<(Exclusion, ExclusionCause)>,
-    pub(super) group: Option<NewGroup>,
+    pub(crate) up: Vec<u64>,
+    pub(crate) exclusion: Option<(Exclusion, ExclusionCause)>,
+    pub(crate) group: Option<NewGroup>,
 }
 
 pub(crate) struct Peers {
@@ -144,12 +144,12 @@ impl Peers {
         }
     }
 
-    pub(super) fn note_level(&mut self, level: Level) {
+    pub(crate) fn note_level(&mut self, level: Level) {
         self.level = self.level.min(level);
     }
 
     /// A peer has connected. `members`: those in force.
-    pub(super) fn connected(
+    pub(crate) fn connected(
         &mut self,
         id: u64,
         directory: Directory,
@@ -197,12 +197,12 @@ impl Peers {
         Admission::Later
     }
 
-    pub(super) fn history(&self) -> History {
+    pub(crate) fn history(&self) -> History {
         self.history
     }
 
     /// Replaces a tentative history. Returns whether that is a change.
-    pub(super) fn follow(&mut self, history: History) -> bool {
+    pub(crate) fn follow(&mut self, history: History) -> bool {
         self.history.is_tentative && std::mem::replace(&mut self.history, history) != history
     }
 
@@ -215,19 +215,19 @@ impl Peers {
     }
 
     /// As the peer has announced it last.
-    pub(super) fn directory(&self, id: u64) -> Directory {
+    pub(crate) fn directory(&self, id: u64) -> Directory {
         let peer = self.peers.iter().find(|peer| peer.id == id);
         peer.map_or(Directory::default(), |peer| peer.directory)
     }
 
-    pub(super) fn amend(&mut self, id: u64, history: History) {
+    pub(crate) fn amend(&mut self, id: u64, history: History) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.directory.history = history;
         }
     }
 
     /// This directory joins the group of a peer, unless it is about to join one already.
-    pub(super) fn join(&mut self, id: u64) {
+    pub(crate) fn join(&mut self, id: u64) {
         let History {
             number: group,
             is_tentative,
@@ -239,7 +239,7 @@ impl Peers {
     }
 
     /// This node goes on alone, as a new group: it forgets its peers.
-    pub(super) fn reset(&mut self, group: u64) {
+    pub(crate) fn reset(&mut self, group: u64) {
         self.peers.clear();
         self.settle(group);
         self.new_group = Some(NewGroup::Reset(group));
@@ -247,7 +247,7 @@ impl Peers {
     }
 
     /// This node gives up founding, and waits to join a group of this cluster: it forgets its peers. `list` stands for its list.
-    pub(super) fn give_up(&mut self, cluster: u64, list: u32, generation: Option<u16>) {
+    pub(crate) fn give_up(&mut self, cluster: u64, list: u32, generation: Option<u16>) {
         self.peers.clear();
         self.new_group = Some(NewGroup::GivenUp {
             cluster,
@@ -258,19 +258,19 @@ impl Peers {
     }
 
     /// Whether that is not on disk yet.
-    pub(super) fn is_giving_up(&self) -> bool {
+    pub(crate) fn is_giving_up(&self) -> bool {
         matches!(self.new_group, Some(NewGroup::GivenUp { .. }))
     }
 
     /// Whether a connected peer is up that these members exclude, or the other way round.
-    pub(super) fn contradict(&self, members: &Membership) -> bool {
+    pub(crate) fn contradict(&self, members: &Membership) -> bool {
         self.peers
             .iter()
             .any(|peer| peer.contradicts(members, self.own.into()))
     }
 
     /// Takes all peers as disconnected. Returns those that were up.
-    pub(super) fn disconnect_all(&mut self) -> Vec<u64> {
+    pub(crate) fn disconnect_all(&mut self) -> Vec<u64> {
         let peers = self.peers.iter_mut();
         let was_up = |peer: &mut Peer| {
             let state = std::mem::replace(&mut peer.state, State::Down);
@@ -280,31 +280,31 @@ impl Peers {
     }
 
     /// Returns whether the peer was up.
-    pub(super) fn disconnected(&mut self, id: u64) -> bool {
+    pub(crate) fn disconnected(&mut self, id: u64) -> bool {
         let peer = self.peers.iter_mut().find(|peer| peer.id == id);
         peer.is_some_and(|peer| std::mem::replace(&mut peer.state, State::Down) == State::Up)
     }
 
-    pub(super) fn is_up(&self, id: u64) -> bool {
+    pub(crate) fn is_up(&self, id: u64) -> bool {
         let mut peers = self.peers.iter();
         peers.any(|peer| peer.id == id && peer.state == State::Up)
     }
 
     /// Whether the peer is heard although what it promises does not count.
-    pub(super) fn is_only_heard(&self, id: u64) -> bool {
+    pub(crate) fn is_only_heard(&self, id: u64) -> bool {
         let mut peers = self.peers.iter();
         peers.any(|peer| peer.id == id && peer.state == State::Heard)
     }
 
     /// Whether the peer is connected with this directory, and counts once that is on disk.
-    pub(super) fn counts(&self, id: u64, incarnation: u64) -> bool {
+    pub(crate) fn counts(&self, id: u64, incarnation: u64) -> bool {
         let counts = |peer: &Peer| matches!(peer.state, State::Up | State::Recording);
         let mut peers = self.peers.iter();
         peers.any(|peer| peer.id == id && peer.directory.incarnation == incarnation && counts(peer))
     }
 
     /// Records that this node is excluded.
-    pub(super) fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
+    pub(crate) fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
         self.exclusion = Some(Box::new((exclusion, cause)));
         self.update();
     }
@@ -326,12 +326,12 @@ impl Peers {
         }
     }
 
-    pub(super) fn has_recorded(&self) -> bool {
+    pub(crate) fn has_recorded(&self) -> bool {
         self.request.is_answered()
     }
 
     /// What has become durable since the last call. An error means that this node cannot remember its peers.
-    pub(super) fn take_recorded(&mut self) -> Result<Recorded, StorageError> {
+    pub(crate) fn take_recorded(&mut self) -> Result<Recorded, StorageError> {
         let mut recorded = Recorded::default();
         let Some(answer) = self.request.take_answer() else {
             return Ok(recorded);

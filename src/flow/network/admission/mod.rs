@@ -1,4 +1,4 @@
-//! Who takes part in the group: which peers this node hears (`peers.rs`), and whether it may take part itself (`standings.rs`).
+//! Who takes part in the group: which peers this node hears (`peers.rs`), and whether it may take part itself (`statuses.rs`).
 //!
 //! A node that a peer outranks stops at once. Only the consensus stage knows whether its log is empty, and stays so:
 //!
@@ -14,6 +14,9 @@
 //!    ├───────────────────────────────▶│  the core waits to join    │
 //! ```
 
+pub(super) mod peers;
+pub(crate) mod statuses;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,15 +27,15 @@ use storage::{Exclusion, ExclusionCause, Membership};
 use crate::advice;
 use crate::error::Fault;
 use crate::flow::handoff::peer_files::NewGroup;
+use crate::flow::network::admission::peers::{Admission, Recorded};
+use crate::flow::network::admission::statuses::{ContactState, Outranked};
 use crate::flow::network::link::Link;
-use crate::flow::network::peers::{Admission, Recorded};
 use crate::flow::network::presence::GroupEvent;
 use crate::flow::network::receive::{Inbound, LastRefusal};
-use crate::flow::network::standings::{ContactState, Outranked};
 use crate::flow::rings::{InBulkMessage, Order, PeerEvent};
 use crate::life_cycle::{Directory, History};
+use crate::wire::member_status::MemberStatus;
 use crate::wire::presence::{self, GroupRefusal};
-use crate::wire::standing::Standing;
 
 /// Maximum refusals that are shown.
 const MAX_REFUSALS: usize = 64;
@@ -53,10 +56,10 @@ impl Inbound {
                 tracing::debug!(node, group, peer, incarnation = %format_args!("{incarnation:#x}"), "peer up");
                 self.shared.levels.set(peer, level);
                 self.peers.note_level(level);
-                self.standings.up(peer, level, directory.has_joined);
-                let said = self.shared.life_cycle.standing(peer);
+                self.statuses.up(peer, level, directory.has_joined);
+                let said = self.shared.life_cycle.member_status(peer);
                 if said.is_some_and(|said| said.incarnation != incarnation) {
-                    self.set_standing(peer, None);
+                    self.set_member_status(peer, None);
                 }
                 // Otherwise this node is about to announce another group, and would remember a peer of the former one.
                 if !self.peers.is_giving_up() {
@@ -66,7 +69,7 @@ impl Inbound {
             GroupEvent::Amended { peer, history } => {
                 self.peers.amend(peer, history);
                 if self.peers.is_up(peer) && self.keeps_number(history) {
-                    self.backlog.small(peer, PeerEvent::Standing, &[]);
+                    self.backlog.small(peer, PeerEvent::MemberStatus, &[]);
                 }
             }
             GroupEvent::Down { peer } => {
@@ -81,12 +84,12 @@ impl Inbound {
                 refusal,
                 is_routine,
             } => {
-                self.standings.meet(peer, ContactState::Refused);
+                self.statuses.meet(peer, ContactState::Refused);
                 let outranked = match refusal {
                     GroupRefusal::Incarnation { ours, theirs }
                         if by_peer && theirs == self.own.incarnation =>
                     {
-                        self.standings.refused(peer, ours, &self.own, &self.peers)
+                        self.statuses.refused(peer, ours, &self.own, &self.peers)
                     }
                     GroupRefusal::Kind { ours, theirs } => {
                         let (own, other) = if by_peer {
@@ -95,14 +98,14 @@ impl Inbound {
                             (ours, theirs)
                         };
                         let later = presence::later_generation(own, other);
-                        later.and_then(|later| self.standings.outdated(peer, later, &self.own))
+                        later.and_then(|later| self.statuses.outdated(peer, later, &self.own))
                     }
                     _ => None,
                 };
                 self.yield_to(outranked);
                 let text = match refusal {
                     GroupRefusal::Incarnation { .. } => {
-                        advice::other_directory(&refusal, self.standings.follows_list())
+                        advice::other_directory(&refusal, self.statuses.follows_list())
                     }
                     _ => refusal.to_string(),
                 };
@@ -117,7 +120,7 @@ impl Inbound {
     pub(super) fn on_host_refusal(&mut self, peer: u64, by_peer: bool, refusal: Refusal) {
         let is_foreign = matches!(refusal, Refusal::Cluster { .. });
         if by_peer && is_foreign {
-            self.standings.foreign(peer, false);
+            self.statuses.foreign(peer, false);
             self.report_undecided();
         }
         self.report_refusal(
@@ -129,22 +132,22 @@ impl Inbound {
     }
 
     pub(super) fn on_connected(&mut self, peer: u64) {
-        if self.standings.has_own_host() {
-            self.standings.meet(peer, ContactState::Undecided);
+        if self.statuses.has_own_host() {
+            self.statuses.meet(peer, ContactState::Undecided);
             self.report_undecided();
         }
     }
 
     pub(super) fn on_disconnected(&mut self, peer: u64) {
-        self.standings.disconnected(peer);
-        self.set_standing(peer, None);
+        self.statuses.disconnected(peer);
+        self.set_member_status(peer, None);
         self.report_undecided();
         self.judge_again();
     }
 
     /// This node has changed, or a peer has gone that may have kept a node without entries in its group.
     fn judge_again(&mut self) {
-        for (other, theirs) in self.shared.life_cycle.standings() {
+        for (other, theirs) in self.shared.life_cycle.statuses() {
             self.judge((other, self.shared.cluster(), false), &theirs);
         }
     }
@@ -312,7 +315,7 @@ impl Inbound {
             .life_cycle
             .number
             .store(number, Ordering::Release);
-        self.standings.group_changed();
+        self.statuses.group_changed();
     }
 
     /// The group is announced anew: all peers that still fit will be up again.
@@ -365,7 +368,7 @@ impl Inbound {
         if let Some((exclusion, cause)) = exclusion {
             self.shared
                 .report
-                .set_exclusion(exclusion, cause, self.standings.follows_list());
+                .set_exclusion(exclusion, cause, self.statuses.follows_list());
             self.shared.subscribers.wake();
             self.shared.changes.announce();
         }
@@ -377,58 +380,62 @@ impl Inbound {
 impl Inbound {
     /// The members, and the nodes on the start list.
     pub(super) fn dialed(&self) -> Arc<Membership> {
-        self.standings.dialed()
+        self.statuses.dialed()
     }
 
     pub(super) fn follow_members(&mut self) {
-        self.standings.follow_members();
+        self.statuses.follow_members();
     }
 
-    pub(super) fn tell_standing(&mut self, link: &mut impl Link) {
-        if self.standings.has_work() {
+    pub(super) fn tell_member_status(&mut self, link: &mut impl Link) {
+        if self.statuses.has_work() {
             self.judge_again();
-            self.standings.tell(link, &self.own, &self.peers);
+            self.statuses.tell(link, &self.own, &self.peers);
         }
     }
 
-    pub(super) fn on_standing(&mut self, peer: u64, head: &[u8]) {
-        let mut theirs = match Standing::decode(head) {
+    pub(super) fn on_member_status(&mut self, peer: u64, head: &[u8]) {
+        let mut theirs = match MemberStatus::decode(head) {
             Ok(theirs) => theirs,
             Err(error) => return self.reject(peer, &error),
         };
-        let said = self.shared.life_cycle.standing(peer);
+        let said = self.shared.life_cycle.member_status(peer);
         let said = said.filter(|said| said.incarnation == theirs.incarnation);
         theirs.since_us = said.map_or_else(|| self.shared.clock.now_us(), |said| said.since_us);
         let theirs = Arc::new(theirs);
-        self.set_standing(peer, Some(theirs.clone()));
+        self.set_member_status(peer, Some(theirs.clone()));
         self.judge((peer, self.shared.cluster(), false), &theirs);
         self.report_undecided();
     }
 
-    /// A node of another cluster has shown its standing. `from`: its id, its cluster, and whether this node has dialed it.
+    /// A node of another cluster has shown its member status. `from`: its id, its cluster, and whether this node has dialed it.
     pub(super) fn on_note(&mut self, from: (u64, u64, bool), note: &[u8]) {
         // It may be from before this node changed its cluster.
-        let is_foreign = self.standings.has_own_host() && from.1 != self.shared.cluster();
-        if let (true, Ok(theirs)) = (is_foreign, Standing::decode(note)) {
+        let is_foreign = self.statuses.has_own_host() && from.1 != self.shared.cluster();
+        if let (true, Ok(theirs)) = (is_foreign, MemberStatus::decode(note)) {
             self.judge(from, &theirs);
-            self.standings.foreign(from.0, true);
+            self.statuses.foreign(from.0, true);
             self.report_undecided();
         }
     }
 
-    fn judge(&mut self, from: (u64, u64, bool), theirs: &Standing) {
-        let outranked = self.standings.judge(from, theirs, &self.own, &self.peers);
+    fn judge(&mut self, from: (u64, u64, bool), theirs: &MemberStatus) {
+        let outranked = self.statuses.judge(from, theirs, &self.own, &self.peers);
         self.yield_to(outranked);
     }
 
-    fn set_standing(&mut self, peer: u64, standing: Option<Arc<Standing>>) {
-        if self.shared.life_cycle.set_standing(peer, standing) {
-            self.backlog.small(peer, PeerEvent::Standing, &[]);
+    fn set_member_status(&mut self, peer: u64, member_status: Option<Arc<MemberStatus>>) {
+        if self
+            .shared
+            .life_cycle
+            .set_member_status(peer, member_status)
+        {
+            self.backlog.small(peer, PeerEvent::MemberStatus, &[]);
         }
     }
 
     fn report_undecided(&mut self) {
-        let is_undecided = self.standings.is_any_undecided();
+        let is_undecided = self.statuses.is_any_undecided();
         if std::mem::replace(&mut self.is_undecided, is_undecided) != is_undecided {
             let event = PeerEvent::Undecided(is_undecided);
             self.backlog.small(self.own.id, event, &[]);
@@ -470,7 +477,7 @@ impl Inbound {
 
     /// The status shows the exclusion once it also holds after a restart.
     fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
-        if self.standings.exclude(&exclusion, cause) {
+        if self.statuses.exclude(&exclusion, cause) {
             self.peers.exclude(exclusion, cause);
         }
     }
@@ -507,6 +514,6 @@ impl Inbound {
         tracing::info!(node, group, peer, addr, "{}", advice::waiting_to_join());
         self.disconnect_all();
         self.peers
-            .give_up(cluster, self.standings.list_number(), outranked.generation);
+            .give_up(cluster, self.statuses.list_number(), outranked.generation);
     }
 }

@@ -1,7 +1,7 @@
-//! The network stage's part in the life cycle of a group: it tells the peers this node's standing, takes theirs, and finds out what
+//! The network stage's part in the life cycle of a group: it tells the peers this node's member status, takes theirs, and finds out what
 //! each meeting means for this node (`src/life_cycle.rs`).
 //!
-//! A standing goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, or if
+//! A member status goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, or if
 //! they have joined the group. So a host with many groups sends the other founders none when it connects.
 
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use storage::{Exclusion, ExclusionCause, Member, Membership};
 
 use crate::flow::context::MemberStart;
 use crate::flow::life_cycle::dialed::Dialed;
+use crate::flow::network::admission::peers::Peers;
 use crate::flow::network::link::Link;
-use crate::flow::network::peers::Peers;
 use crate::flow::shared::Shared;
 use crate::flow::shared::members::{Own, seat_of};
 use crate::life_cycle::{self, Cause, Has, Meeting, Seat, Side, Verdict};
 use crate::wire::level::Level;
-use crate::wire::standing::Standing;
+use crate::wire::member_status::MemberStatus;
 
 /// How the file `excluded` records each cause.
 const CAUSES: [(Cause, ExclusionCause); 5] = [
@@ -29,13 +29,13 @@ const CAUSES: [(Cause, ExclusionCause); 5] = [
 
 /// Why this node has to stop as the member that it was.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Outranked {
+pub(crate) struct Outranked {
     /// If its log is empty, it waits to join a group of this cluster. `None`: it is excluded in any case.
-    pub(super) joins: Option<u64>,
+    pub(crate) joins: Option<u64>,
     /// The generation that it takes then.
-    pub(super) generation: Option<u16>,
-    pub(super) exclusion: Exclusion,
-    pub(super) cause: ExclusionCause,
+    pub(crate) generation: Option<u16>,
+    pub(crate) exclusion: Exclusion,
+    pub(crate) cause: ExclusionCause,
 }
 
 /// What the other members are told of an exclusion.
@@ -49,7 +49,7 @@ pub(crate) fn stop_of(exclusion: &Exclusion, cause: ExclusionCause) -> Option<(C
 struct Contact {
     id: u64,
     state: ContactState,
-    /// It has announced a level without standings.
+    /// It has announced a level without member statuses.
     is_earlier_version: bool,
     /// It did not found the group.
     has_joined: bool,
@@ -59,7 +59,7 @@ struct Contact {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ContactState {
+pub(crate) enum ContactState {
     /// It has not shown whether it has history: it is still starting, or of an earlier version and another cluster.
     Undecided,
     /// It is of another cluster, and has shown a note.
@@ -68,7 +68,7 @@ pub(super) enum ContactState {
     Refused,
 }
 
-/// Everything in this node's standing that can change.
+/// Everything in this node's member status that can change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Version {
     has_history: bool,
@@ -77,9 +77,9 @@ struct Version {
     has_leader: bool,
 }
 
-pub(crate) struct Standings {
+pub(crate) struct StatusExchange {
     shared: Arc<Shared>,
-    own: Standing,
+    own: MemberStatus,
     list_number: u32,
     takes_generation: bool,
     has_own_host: bool,
@@ -91,7 +91,7 @@ pub(crate) struct Standings {
     is_excluded: bool,
 }
 
-impl Standings {
+impl StatusExchange {
     pub(crate) fn new(member: &MemberStart, shared: Arc<Shared>) -> Self {
         let dialed = Dialed::new(shared.report.members.get(), &member.list);
         shared.life_cycle.set_listed(dialed.listed());
@@ -99,7 +99,7 @@ impl Standings {
             dialed,
             is_excluded: shared.report.exclusion().is_some(),
             shared,
-            own: member.standing.clone(),
+            own: member.member_status.clone(),
             list_number: member.list_number,
             takes_generation: member.set_generation.is_some(),
             has_own_host: member.has_own_host,
@@ -109,23 +109,23 @@ impl Standings {
         }
     }
 
-    pub(super) fn dialed(&self) -> Arc<Membership> {
+    pub(crate) fn dialed(&self) -> Arc<Membership> {
         self.dialed.nodes()
     }
 
-    pub(super) fn list_number(&self) -> u32 {
+    pub(crate) fn list_number(&self) -> u32 {
         self.list_number
     }
 
-    pub(super) fn follows_list(&self) -> bool {
+    pub(crate) fn follows_list(&self) -> bool {
         self.own.list.is_some()
     }
 
-    pub(super) fn has_own_host(&self) -> bool {
+    pub(crate) fn has_own_host(&self) -> bool {
         self.has_own_host
     }
 
-    pub(super) fn follow_members(&mut self) {
+    pub(crate) fn follow_members(&mut self) {
         let members = self.shared.report.members.get();
         self.dialed.follow(members.clone(), self.shared.id.0.into());
         if let Some(list) = self.shared.life_cycle.new_list.lock().take() {
@@ -137,12 +137,12 @@ impl Standings {
     }
 
     /// The node belongs to another group, or to none.
-    pub(super) fn group_changed(&mut self) {
+    pub(crate) fn group_changed(&mut self) {
         self.told = None;
     }
 
     /// Returns false if the node is excluded already.
-    pub(super) fn exclude(&mut self, exclusion: &Exclusion, cause: ExclusionCause) -> bool {
+    pub(crate) fn exclude(&mut self, exclusion: &Exclusion, cause: ExclusionCause) -> bool {
         if std::mem::replace(&mut self.is_excluded, true) {
             return false;
         }
@@ -160,10 +160,10 @@ impl Standings {
         }
     }
 
-    /// This node's standing.
-    pub(super) fn own(&self, own: &Own, peers: &Peers) -> Standing {
+    /// This node's member status.
+    pub(crate) fn own(&self, own: &Own, peers: &Peers) -> MemberStatus {
         let version = self.version();
-        Standing {
+        MemberStatus {
             history: peers.history(),
             has_joined: own.has_joined,
             has_history: version.has_history && !self.is_excluded,
@@ -179,13 +179,13 @@ impl Standings {
 }
 
 /// Telling.
-impl Standings {
+impl StatusExchange {
     fn contact(&mut self, id: u64) -> Option<&mut Contact> {
         self.contacts.iter_mut().find(|contact| contact.id == id)
     }
 
     /// Notes what is known of a peer. A host bounds the peers that are connected, and the caller those that it only dials.
-    pub(super) fn meet(&mut self, id: u64, state: ContactState) {
+    pub(crate) fn meet(&mut self, id: u64, state: ContactState) {
         if self.contact(id).is_none() {
             self.contacts.reserve_exact(1); // There are few.
             self.contacts.push(Contact {
@@ -204,15 +204,15 @@ impl Standings {
     }
 
     /// A peer has announced the group.
-    pub(super) fn up(&mut self, id: u64, level: Level, has_joined: bool) {
+    pub(crate) fn up(&mut self, id: u64, level: Level, has_joined: bool) {
         self.meet(id, ContactState::Up);
         let contact = self.contact(id).expect("it was just met");
         (contact.is_earlier_version, contact.expects) = (level < Level::LIFE_CYCLE, None);
         contact.has_joined = has_joined;
     }
 
-    /// A peer of another cluster has refused this node, or was refused; `has_note`: and it has shown its standing.
-    pub(super) fn foreign(&mut self, id: u64, has_note: bool) {
+    /// A peer of another cluster has refused this node, or was refused; `has_note`: and it has shown its member status.
+    pub(crate) fn foreign(&mut self, id: u64, has_note: bool) {
         let state = self.contact(id).map(|contact| contact.state);
         if self.is_dialed(id) && matches!(state, None | Some(ContactState::Undecided)) {
             let state = if has_note {
@@ -224,7 +224,7 @@ impl Standings {
         }
     }
 
-    pub(super) fn disconnected(&mut self, id: u64) {
+    pub(crate) fn disconnected(&mut self, id: u64) {
         self.contacts.retain(|contact| contact.id != id);
     }
 
@@ -233,23 +233,23 @@ impl Standings {
     }
 
     /// Whether a listed node has answered without showing whether it has history. It may have the group's.
-    pub(super) fn is_any_undecided(&self) -> bool {
-        // The release 531ac4f refuses another group without a standing.
-        let has_standing = |id| self.shared.life_cycle.standing(id).is_some();
+    pub(crate) fn is_any_undecided(&self) -> bool {
+        // The release 531ac4f refuses another group without a member status.
+        let has_member_status = |id| self.shared.life_cycle.member_status(id).is_some();
         let is_undecided = |one: &Contact| match one.state {
             ContactState::Undecided => self.is_dialed(one.id),
-            ContactState::Refused => self.is_dialed(one.id) && !has_standing(one.id),
+            ContactState::Refused => self.is_dialed(one.id) && !has_member_status(one.id),
             ContactState::Foreign | ContactState::Up => false,
         };
         self.has_own_host && !self.version().has_history && self.contacts.iter().any(is_undecided)
     }
 
-    pub(super) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.has_untold || self.told != Some(self.version())
     }
 
     /// Tells the peers what they do not know yet.
-    pub(super) fn tell(&mut self, link: &mut impl Link, own: &Own, peers: &Peers) {
+    pub(crate) fn tell(&mut self, link: &mut impl Link, own: &Own, peers: &Peers) {
         let version = self.version();
         let told = self.told.replace(version);
         let has_changed = told != Some(version);
@@ -275,22 +275,22 @@ impl Standings {
         if !needs_note && !self.contacts.iter().any(|contact| contact.is_untold) {
             return;
         }
-        let standing = self.own(own, peers);
+        let member_status = self.own(own, peers);
         if needs_note {
-            link.introduce(self.shared.cluster(), standing.encode_note());
+            link.introduce(self.shared.cluster(), member_status.encode_note());
         }
-        let head = standing.encode();
+        let head = member_status.encode();
         for contact in self.contacts.iter_mut().filter(|contact| contact.is_untold) {
-            link.send_standing(contact.id, self.shared.group, &head);
+            link.send_member_status(contact.id, self.shared.group, &head);
             contact.is_untold = false;
         }
     }
 }
 
 /// Judging.
-impl Standings {
+impl StatusExchange {
     /// A peer knows this node with another directory.
-    pub(super) fn refused(
+    pub(crate) fn refused(
         &mut self,
         by: u64,
         expects: u64,
@@ -300,25 +300,25 @@ impl Standings {
         let contact = self.contact(by)?;
         contact.expects = Some(expects);
         let is_silent = contact.is_earlier_version;
-        let theirs = self.shared.life_cycle.standing(by);
+        let theirs = self.shared.life_cycle.member_status(by);
         if theirs.is_none() && !is_silent && self.shared.watermarks.last.get() > 0 {
-            return None; // Its standing follows.
+            return None; // Its member status follows.
         }
         let theirs = theirs.unwrap_or_else(|| {
             // Taken for a node of this group, at the address that this node has for it.
             let places = self.dialed.places();
             let place = places.iter().find(|place| u64::from(place.id) == by);
             let own_address = place.map_or(0, |place| place.address);
-            Arc::new(Standing {
+            Arc::new(MemberStatus {
                 own_address,
-                ..Standing::default()
+                ..MemberStatus::default()
             })
         });
         self.judge((by, self.shared.cluster(), false), &theirs, own, peers)
     }
 
     /// A peer has a later generation of the group. A node that has lost its directory has lost the record of that too.
-    pub(super) fn outdated(&self, by: u64, generation: u16, own: &Own) -> Option<Outranked> {
+    pub(crate) fn outdated(&self, by: u64, generation: u16, own: &Own) -> Option<Outranked> {
         let is_empty = self.shared.watermarks.last.get() == 0;
         (self.takes_generation && is_empty && self.is_dialed(by)).then(|| Outranked {
             joins: Some(self.shared.cluster()),
@@ -332,11 +332,11 @@ impl Standings {
         })
     }
 
-    /// A peer has shown its standing. `from`: its id and its cluster, and whether this node is known to have dialed it.
-    pub(super) fn judge(
+    /// A peer has shown its member status. `from`: its id and its cluster, and whether this node is known to have dialed it.
+    pub(crate) fn judge(
         &self,
         (id, cluster, was_dialed): (u64, u64, bool),
-        theirs: &Standing,
+        theirs: &MemberStatus,
         own: &Own,
         peers: &Peers,
     ) -> Option<Outranked> {
@@ -418,9 +418,9 @@ impl Standings {
     /// Whether a node that waits already turns to another cluster, or leaves the group that has begun to add it: only while it is
     /// connected to no member of its present one.
     fn may_change_to(&self, cluster: u64, peers: &Peers) -> bool {
-        let standings = self.shared.life_cycle.standings();
+        let statuses = self.shared.life_cycle.statuses();
         let lacks_history = |id| {
-            standings
+            statuses
                 .iter()
                 .any(|(of, theirs)| *of == id && !theirs.has_history)
         };
@@ -433,14 +433,14 @@ impl Standings {
     }
 }
 
-fn side(standing: &Standing, has_other: Has) -> Side {
+fn side(member_status: &MemberStatus, has_other: Has) -> Side {
     Side {
-        history: standing.history,
+        history: member_status.history,
         has_other,
-        is_named: standing.is_named,
-        has_entries: standing.has_history,
-        has_commands: standing.has_commands,
-        is_seated: standing.is_seated,
-        has_leader: standing.has_leader,
+        is_named: member_status.is_named,
+        has_entries: member_status.has_history,
+        has_commands: member_status.has_commands,
+        is_seated: member_status.is_seated,
+        has_leader: member_status.has_leader,
     }
 }

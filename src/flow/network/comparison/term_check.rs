@@ -28,7 +28,7 @@ use crate::types::Index;
 use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
 
 #[derive(Debug, Default)]
-pub(super) struct TermCheck {
+pub(crate) struct TermCheck {
     /// The highest term of an append that has fitted.
     term: u64,
     /// Its sender; 0 if that one has connected anew since.
@@ -38,7 +38,7 @@ pub(super) struct TermCheck {
 }
 
 impl TermCheck {
-    pub(super) fn peer_up(&mut self, peer: u64) {
+    pub(crate) fn peer_up(&mut self, peer: u64) {
         if self.leader == peer {
             self.leader = 0;
         }
@@ -46,7 +46,7 @@ impl TermCheck {
 
     /// An append has arrived. Call this before the consensus stage gets it, which may replace entries.
     #[inline]
-    pub(super) fn on_append(&mut self, peer: u64, append: &Append, log: &Reader) {
+    pub(crate) fn on_append(&mut self, peer: u64, append: &Append, log: &Reader) {
         if (append.term, peer) != (self.term, self.leader) && self.term <= append.term {
             self.ask(peer, append, log);
         }
@@ -68,7 +68,7 @@ impl TermCheck {
 
     /// Takes a question or an answer. Returns the index at which this log contradicts that of the leader of `own_term`.
     /// `leads`: whether this node leads a term.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &mut self,
         peer: u64,
         MarkMessage { mark: theirs, asks }: MarkMessage,
@@ -97,12 +97,12 @@ impl TermCheck {
     }
 
     #[inline]
-    pub(super) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
     #[cold]
-    pub(super) fn send(&mut self, shared: &Shared, link: &mut impl Link) -> usize {
+    pub(crate) fn send(&mut self, shared: &Shared, link: &mut impl Link) -> usize {
         for (to, message) in std::mem::take(&mut self.outgoing) {
             // If the connection is down, the next one brings a new check.
             let head = entry_mark::encode(message);

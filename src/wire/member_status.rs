@@ -11,8 +11,8 @@ use crate::life_cycle::{Cause, Has, History};
 use crate::wire::HeadError;
 
 /// A head without a body, on the small lane.
-pub(crate) const STANDING: u8 = 0xE4;
-/// Members and listed nodes, at most. With these a standing fits into a note.
+pub(crate) const MEMBER_STATUS: u8 = 0xE4;
+/// Members and listed nodes, at most. With these a member status fits into a note.
 pub(crate) const MAX_PLACES: usize = 64;
 
 const FIXED: usize = 32;
@@ -28,7 +28,7 @@ const CAUSES: [Cause; 4] = [
 
 /// A node that the sender dials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct DialedNode {
     pub(crate) id: u32,
     /// Its [`address_number`].
     pub(crate) address: u32,
@@ -46,7 +46,7 @@ pub(crate) fn address_number(address: &str) -> u32 {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct MemberStatus {
     /// As in an announcement.
     pub(crate) history: History,
     pub(crate) incarnation: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Standing {
     pub(crate) has_leader: bool,
     /// The [`address_number`] of its own address.
     pub(crate) own_address: u32,
-    pub(crate) places: Vec<Place>,
+    pub(crate) places: Vec<DialedNode>,
     /// Its own address. Empty in a note.
     pub(crate) address: String,
     /// Its list, if the members follow that. `None` in a note.
@@ -79,16 +79,16 @@ pub(crate) struct Standing {
     pub(crate) since_us: u64,
 }
 
-impl Standing {
+impl MemberStatus {
     /// The nodes with this id that the sender dials: a member, and a listed one at another address.
-    pub(crate) fn places_of(&self, id: u64) -> impl Iterator<Item = &Place> {
+    pub(crate) fn places_of(&self, id: u64) -> impl Iterator<Item = &DialedNode> {
         let places = self.places.iter();
         places.filter(move |place| u64::from(place.id) == id)
     }
 
-    /// How the sender has the node with this id and standing.
+    /// How the sender has the node with this id and member status.
     pub(crate) fn has(&self, id: u64, other: &Self) -> Has {
-        let has = |place: &Place| match place.address == other.own_address {
+        let has = |place: &DialedNode| match place.address == other.own_address {
             true => place.has,
             false => Has::Elsewhere,
         };
@@ -155,7 +155,9 @@ impl Standing {
 
     /// Reads a head or a note. Unknown flags, and bytes after the last part, are those of a later version.
     pub(crate) fn decode(head: &[u8]) -> Result<Self, HeadError> {
-        Self::read(&mut Bytes(head)).ok_or(HeadError::Value { kind: STANDING })
+        Self::read(&mut Bytes(head)).ok_or(HeadError::Value {
+            kind: MEMBER_STATUS,
+        })
     }
 
     fn read(bytes: &mut Bytes<'_>) -> Option<Self> {
@@ -166,7 +168,7 @@ impl Standing {
         let flags = u16::from_le_bytes(bytes.take()?);
         let count = usize::from(u16::from_le_bytes(bytes.take()?));
         let place = |_| {
-            Some(Place {
+            Some(DialedNode {
                 id: u32::from_le_bytes(bytes.take()?),
                 address: u32::from_le_bytes(bytes.take()?),
                 has: *HAS
@@ -254,14 +256,14 @@ mod tests {
 
     use super::*;
 
-    fn standing(places: u32) -> Standing {
+    fn member_status(places: u32) -> MemberStatus {
         let list = Membership::new(0, 0, vec![Member::voter(1, "n1:1")]);
-        let place = |id| Place {
+        let place = |id| DialedNode {
             id,
             address: !id,
             has: HAS[(id as usize + 1) % 4],
         };
-        Standing {
+        MemberStatus {
             history: History {
                 number: 7,
                 is_tentative: false,
@@ -276,22 +278,22 @@ mod tests {
             address: "n1:1".into(),
             list: list.ok().map(Arc::new),
             stop: Some((Cause::SeatTaken, 2)),
-            ..Standing::default()
+            ..MemberStatus::default()
         }
     }
 
     #[test]
-    fn a_standing_round_trips_and_a_later_version_may_append_to_it() {
-        let standing = standing(3);
-        let head = standing.encode();
-        assert_eq!(Standing::decode(&head).as_ref(), Ok(&standing));
+    fn a_member_status_round_trips_and_a_later_version_may_append_to_it() {
+        let member_status = member_status(3);
+        let head = member_status.encode();
+        assert_eq!(MemberStatus::decode(&head).as_ref(), Ok(&member_status));
         let longer = [&head[..], b"new part"].concat();
-        assert_eq!(Standing::decode(&longer).as_ref(), Ok(&standing));
+        assert_eq!(MemberStatus::decode(&longer).as_ref(), Ok(&member_status));
         // A head may end before any part.
-        let note = standing.encode_note().len();
+        let note = member_status.encode_note().len();
         let ends = [note, note + 6, head.len() - 9, head.len() - 7];
         for len in (0..head.len()).filter(|len| !ends.contains(len)) {
-            assert!(Standing::decode(&head[..len]).is_err(), "{len} bytes");
+            assert!(MemberStatus::decode(&head[..len]).is_err(), "{len} bytes");
         }
     }
 
@@ -301,14 +303,14 @@ mod tests {
         let rest = [
             10, 0, 0, 0, 0x52, 0, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 1,
         ];
-        assert_eq!(standing(1).encode_note(), [&fixed[..], &rest].concat());
+        assert_eq!(member_status(1).encode_note(), [&fixed[..], &rest].concat());
     }
 
     #[test]
     fn the_longest_note_fits_into_a_hello() {
-        let note = standing(100).encode_note();
+        let note = member_status(100).encode_note();
         assert!(note.len() <= 685, "{}", note.len());
-        let read = Standing::decode(&note).expect("it was just written");
+        let read = MemberStatus::decode(&note).expect("it was just written");
         assert_eq!((read.places.len(), read.list), (MAX_PLACES, None));
     }
 

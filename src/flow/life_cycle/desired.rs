@@ -1,4 +1,5 @@
-//! The list of members is a wish, and the log is the truth. Only a list that has changed asks for anything, so a stale file never undoes
+//! The desired members: a list that has changed since the last start, and still asks for a change. The log decides who the members are.
+//! An unchanged list asks for nothing, so a stale file never undoes
 //! the change of an administrator.
 //!
 //! | event | the list asks for a change |
@@ -19,7 +20,7 @@ use storage::{Member, Membership, StartList};
 
 /// The list of a node whose members follow it.
 #[derive(Clone, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct DesiredMembers {
     list: Arc<Membership>,
     is_pending: bool,
     /// The members that the list was last compared with; never joint ones, which may be taken back.
@@ -28,7 +29,7 @@ pub(crate) struct Wish {
     is_unsaved: bool,
 }
 
-impl Wish {
+impl DesiredMembers {
     /// `last`: what the directory has saved. `members`: the latest ones in the log that are not joint.
     pub(crate) fn at_start(
         list: Arc<Membership>,
@@ -36,15 +37,15 @@ impl Wish {
         members: Arc<Membership>,
     ) -> Self {
         let unchanged = last.as_ref().filter(|last| last.list == *list);
-        let mut wish = Self {
+        let mut desired = Self {
             list,
             is_pending: unchanged.map_or(last.is_some(), |last| last.is_pending),
             members: unchanged.map_or(members.clone(), |last| Arc::new(last.members.clone())),
             is_unsaved: unchanged.is_none(),
         };
         // The node may have stopped before it saved what a change meant.
-        wish.follow(members, true);
-        wish
+        desired.follow(members, true);
+        desired
     }
 
     /// The running node has got this list.
@@ -148,10 +149,10 @@ pub(super) mod tests {
     }
 
     /// A node that ran with the list `1 2 3`, and is started with `list`.
-    fn restarted_with(list: &str) -> Wish {
+    fn restarted_with(list: &str) -> DesiredMembers {
         let three = members(0, "1 2 3");
-        let saved = Wish::at_start(three.clone(), None, three.clone()).take_unsaved();
-        Wish::at_start(members(0, list), saved, three)
+        let saved = DesiredMembers::at_start(three.clone(), None, three.clone()).take_unsaved();
+        DesiredMembers::at_start(members(0, list), saved, three)
     }
 
     #[test]
@@ -159,32 +160,33 @@ pub(super) mod tests {
         assert!(restarted_with("1 2 3 4").is_pending());
         assert!(restarted_with("1 2 3@x").is_pending());
         assert!(!restarted_with("1 2 3").is_pending());
-        let first = Wish::at_start(members(0, "1 2 3 4"), None, members(0, "1 2 3"));
+        let first = DesiredMembers::at_start(members(0, "1 2 3 4"), None, members(0, "1 2 3"));
         assert!(!first.is_pending());
     }
 
     #[test]
-    fn a_wish_lasts_through_restarts_until_the_members_are_as_listed() {
-        let mut wish = restarted_with("1 2 4");
-        wish.follow(members(5, "1 2 3 4?"), true);
-        wish.settle(&members(5, "1 2 3 4?"));
-        let restart =
-            |wish: &mut Wish, log| Wish::at_start(wish.list.clone(), wish.take_unsaved(), log);
-        let mut wish = restart(&mut wish, members(5, "1 2 3 4?"));
-        assert!(wish.is_pending() && wish.clone().take_unsaved().is_none());
-        wish.follow(members(8, "1 2 4"), true);
-        wish.settle(&members(8, "1 2 4"));
-        assert!(!restart(&mut wish, members(9, "1 2")).is_pending());
+    fn a_desired_lasts_through_restarts_until_the_members_are_as_listed() {
+        let mut desired = restarted_with("1 2 4");
+        desired.follow(members(5, "1 2 3 4?"), true);
+        desired.settle(&members(5, "1 2 3 4?"));
+        let restart = |desired: &mut DesiredMembers, log| {
+            DesiredMembers::at_start(desired.list.clone(), desired.take_unsaved(), log)
+        };
+        let mut desired = restart(&mut desired, members(5, "1 2 3 4?"));
+        assert!(desired.is_pending() && desired.clone().take_unsaved().is_none());
+        desired.follow(members(8, "1 2 4"), true);
+        desired.settle(&members(8, "1 2 4"));
+        assert!(!restart(&mut desired, members(9, "1 2")).is_pending());
     }
 
     #[test]
-    fn a_later_change_by_an_administrator_ends_the_wish() {
+    fn a_later_change_by_an_administrator_ends_the_desired() {
         for change in ["1 2", "1 2 3 5?", "1 2 3@x", "1 2 3?"] {
-            let mut wish = restarted_with("1 2 3 4");
-            let (saved, mut lagging) = (wish.take_unsaved(), wish.clone());
-            wish.follow(members(5, change), true);
-            assert!(!wish.is_pending(), "{change}");
-            let crashed = Wish::at_start(wish.list.clone(), saved, members(5, change));
+            let mut desired = restarted_with("1 2 3 4");
+            let (saved, mut lagging) = (desired.take_unsaved(), desired.clone());
+            desired.follow(members(5, change), true);
+            assert!(!desired.is_pending(), "{change}");
+            let crashed = DesiredMembers::at_start(desired.list.clone(), saved, members(5, change));
             assert!(!crashed.is_pending(), "{change}");
             lagging.follow(members(5, change), false);
             assert!(lagging.is_pending(), "{change} may be older than the list");
@@ -192,12 +194,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_reset_of_the_members_renews_the_wish() {
-        let mut wish = restarted_with("1 2 3");
-        wish.follow(
+    fn a_reset_of_the_members_renews_the_desired() {
+        let mut desired = restarted_with("1 2 3");
+        desired.follow(
             Arc::new(members(0, "1").reduced_to(1, 10, 9, 5).unwrap()),
             true,
         );
-        assert!(wish.is_pending());
+        assert!(desired.is_pending());
     }
 }

@@ -25,31 +25,31 @@ struct Round {
 
 /// What a digest has shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Finding {
-    pub(super) index: Index,
+pub(crate) struct Finding {
+    pub(crate) index: Index,
     /// The peer has another digest than this node.
-    pub(super) differs: bool,
+    pub(crate) differs: bool,
     /// Whether this node has the digest of a majority of the voters; `None`: no digest has one so far.
-    pub(super) is_with_majority: Option<bool>,
+    pub(crate) is_with_majority: Option<bool>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Comparison {
+pub(crate) struct Comparison {
     /// The latest ones, oldest first.
     rounds: VecDeque<Round>,
     /// What is to be sent, and to which peer.
-    pub(super) outgoing: Vec<(u64, DigestMessage)>,
+    pub(crate) outgoing: Vec<(u64, DigestMessage)>,
 }
 
 impl Comparison {
     /// Node `own`, this one, has a new digest.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         own: u64,
         (index, digest): (Index, StateDigest),
         members: &Membership,
     ) -> Finding {
-        // The group may have become idle at a checkpoint.
+        // The group may have become idle at a digest index.
         self.rounds.retain(|round| round.index != index);
         if self.rounds.len() == KEPT {
             self.rounds.pop_front();
@@ -68,13 +68,13 @@ impl Comparison {
         finding
     }
 
-    pub(super) fn peer_up(&mut self, peer: u64) {
+    pub(crate) fn peer_up(&mut self, peer: u64) {
         let latest = self.rounds.back().map(|round| (peer, round.message(true)));
         self.outgoing.extend(latest);
     }
 
     /// Takes the digest of a peer. `None`: it shows nothing new.
-    pub(super) fn hear(
+    pub(crate) fn hear(
         &mut self,
         peer: u64,
         message: DigestMessage,

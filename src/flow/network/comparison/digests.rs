@@ -1,9 +1,9 @@
-//! Digests on the network stage: passes them between the apply stage, the peers and `comparison.rs`, and acts on what they show.
+//! Digests on the network stage: passes them between the apply stage, the peers and `states.rs`, and acts on what they show.
 
 use std::sync::atomic::Ordering;
 
 use crate::error::Fault;
-use crate::flow::network::comparison::{Comparison, Finding};
+use crate::flow::network::comparison::states::{Comparison, Finding};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
 use crate::types::Index;
@@ -11,7 +11,7 @@ use crate::util::log_limiter::LogLimiter;
 use crate::wire::digest::{self, DIGEST, DigestMessage};
 
 #[derive(Debug, Default)]
-pub(super) struct DigestExchange {
+pub(crate) struct DigestExchange {
     /// Made with the first digest: many state machines have none.
     comparison: Option<Box<Comparison>>,
     /// After this entry a majority had another state than this node.
@@ -23,18 +23,18 @@ pub(super) struct DigestExchange {
 
 impl DigestExchange {
     #[inline]
-    pub(super) fn has_work(&self, shared: &Shared) -> bool {
+    pub(crate) fn has_work(&self, shared: &Shared) -> bool {
         self.has_work || shared.digests.has_new()
     }
 
-    pub(super) fn peer_up(&mut self, peer: u64) {
+    pub(crate) fn peer_up(&mut self, peer: u64) {
         if let Some(comparison) = &mut self.comparison {
             comparison.peer_up(peer);
             self.has_work |= !comparison.outgoing.is_empty();
         }
     }
 
-    pub(super) fn receive(&mut self, shared: &Shared, peer: u64, message: DigestMessage) {
+    pub(crate) fn receive(&mut self, shared: &Shared, peer: u64, message: DigestMessage) {
         self.has_work = true;
         let members = shared.report.members.get();
         let Some(finding) = self.comparison().hear(peer, message, &members) else {
@@ -77,7 +77,7 @@ impl DigestExchange {
 
     /// Takes the new digests of this node, and sends what is to be sent.
     #[cold]
-    pub(super) fn send(&mut self, shared: &Shared, link: &mut impl Link) -> usize {
+    pub(crate) fn send(&mut self, shared: &Shared, link: &mut impl Link) -> usize {
         let members = shared.report.members.get();
         for digest in shared.digests.take() {
             let finding = self
@@ -95,7 +95,7 @@ impl DigestExchange {
 
     /// Fails if this node has to stop.
     #[inline]
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(crate) fn check(&self) -> Result<(), Fault> {
         self.diverged
             .map_or(Ok(()), |index| Err(Fault::Diverged { index }))
     }
