@@ -22,6 +22,8 @@ use ringraft::{
 
 use crate::machine::{Answer, Command, Counters};
 
+/// The speed of an unoptimised build would mislead.
+const SHOWS_SPEED: bool = !cfg!(debug_assertions);
 const KEY: &[u8] = b"demo";
 const NODES: u32 = 3;
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
@@ -166,12 +168,14 @@ pub fn run(seconds: u64, data: Option<&Path>) -> Result<(), Failure> {
     while start.elapsed() < time {
         std::thread::sleep(Duration::from_millis(500));
         let done = counts.acknowledged.load(Ordering::Relaxed);
-        say!(
-            "{:5.1} s  {:>9} increments  {:>8}/s",
-            start.elapsed().as_secs_f64(),
-            done,
-            (done - shown) * 2
+        let mut line = format!(
+            "{:5.1} s  {done:>9} increments",
+            start.elapsed().as_secs_f64()
         );
+        if SHOWS_SPEED {
+            line += &format!("  {:>8}/s", (done - shown) * 2);
+        }
+        say!("{line}");
         shown = done;
         if killed.is_none() && start.elapsed() >= time / 2 {
             let at = cluster.kill_leader()?;
@@ -272,6 +276,10 @@ fn report(
     say!("acknowledged          {acknowledged}");
     say!("unknown and retried   {}", count(&counts.unknown));
     say!("refused and retried   {}", count(&counts.refused));
+    if !SHOWS_SPEED {
+        say!("to see the speed: cargo run --release --example counter");
+        return Ok(());
+    }
     say!(
         "throughput            {:.0}/s",
         acknowledged as f64 / seconds
