@@ -2,17 +2,14 @@
 //! in flight, by threads, by the call that proposes, and in many groups.
 //!
 //! Each sample keeps `inflight` commands of `payload` bytes in flight on the leader, with flushes.
-//! `docs/performance.md` lists the conditions of the published results. Set `BENCH_DATA` to put
-//! the data directories on another disk.
+//! Set `BENCH_DATA` to put the data directories on another disk.
 
-#[allow(dead_code)] // `load` uses the rest.
-mod three_nodes;
-
+use std::path::PathBuf;
 use std::time::Instant;
 
+use benches::{Clients, Cluster, Load, Shape, temp_dir};
 use criterion::{Bencher, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use tempfile::TempDir;
-use three_nodes::{Cluster, Load, Shape};
 
 /// A cluster under load. It starts when its benchmark runs, so one that is filtered out costs nothing.
 struct Running {
@@ -23,13 +20,10 @@ struct Running {
 
 impl Running {
     fn start(shape: &Shape, payload: usize, inflight: usize) -> Self {
-        let dir = match std::env::var_os("BENCH_DATA") {
-            Some(parent) => tempfile::tempdir_in(parent),
-            None => tempfile::tempdir(),
-        };
-        let dir = dir.expect("a temporary directory");
-        let mut cluster = Cluster::start(dir.path(), shape);
-        let load = cluster.load(payload, inflight);
+        let parent = std::env::var_os("BENCH_DATA").map(PathBuf::from);
+        let dir = temp_dir(parent.as_deref()).expect("BENCH_DATA names a directory");
+        let mut cluster = shape.start(dir.path());
+        let load = cluster.load(Clients::writers(inflight, payload));
         Self {
             load,
             cluster,
@@ -40,12 +34,12 @@ impl Running {
     /// One iteration is one commit.
     fn measure(&mut self, bencher: &mut Bencher<'_>) {
         bencher.iter_custom(|iterations| {
-            let (start, before) = (Instant::now(), self.load.done);
-            while self.load.done < before + iterations {
+            let (start, before) = (Instant::now(), self.load.writes.count());
+            while self.load.writes.count() < before + iterations {
                 self.load.poll();
             }
             // Replies come in batches, so there may be more than were asked for.
-            let share = iterations as f64 / (self.load.done - before) as f64;
+            let share = iterations as f64 / (self.load.writes.count() - before) as f64;
             start.elapsed().mul_f64(share)
         });
     }
@@ -53,7 +47,7 @@ impl Running {
     fn end(mut self) {
         self.load.finish();
         drop(self.load);
-        self.cluster.shutdown();
+        self.cluster.shutdown().expect("the nodes stop in order");
     }
 }
 
@@ -107,7 +101,7 @@ fn many_groups(c: &mut Criterion) {
         ..Shape::default()
     };
     let id = BenchmarkId::from_parameter("64x64");
-    bench(c, "many_groups", id, || Running::start(&shape, 16, 64 * 64));
+    bench(c, "many_groups", id, || Running::start(&shape, 16, 64));
 }
 
 criterion_group!(benches, commit, one_in_flight, batches, many_groups);

@@ -7,21 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use benches::process::{cpu_seconds, own_kib};
+use benches::{Clients, Cluster, Load, RemoteLoad, Shape, floor, temp_dir};
 use clap::builder::RangedU64ValueParser;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, ValueEnum};
 use ringraft::session::MAX_WINDOW;
 use ringraft::{Flush, IdleStrategy, ServeOptions, Status, Threads};
-
-#[path = "../benches/three_nodes/floor.rs"]
-mod floor;
-#[path = "../benches/three_nodes/remote.rs"]
-mod remote;
-#[path = "../benches/three_nodes/mod.rs"]
-mod three_nodes;
-
-use remote::RemoteLoad;
-use three_nodes::{Cluster, Load, Shape};
 
 /// The longest warm-up or measurement: a day.
 const MAX_SECONDS: u64 = 86_400;
@@ -189,13 +181,12 @@ impl Args {
     }
 
     fn load(&self, cluster: &mut Cluster) -> Load {
-        let leader = cluster.leader().clone();
-        let mut nodes = cluster.nodes.iter();
-        let follower = nodes.find(|node| self.follower && node.status().id != leader.status().id);
-        let mut load = match (self.sessions, follower) {
-            (true, _) => Load::in_session(follower.unwrap_or(&leader), self.payload, self.inflight),
-            (false, Some(follower)) => Load::new(follower, self.payload, self.inflight),
-            (false, None) => cluster.load(self.payload, self.inflight),
+        let clients = Clients::writers(self.inflight / self.groups as usize, self.payload);
+        let mut load = match (self.sessions, self.follower) {
+            (true, true) => Load::in_session(cluster.follower(), clients),
+            (true, false) => Load::in_session(cluster.leader(), clients),
+            (false, true) => Load::new(cluster.follower(), clients),
+            (false, false) => cluster.load(clients),
         };
         load.single_calls = self.single_calls;
         if let Some(rate) = self.rate {
@@ -207,64 +198,46 @@ impl Args {
 
 fn main() {
     let args = Args::parse();
-    let is_idle = args.inflight == 0;
     if let Some(problem) = args.problem() {
         refuse(problem);
     }
     if !args.connect.is_empty() {
         return run_client(&args);
     }
-    let parent = args.data.clone().unwrap_or_else(std::env::temp_dir);
-    let dir = tempfile::tempdir_in(&parent).unwrap_or_else(|error| {
-        refuse(format!(
-            "cannot create a directory in {}: {error}. Name another one with --data",
-            parent.display()
-        ))
-    });
+    let dir = temp_dir(args.data.as_deref())
+        .unwrap_or_else(|error| refuse(format!("{error}. Name another one with --data")));
     let shape = args.shape();
     let floor =
         storage::flush_floor(dir.path(), 500).expect("the disk's own flush can be measured");
     let floor_of_all = floor::of_concurrent_flushes(dir.path(), args.nodes)
         .expect("the disk's own flush can be measured");
-    let mut cluster = Cluster::start(dir.path(), &shape);
+    let mut cluster = shape.start(dir.path());
     if args.client {
         return print(&args, &serve_client(&args, cluster));
     }
     let mut load = args.load(&mut cluster);
-    let run = |load: &mut Load, time: Duration| {
-        let end = Instant::now() + time;
-        while Instant::now() < end {
-            match is_idle && !args.driven {
-                true => std::thread::sleep(end.saturating_duration_since(Instant::now())),
-                false => load.poll(),
-            }
-        }
-    };
-    run(&mut load, Duration::from_secs(args.warm_up));
+    load.run(Duration::from_secs(args.warm_up));
     if let Some(rate) = args.rate {
         load.set_rate(rate); // The measurement inherits no overdue commands.
     }
-    load.latency.reset();
-    let (before, done, failed) = (load.status(), load.done, load.failed);
-    let requests = device_requests(dir.path());
-    let (cpu, rss, start) = (cpu_seconds(), resident_mib(), Instant::now());
-    run(&mut load, Duration::from_secs(args.seconds));
-    let (seconds, unsent) = (start.elapsed().as_secs_f64(), load.unsent());
-    let (cpu_s, rss_end) = (cpu_seconds() - cpu, resident_mib());
+    let (before, requests, rss) = (load.status(), device_requests(dir.path()), resident_mib());
+    let span = load.run(Duration::from_secs(args.seconds));
+    let (seconds, cpu_s) = (span.seconds, span.cpu_seconds);
+    let (unsent, rss_end) = (load.unsent(), resident_mib());
     let requests = requests.zip(device_requests(dir.path()));
-    let (all_after, done) = (load.status(), load.done - done);
+    let (all_after, done) = (load.status(), span.writes.count());
     load.finish();
     let applied: u64 = load.status().iter().map(|it| it.applied).sum();
-    let (failed, latency) = (load.failed - failed, load.latency.clone());
+    let writes = load.writes.clone();
     drop(load);
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
 
     let growth = |of: fn(&Status) -> u64| {
         let sum = |all: &[Status]| all.iter().map(of).sum::<u64>();
         sum(&all_after) - sum(&before)
     };
     let (after, flushes) = (&all_after[0], growth(|it| it.flush_times.count()) as f64);
-    let us = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
+    let us = |quantile| writes.us(quantile);
     let mut report = serde_json::json!({
         "nodes": args.nodes,
         "payload": args.payload,
@@ -274,7 +247,7 @@ fn main() {
         "driven": args.driven,
         "single_calls": args.single_calls || args.sessions,
         "sessions": args.sessions,
-        "failed": failed,
+        "failed": writes.failed,
         "unsent": unsent,
         "leader_changes": growth(|it| it.term),
         "seconds": round(seconds),
@@ -309,7 +282,7 @@ fn main() {
 fn serve_client(args: &Args, cluster: Cluster) -> serde_json::Value {
     let options = ServeOptions::new().max_in_flight(args.inflight);
     let servers: Vec<_> = cluster
-        .nodes
+        .all()
         .iter()
         .map(|node| node.serve("127.0.0.1:0", &options).expect("a free port"))
         .collect();
@@ -341,7 +314,7 @@ fn serve_client(args: &Args, cluster: Cluster) -> serde_json::Value {
     report["flush_backend"] = after.flush_backend.into();
     report["applied"] = after.applied.into();
     client.wait().expect("the client ends");
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
     report
 }
 
@@ -354,8 +327,7 @@ fn run_client(args: &Args) {
         args.single_calls,
     );
     let mut run = |seconds| {
-        load.latency.reset();
-        (load.busy, load.failed) = (0, 0);
+        load.writes = Default::default();
         let (cpu, start) = (cpu_seconds(), Instant::now());
         while start.elapsed().as_secs() < seconds {
             load.poll();
@@ -365,17 +337,17 @@ fn run_client(args: &Args) {
     run(args.warm_up);
     println!("warm");
     let (cpu_s, seconds) = run(args.seconds);
-    let us = |quantile| round(load.latency.value_at_quantile(quantile) as f64 / 1e3);
+    let us = |quantile| round(load.writes.us(quantile));
     let report = serde_json::json!({
         "nodes": args.nodes,
         "payload": args.payload,
         "inflight": args.inflight,
         "single_calls": args.single_calls,
         "sessions": true,
-        "busy": load.busy,
-        "failed": load.failed,
+        "busy": load.writes.busy,
+        "failed": load.writes.failed,
         "seconds": round(seconds),
-        "ops_per_s": round(load.latency.len() as f64 / seconds),
+        "ops_per_s": round(load.writes.count() as f64 / seconds),
         "p50_us": us(0.5),
         "p99_us": us(0.99),
         "p999_us": us(0.999),
@@ -404,24 +376,6 @@ fn round(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
-/// CPU time of all threads of this process, if /proc provides it.
-fn cpu_seconds() -> f64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let mut fields = stat
-        .rsplit(") ")
-        .next()
-        .unwrap_or_default()
-        .split(' ')
-        .skip(11);
-    let mut ticks = || {
-        fields
-            .next()
-            .and_then(|field| field.parse::<f64>().ok())
-            .unwrap_or(f64::NAN)
-    };
-    (ticks() + ticks()) / 100.0
-}
-
 /// The reads, writes and flushes that the device of `dir` has completed for any process, if /sys provides them.
 fn device_requests(dir: &Path) -> Option<u64> {
     let device = rustix::fs::stat(dir).ok()?.st_dev;
@@ -433,13 +387,5 @@ fn device_requests(dir: &Path) -> Option<u64> {
 
 /// Anonymous memory of this process. Mapped files, which are page cache, are not included.
 fn resident_mib() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:"))?;
-    line.trim()
-        .trim_end_matches(" kB")
-        .parse::<u64>()
-        .ok()
-        .map(|kib| kib / 1024)
+    Some(own_kib()).filter(|kib| *kib > 0).map(|kib| kib / 1024)
 }

@@ -5,14 +5,12 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use benches::process::{cpu_seconds, own_kib};
+use benches::{Clients, Cluster, Count, Load, temp_dir};
 use ringraft::{Batch, Position, StateMachine};
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
-use crate::count::Count;
-use crate::driver::{Clients, Driver};
 use crate::figures::{Figures, Goal};
-use crate::process::{cpu_seconds, own_kib};
 
 const TIMERS: u64 = 1_000_000;
 /// One command sets so many.
@@ -28,7 +26,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("embedding");
     figures.condition("nodes", 3);
     figures.condition("rounds", args.common.rounds);
@@ -42,14 +40,13 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
 
 /// Each round commits at full speed, and then reads the same entries.
 fn subscriber(dir: &Path, args: &Args, figures: &mut Figures) -> Result<(), Box<dyn Error>> {
-    let mut cluster = Cluster::new(dir, 3, |node| node)?;
-    (0..3).try_for_each(|at| cluster.start(at, Count::default()))?;
-    let (node, clients) = (cluster.node(cluster.leader()?), Clients::writers(4096, 16));
+    let cluster = Cluster::new(dir, 3).start_all(Count::default)?;
+    let (node, clients) = (cluster.leader(), Clients::writers(4096, 16));
     let mut subscription = node.subscribe_at(Position::at(1))?.hold_log(u64::MAX);
     for _ in 0..args.common.rounds {
-        let mut driver = Driver::new(node, clients);
-        let commits_per_s = driver.run(Duration::from_secs(args.seconds)).writes_per_s();
-        driver.finish();
+        let mut load = Load::new(node, clients);
+        let commits_per_s = load.run(Duration::from_secs(args.seconds)).writes_per_s();
+        load.finish();
         let (begin, mut entries) = (Instant::now(), 0);
         while let Some(batch) = subscription.try_next()? {
             entries += batch.items().map(std::hint::black_box).count();
@@ -68,9 +65,8 @@ fn subscriber(dir: &Path, args: &Args, figures: &mut Figures) -> Result<(), Box<
 }
 
 fn timers(dir: &Path, args: &Args, figures: &mut Figures) -> Result<(), Box<dyn Error>> {
-    let mut cluster = Cluster::new(dir, 3, |node| node)?;
-    (0..3).try_for_each(|at| cluster.start(at, SetsTimers(0)))?;
-    let node = cluster.node(cluster.leader()?);
+    let cluster = Cluster::new(dir, 3).start_all(|| SetsTimers(0))?;
+    let node = cluster.leader();
     let idle = |name: &str, figures: &mut Figures| {
         for _ in 0..args.common.rounds {
             let before = cpu_seconds();

@@ -7,8 +7,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use benches::{temp_dir, until};
+
 use crate::Common;
-use crate::cluster::{temp_dir, until};
 use crate::figures::{Figures, Goal};
 
 const NODES: usize = 3;
@@ -29,7 +30,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("failover");
     figures.condition("nodes", NODES);
     figures.condition("election_timeout_ms", args.election_timeout_ms);
@@ -96,6 +97,7 @@ impl Servers {
             .args(["--election-timeout", &self.election_timeout])
             .args(["--segment-mib", "4", "--data"])
             .arg(self.dir.join(format!("server-{}", at + 1)))
+            .env("RUST_LOG", "error")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .spawn()

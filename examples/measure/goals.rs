@@ -10,16 +10,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use benches::{Clients, Cluster, ConstantRateLoad, Count, Load, floor, temp_dir};
 use ringraft::Node;
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
-use crate::constant_rate::ConstantRateLoad;
-use crate::count::Count;
-use crate::driver::{Clients, Driver};
 use crate::figures::{Figures, Goal};
-use crate::floor;
-use crate::process::cpu_seconds;
 
 /// Long commands: name, size in bytes, and number in flight.
 const LONG: [(&str, usize, usize); 3] = [
@@ -46,7 +41,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("writes");
     figures.condition("nodes", 3);
     figures.condition("payload", 16);
@@ -54,33 +49,28 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     figures.condition("seconds", args.seconds);
     figures.condition("snapshot_every_bytes", args.snapshot_every_bytes);
     let every = args.snapshot_every_bytes;
-    let cluster = Cluster::new(dir.path(), 3, move |node| node.snapshot_every_bytes(every));
-    let mut cluster = cluster.map_err(|error| error.to_string())?;
-    for at in 0..3 {
-        cluster.start(at, Count::default())?;
-    }
-    let leader = cluster.leader()?;
-    let node = cluster.node(leader).clone();
+    let cluster = Cluster::new(dir.path(), 3)
+        .with_group(move |group| group.snapshot_every_bytes(every))
+        .start_all(Count::default)?;
+    let node = cluster.leader().clone();
     let time = Duration::from_secs(args.seconds);
     let many = Clients::writers(args.inflight.into(), 16);
-    let mut driver = Driver::new(&node, many);
+    let mut load = Load::new(&node, many);
     for _ in 0..args.common.rounds {
-        driver.change(many);
-        driver.run_until_segments_are_reused(cluster.all())?;
-        one_in_flight(&mut driver, dir.path(), time, &mut figures)?;
-        let peak = peak(&mut driver, many, time, &mut figures)?;
+        load.run_until_segments_are_reused(cluster.all())?;
+        one_in_flight(&mut load, dir.path(), time, &mut figures)?;
+        let peak = peak(&mut load, many, time, &mut figures)?;
         half_load(&node, peak, time, &mut figures)?;
     }
     // Last, because a disk may be slow for a while after so much data.
     for _ in 0..args.common.rounds {
         for (name, bytes, inflight) in LONG {
             let clients = Clients::writers(inflight, bytes);
-            driver.change(clients);
-            driver.run_until_segments_are_reused(cluster.all())?;
-            long_commands(&mut driver, (name, clients), dir.path(), time, &mut figures)?;
+            load.run_until_segments_are_reused(cluster.all())?;
+            long_commands(&mut load, (name, clients), dir.path(), time, &mut figures)?;
         }
     }
-    drop(driver);
+    drop(load);
     drop(node);
     cluster.shutdown()?;
     Ok(figures)
@@ -89,14 +79,14 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
 /// One command in flight, compared with a flush of the disk: of one stream, and of as many as there
 /// are nodes.
 fn one_in_flight(
-    driver: &mut Driver,
+    load: &mut Load,
     dir: &Path,
     time: Duration,
     figures: &mut Figures,
 ) -> Result<(), String> {
     let floor = storage::flush_floor(dir, 1000).map_err(|error| error.to_string())?;
     let floor_of_three = floor::of_concurrent_flushes(dir, 3).map_err(|error| error.to_string())?;
-    let span = driver.measure(Clients::writers(1, 16), time);
+    let span = load.measure(Clients::writers(1, 16), time);
     let (floor_us, three_us) = (
         floor.as_secs_f64() * 1e6,
         floor_of_three.as_secs_f64() * 1e6,
@@ -114,15 +104,13 @@ fn one_in_flight(
 }
 
 fn peak(
-    driver: &mut Driver,
+    load: &mut Load,
     many: Clients,
     time: Duration,
     figures: &mut Figures,
 ) -> Result<f64, String> {
-    let cpu = cpu_seconds();
-    let begin = Instant::now();
-    let span = driver.measure(many, time);
-    let cores = (cpu_seconds() - cpu) / begin.elapsed().as_secs_f64();
+    let span = load.measure(many, time);
+    let cores = span.cpu_seconds / span.seconds;
     if span.writes.failed > 0 {
         return Err("requests failed in an undisturbed cluster".into());
     }
@@ -142,8 +130,8 @@ fn half_load(node: &Node, peak: f64, time: Duration, figures: &mut Figures) -> R
     load.enter(1);
     std::thread::sleep(time);
     let stats = load.end()?;
-    if stats.lost > 0 {
-        return Err(format!("{} commands failed at half load", stats.lost));
+    if stats.failed > 0 {
+        return Err(format!("{} commands failed at half load", stats.failed));
     }
     let (p50, p999) = (stats.ms(1, 0.5), stats.ms(1, 0.999));
     figures.note("half load: p50", "ms", p50);
@@ -155,7 +143,7 @@ fn half_load(node: &Node, peak: f64, time: Duration, figures: &mut Figures) -> R
 
 /// Long commands, compared with three streams of durable writes.
 fn long_commands(
-    driver: &mut Driver,
+    load: &mut Load,
     (name, clients): (&str, Clients),
     dir: &Path,
     time: Duration,
@@ -166,7 +154,7 @@ fn long_commands(
         Ok(bytes.iter().sum::<f64>())
     };
     let before = streams()?;
-    let span = driver.measure(clients, time);
+    let span = load.measure(clients, time);
     let disk = (before + streams()?) / 2.0;
     let ours = 3.0 * span.writes_per_s() * clients.payload as f64;
     let mib = f64::from(1 << 20);

@@ -6,17 +6,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use benches::process::{cpu_seconds, rss_kib, thread_counts};
+use benches::{Clients, Cluster, Count, Load, leader_of, temp_dir, until};
 use monitoring::{Endpoint, Metrics, Registry};
-use ringraft::{Builder, CompletionQueue, Flush, Group, Host, Node, Pending, Role};
+use ringraft::{Builder, Flush, Group, Host, Node, Pending};
 
 use crate::Common;
-use crate::cluster::{temp_dir, until};
-use crate::constant_rate::Unpark;
-use crate::count::Count;
 use crate::figures::{Figures, Goal};
-use crate::hosts::Hosts;
-use crate::process::{cpu_seconds, rss_kib, thread_counts};
 
+const PAYLOAD: [u8; 16] = [0x5a; 16];
 /// Groups that share the load.
 const MANY: u32 = 64;
 /// Commands in flight in each of them, by default.
@@ -46,7 +44,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("groups");
     figures.condition("hosts", 3);
     figures.condition("rounds", args.common.rounds);
@@ -56,17 +54,19 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     } else {
         Flush::Auto
     };
-    let hosts = Hosts::start(dir.path(), flush)?;
+    let mut hosts = Cluster::new(dir.path(), 3)
+        .with_host(move |host| host.flush(flush))
+        .start_hosts()?;
     match args.groups {
-        None => throughput(args, &hosts, &mut figures)?,
-        Some(groups) => idle(args, groups, &hosts, dir.path(), &mut figures)?,
+        None => throughput(args, &mut hosts, &mut figures)?,
+        Some(groups) => idle(args, groups, &mut hosts, dir.path(), &mut figures)?,
     }
     hosts.shutdown()?;
     Ok(figures)
 }
 
 /// The same number of commands in flight in one group, and spread over many.
-fn throughput(args: &Args, hosts: &Hosts, figures: &mut Figures) -> Result<(), String> {
+fn throughput(args: &Args, hosts: &mut Cluster, figures: &mut Figures) -> Result<(), String> {
     figures.condition("payload", PAYLOAD.len());
     figures.condition("in_flight", IN_FLIGHT);
     figures.condition("in_flight_in_each_of_many", args.in_flight);
@@ -77,10 +77,20 @@ fn throughput(args: &Args, hosts: &Hosts, figures: &mut Figures) -> Result<(), S
             .heartbeat(Duration::from_secs(4)),
         false => group,
     };
-    let one = hosts.open::<Count>(0..1, tune)?;
-    let many = hosts.open::<Count>(1..MANY + 1, |group| tune(group.one_of_many()))?;
-    let mut load_of_one = Load::start(&one, IN_FLIGHT)?;
-    let mut load_of_many = Load::start(&many, args.in_flight.into())?;
+    let one = hosts.open(0..1, tune, Count::default)?;
+    let many = hosts.open(
+        1..MANY + 1,
+        |group| tune(group.one_of_many()),
+        Count::default,
+    )?;
+    let mut load_of_one = Load::on_groups(
+        one.iter().map(leader_of),
+        Clients::writers(IN_FLIGHT, PAYLOAD.len()),
+    );
+    let mut load_of_many = Load::on_groups(
+        many.iter().map(leader_of),
+        Clients::writers(args.in_flight.into(), PAYLOAD.len()),
+    );
     let time = Duration::from_secs(args.seconds);
     let many_groups = format!("{MANY} groups");
     for _ in 0..args.common.rounds {
@@ -115,34 +125,32 @@ fn measure(
     };
     let (flushes, entries) = flushed();
     load.run(Duration::from_millis(500));
-    let (cpu, begin) = (cpu_seconds(), Instant::now());
-    let committed = load.run(time) as f64;
-    let (seconds, cpu) = (begin.elapsed().as_secs_f64(), cpu_seconds() - cpu);
+    let span = load.run(time);
     load.finish();
     let (flushes_now, entries_now) = flushed();
     let per_flush = (entries_now - entries) as f64 / (flushes_now - flushes) as f64;
-    figures.note(name, "commits/s", committed / seconds);
+    figures.note(name, "commits/s", span.writes_per_s());
     figures.note(format!("{name}: entries per flush"), "", per_flush);
-    let per_commit = cpu * 1e6 / committed;
+    let per_commit = span.cpu_us_per_write();
     figures.note(format!("{name}: CPU per commit"), "µs", per_commit);
-    committed / seconds
+    span.writes_per_s()
 }
 
 /// What groups cost that have no requests.
 fn idle(
     args: &Args,
     groups: u32,
-    hosts: &Hosts,
+    hosts: &mut Cluster,
     dir: &Path,
     figures: &mut Figures,
 ) -> Result<(), String> {
     figures.condition("groups", groups);
     let begin = Instant::now();
     let (threads_without_groups, _) = thread_counts();
-    let opened = hosts.open::<Count>(0..groups, Builder::one_of_many)?;
+    let opened = hosts.open(0..groups, Builder::one_of_many, Count::default)?;
     let open_after = begin.elapsed();
     for group in &opened {
-        leader(group)?;
+        leader_of(group);
     }
     figures.note("all groups are open after", "s", open_after.as_secs_f64());
     let name = "all groups have a leader after";
@@ -160,7 +168,7 @@ fn idle(
         figures.note("CPU", "% of a core", share * 100.0);
     }
     let (threads, workers) = thread_counts(); // Before the metrics endpoint starts its own.
-    scrape(args, &opened, hosts.first(), figures)?;
+    scrape(args, &opened, hosts.host(0), figures)?;
     figures.note("threads", "", threads as f64);
     figures.set_goal("threads", Goal::AtMost(threads_without_groups as f64));
     figures.note("kernel workers of io_uring", "", workers as f64);
@@ -169,7 +177,7 @@ fn idle(
     let members = f64::from(3 * groups);
     let disk = disk_bytes(dir).map_err(|error| error.to_string())?;
     figures.note("disk per member", "KiB", disk as f64 / 1024.0 / members);
-    hosts.shutdown() // All groups at once, and not one after the other with their handles.
+    Ok(())
 }
 
 /// How long Prometheus waits for the metrics of all groups on a host, each of which has applied a command.
@@ -180,7 +188,7 @@ fn scrape(
     figures: &mut Figures,
 ) -> Result<(), String> {
     for group in groups {
-        let reply = leader(group)?.propose(&PAYLOAD).and_then(Pending::wait);
+        let reply = leader_of(group).propose(&PAYLOAD).and_then(Pending::wait);
         reply.map_err(|error| error.to_string())?;
     }
     let endpoint = Endpoint::start("127.0.0.1:0").map_err(|error| error.to_string())?;
@@ -215,99 +223,4 @@ fn disk_bytes(dir: &Path) -> io::Result<u64> {
         };
     }
     Ok(bytes)
-}
-
-/// The leading member of a group. Waits until there is one.
-fn leader(group: &[Node]) -> Result<&Node, String> {
-    let mut leader = None;
-    until("leader", || {
-        leader = group.iter().find(|node| node.status().role == Role::Leader);
-        leader.is_some()
-    })?;
-    Ok(leader.expect("`until` has found one"))
-}
-
-const PAYLOAD: [u8; 16] = [0x5a; 16];
-
-/// Closed-loop clients of many groups, on one thread.
-struct Load {
-    groups: Vec<Clients>,
-    /// Clients of each group.
-    clients: usize,
-}
-
-/// The clients of one group.
-struct Clients {
-    node: Node,
-    completions: CompletionQueue,
-    /// Clients without a command in flight.
-    free: usize,
-}
-
-impl Clients {
-    /// Takes the replies that have arrived, and returns the number of commits.
-    fn take_replies(&mut self) -> usize {
-        let mut committed = 0;
-        self.free += self.completions.drain(usize::MAX, |completion| {
-            committed += usize::from(completion.result.is_ok());
-        });
-        committed
-    }
-
-    fn propose(&mut self) {
-        let to = self.completions.id();
-        while self.free > 0 && self.node.propose_to(to, 0, &PAYLOAD).is_ok() {
-            self.free -= 1;
-        }
-    }
-}
-
-impl Load {
-    /// Starts a load with this many clients per group, which must be used on the current thread.
-    fn start(groups: &[Vec<Node>], clients: usize) -> Result<Self, String> {
-        let groups = groups.iter().map(|group| {
-            let node = leader(group)?.clone();
-            let completions = node.completion_queue(Unpark(std::thread::current()));
-            Ok(Clients {
-                node,
-                completions: completions.expect("a completion queue is free"),
-                free: clients,
-            })
-        });
-        let groups = groups.collect::<Result<_, String>>()?;
-        Ok(Self { groups, clients })
-    }
-
-    /// Waits for the remaining commands.
-    fn finish(&mut self) {
-        while self.groups.iter().any(|group| group.free < self.clients) {
-            self.take_replies();
-        }
-    }
-
-    /// Returns the number of commits.
-    fn run(&mut self, time: Duration) -> usize {
-        let (begin, mut committed) = (Instant::now(), 0);
-        while begin.elapsed() < time {
-            self.groups.iter_mut().for_each(Clients::propose);
-            committed += self.take_replies();
-        }
-        committed
-    }
-
-    /// Waits until there is a reply in one of the groups, and takes all.
-    fn take_replies(&mut self) -> usize {
-        sleep_until_reply(&mut self.groups);
-        self.groups.iter_mut().map(Clients::take_replies).sum()
-    }
-}
-
-/// Sleeps unless one of the groups has a reply. A reply in any of them ends the sleep.
-fn sleep_until_reply(groups: &mut [Clients]) {
-    match groups {
-        [] => std::thread::park_timeout(Duration::from_millis(10)),
-        [first, rest @ ..] => {
-            first.completions.sleep(|| sleep_until_reply(rest));
-        }
-    }
 }

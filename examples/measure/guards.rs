@@ -4,13 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use benches::{Clients, Cluster, Count, Load, temp_dir};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use ringraft::{Guard, TlsFiles};
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
-use crate::count::Count;
-use crate::driver::{Clients, Driver};
 use crate::figures::{Figures, Goal};
 
 #[derive(clap::Args)]
@@ -26,7 +24,7 @@ const IN_FLIGHT: usize = 4096;
 pub(crate) const PAYLOAD: usize = 16;
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("guards");
     figures.condition("nodes", 3);
     figures.condition("payload", PAYLOAD);
@@ -82,14 +80,10 @@ pub(crate) fn certified(dir: &Path) -> Result<Guard, String> {
 }
 
 pub(crate) fn start(dir: &Path, guard: Guard) -> Result<Cluster, String> {
-    let cluster = Cluster::new(dir, 3, move |node| {
-        node.segment_bytes(16 << 20)
-            .snapshot_every_bytes(64 << 20)
-            .guard(guard.clone())
-    });
-    let mut cluster = cluster.map_err(|error| error.to_string())?;
-    (0..3).try_for_each(|at| cluster.start(at, Count::default()))?;
-    Ok(cluster)
+    Cluster::new(dir, 3)
+        .with_short_log()
+        .with_host(move |host| host.guard(guard.clone()))
+        .start_all(Count::default)
 }
 
 /// The same load on each cluster, one after the other; each round begins with another one.
@@ -125,8 +119,8 @@ fn speed(cluster: &Cluster, time: Duration) -> Result<(f64, f64), String> {
         Clients::writers(IN_FLIGHT, PAYLOAD),
         Clients::writers(1, PAYLOAD),
     );
-    let mut driver = Driver::new(cluster.node(cluster.leader()?), many);
-    driver.run_until_segments_are_reused(cluster.all())?;
-    let per_s = driver.measure(many, time).writes_per_s();
-    Ok((per_s, driver.measure(one, time).writes.us(0.5)))
+    let mut load = Load::new(cluster.leader(), many);
+    load.run_until_segments_are_reused(cluster.all())?;
+    let per_s = load.measure(many, time).writes_per_s();
+    Ok((per_s, load.measure(one, time).writes.us(0.5)))
 }

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use benches::process::{cpu_seconds, sleeps};
+use benches::{Cluster, Count, temp_dir};
+
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
 use crate::figures::{Figures, Goal};
-use crate::process::{cpu_seconds, sleeps};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -17,18 +18,14 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("idle");
     figures.condition("nodes", 3);
     figures.condition("election_timeout_ms", 1000);
     figures.condition("rounds", args.common.rounds);
     figures.condition("seconds", args.seconds);
-    let cluster = Cluster::new(dir.path(), 3, |node| node);
-    let mut cluster = cluster.map_err(|error| error.to_string())?;
-    for at in 0..3 {
-        cluster.start(at, Nothing)?;
-    }
-    cluster.leader()?;
+    let cluster = Cluster::new(dir.path(), 3).start_all(Count::default)?;
+    cluster.leader();
     std::thread::sleep(Duration::from_secs(2));
     for _ in 0..args.common.rounds {
         let (begin, cpu, woken) = (Instant::now(), cpu_seconds(), sleeps());
@@ -48,15 +45,4 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     figures.set_goal("CPU of all nodes", Goal::AtMost(0.5));
     cluster.shutdown()?;
     Ok(figures)
-}
-
-struct Nothing;
-
-impl ringraft::StateMachine for Nothing {
-    fn apply(&mut self, batch: &mut ringraft::Batch<'_>) -> std::io::Result<()> {
-        while batch.next().is_some() {}
-        Ok(())
-    }
-
-    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
 }

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use ringraft::{Builder, Flush, IdleStrategy, Threads};
+use benches::{Clients, Cluster, Count, IntervalStats, Load, temp_dir};
+use ringraft::{Flush, IdleStrategy, Threads};
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
-use crate::count::Count;
-use crate::driver::{Clients, Driver};
 use crate::figures::Figures;
-use crate::process::cpu_seconds;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -25,31 +22,31 @@ pub(crate) struct Args {
 
 /// Commands in flight, and their length.
 #[derive(Clone, Copy, PartialEq)]
-struct Load(usize, usize);
+struct Case(usize, usize);
 
-const ONE: Load = Load(1, 16);
-const MANY: Load = Load(4096, 16);
-const LONG: Load = Load(1024, 1 << 10);
+const ONE: Case = Case(1, 16);
+const MANY: Case = Case(4096, 16);
+const LONG: Case = Case(1024, 1 << 10);
 
 /// One limit with another value than its default.
 struct Change {
     limit: &'static str,
     value: &'static str,
-    set: fn(Builder) -> Builder,
-    loads: &'static [Load],
+    set: fn(Cluster) -> Cluster,
+    cases: &'static [Case],
 }
 
 const fn change(
     limit: &'static str,
     value: &'static str,
-    loads: &'static [Load],
-    set: fn(Builder) -> Builder,
+    cases: &'static [Case],
+    set: fn(Cluster) -> Cluster,
 ) -> Change {
     Change {
         limit,
         value,
         set,
-        loads,
+        cases,
     }
 }
 
@@ -62,18 +59,18 @@ const PARK_LATE: IdleStrategy = IdleStrategy::Park {
 
 #[rustfmt::skip] // A line for each.
 const CHANGES: &[Change] = &[
-    change("max_batch_bytes", "16 KiB", &[MANY, LONG], |node| node.max_batch_bytes(16 << 10)),
-    change("max_batch_bytes", "1 MiB", &[MANY, LONG], |node| node.max_batch_bytes(1 << 20)),
-    change("max_append_bytes", "16 KiB", &[MANY, LONG], |node| node.max_append_bytes(16 << 10)),
-    change("max_inflight_messages", "1", &[MANY, LONG], |node| node.max_inflight_messages(1)),
-    change("inline_bytes", "1 KiB", &[LONG], |node| node.inline_bytes(1 << 10)),
-    change("segment_bytes", "4 MiB", &[MANY, LONG], |node| node.segment_bytes(4 << 20)),
-    change("snapshot_every_bytes", "16 MiB", &[MANY], |node| node.snapshot_every_bytes(Some(16 << 20))),
-    change("idle", "park at once", &[ONE, MANY], |node| node.idle(PARK_AT_ONCE)),
-    change("idle", "park after 200 µs", &[ONE, MANY], |node| node.idle(PARK_LATE)),
-    change("threads", "shared", &[ONE, MANY], |node| node.threads(Threads::Shared)),
-    change("threads", "one per stage", &[ONE, MANY], |node| node.threads(Threads::PerStage { cores: Vec::new() })),
-    change("flush", "thread", &[ONE, MANY], |node| node.flush(Flush::Thread)),
+    change("max_batch_bytes", "16 KiB", &[MANY, LONG], |it| it.with_group(|group| group.max_batch_bytes(16 << 10))),
+    change("max_batch_bytes", "1 MiB", &[MANY, LONG], |it| it.with_group(|group| group.max_batch_bytes(1 << 20))),
+    change("max_append_bytes", "16 KiB", &[MANY, LONG], |it| it.with_group(|group| group.max_append_bytes(16 << 10))),
+    change("max_inflight_messages", "1", &[MANY, LONG], |it| it.with_group(|group| group.max_inflight_messages(1))),
+    change("inline_bytes", "1 KiB", &[LONG], |it| it.with_group(|group| group.inline_bytes(1 << 10))),
+    change("segment_bytes", "4 MiB", &[MANY, LONG], |it| it.with_group(|group| group.segment_bytes(4 << 20))),
+    change("snapshot_every_bytes", "16 MiB", &[MANY], |it| it.with_group(|group| group.snapshot_every_bytes(Some(16 << 20)))),
+    change("idle", "park at once", &[ONE, MANY], |it| it.with_host(|host| host.idle(PARK_AT_ONCE))),
+    change("idle", "park after 200 µs", &[ONE, MANY], |it| it.with_host(|host| host.idle(PARK_LATE))),
+    change("threads", "shared", &[ONE, MANY], |it| it.with_host(|host| host.threads(Threads::Shared))),
+    change("threads", "one per stage", &[ONE, MANY], |it| it.with_host(|host| host.threads(Threads::PerStage { cores: Vec::new() }))),
+    change("flush", "thread", &[ONE, MANY], |it| it.with_host(|host| host.flush(Flush::Thread))),
 ];
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
@@ -84,23 +81,31 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
         limit,
         value,
         set,
-        loads,
+        cases,
     } in CHANGES
         .iter()
         .filter(|change| change.limit.contains(&args.only))
     {
-        for load in *loads {
+        for case in *cases {
             for _ in 0..args.common.rounds {
-                let default = measure(args, *load, |node| node)?;
-                let changed = measure(args, *load, *set)?;
-                let Load(in_flight, bytes) = *load;
+                let default = measure(args, *case, |cluster| cluster)?;
+                let changed = measure(args, *case, *set)?;
+                let Case(in_flight, bytes) = *case;
                 let name = format!("{limit} = {value}; {in_flight} x {bytes} B");
-                figures.note_ratio(format!("{name}: commits/s"), changed.per_s, default.per_s);
-                figures.note_ratio(format!("{name}: p50"), changed.p50_us, default.p50_us);
+                figures.note_ratio(
+                    format!("{name}: commits/s"),
+                    changed.writes_per_s(),
+                    default.writes_per_s(),
+                );
+                figures.note_ratio(
+                    format!("{name}: p50"),
+                    changed.writes.us(0.5),
+                    default.writes.us(0.5),
+                );
                 figures.note_ratio(
                     format!("{name}: CPU per commit"),
-                    changed.cpu_us,
-                    default.cpu_us,
+                    changed.cpu_us_per_write(),
+                    default.cpu_us_per_write(),
                 );
             }
         }
@@ -108,39 +113,18 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     Ok(figures)
 }
 
-struct Measured {
-    per_s: f64,
-    p50_us: f64,
-    cpu_us: f64,
-}
-
 /// Three nodes under one load.
-fn measure(args: &Args, load: Load, set: fn(Builder) -> Builder) -> Result<Measured, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
-    let cluster = Cluster::new(dir.path(), 3, move |node| {
-        set(node.segment_bytes(16 << 20).snapshot_every_bytes(64 << 20))
-    });
-    let mut cluster = cluster.map_err(|error| error.to_string())?;
-    (0..3).try_for_each(|at| cluster.start(at, Count::default()))?;
-    let leader = cluster.leader()?;
-    let Load(in_flight, bytes) = load;
+fn measure(args: &Args, case: Case, set: fn(Cluster) -> Cluster) -> Result<IntervalStats, String> {
+    let dir = temp_dir(args.common.data.as_deref())?;
+    let cluster = set(Cluster::new(dir.path(), 3).with_short_log()).start_all(Count::default)?;
+    let Case(in_flight, bytes) = case;
     let clients = Clients::writers(in_flight, bytes);
-    let mut driver = Driver::new(cluster.node(leader), clients);
-    // With one command at a time that takes too long, and new segments cost little.
-    if load != ONE {
-        driver.run_until_segments_are_reused(cluster.all())?;
+    let mut load = Load::new(cluster.leader(), clients);
+    // With one command at a time, new segments cost little.
+    if case != ONE {
+        load.run_until_segments_are_reused(cluster.all())?;
     }
-    driver.run(Duration::from_millis(300));
-    let cpu = cpu_seconds();
-    let span = driver.run(Duration::from_secs(args.seconds));
-    let cpu = cpu_seconds() - cpu;
-    driver.finish();
-    drop(driver);
-    let measured = Measured {
-        per_s: span.writes_per_s(),
-        p50_us: span.writes.us(0.5),
-        cpu_us: cpu * 1e6 / span.writes.count as f64,
-    };
+    let measured = load.measure(clients, Duration::from_secs(args.seconds));
     cluster.shutdown()?;
     Ok(measured)
 }

@@ -1,20 +1,7 @@
 //! Measures the performance goals of a durable cluster, each by one command, as ratios within one
 //! run.
 //!
-//! ```text
-//! cargo run --release --example measure -- goals
-//! cargo run --release --example measure -- reads
-//! cargo run --release --example measure -- snapshots [--bytes 1GiB]
-//! cargo run --release --example measure -- slow
-//! cargo run --release --example measure -- idle
-//! cargo run --release --example measure -- failover
-//! cargo run --release --example measure -- groups [--groups 1000]
-//! cargo run --release --example measure -- members
-//! cargo run --release --example measure -- guards
-//! cargo run --release --example measure -- strangers
-//! cargo run --release --example measure -- limits
-//! cargo run --release --example measure -- embedding
-//! ```
+//! `cargo run --release --example measure -- --help` lists the commands.
 //!
 //! Three durable nodes and the load run in this process (except for `failover`), over loopback, in
 //! a temporary directory that is removed at the end. Measurements that are compared alternate
@@ -26,25 +13,16 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
-mod cluster;
-mod constant_rate;
-#[path = "../../benches/three_nodes/count.rs"]
-mod count;
-mod driver;
 mod embedding;
 mod etcd;
 mod failover;
 mod figures;
-#[path = "../../benches/three_nodes/floor.rs"]
-mod floor;
 mod goals;
 mod groups;
 mod guards;
-mod hosts;
 mod idle;
 mod limits;
 mod members;
-mod process;
 mod reads;
 mod slow;
 mod slow_link;

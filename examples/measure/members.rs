@@ -8,19 +8,14 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ringraft::{ChangeError, Member, Node, NodeId, TransferError};
+use benches::{Clients, Cluster, ConstantRateLoad, Count, Load, PhaseStats, temp_dir, until};
+use ringraft::{ChangeError, Member, NodeId, TransferError};
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir, until};
-use crate::constant_rate::{ConstantRateLoad, LoadStats};
-use crate::count::Count;
-use crate::driver::{Clients, Driver};
 use crate::figures::{Figures, Goal};
 
 const MEMBERS: usize = 3;
 const NODES: usize = 5;
-/// Short, so that segments are reused soon.
-const SEGMENT_BYTES: u64 = 16 << 20;
 /// Commands are counted towards a change for so long after it.
 const SETTLED: Duration = Duration::from_millis(100);
 /// The longest waits are compared between times of this length, with a change of the leader and
@@ -52,7 +47,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut group = Group::start(dir.path(), args)?;
     let (peak, rate) = group.steady_rate(args.rate)?;
     let mut figures = Figures::new("members");
@@ -80,7 +75,7 @@ fn changes(group: &mut Group, rate: u64, args: &Args, figures: &mut Figures) -> 
     const ASIDE: usize = 0;
     const PHASES: [&str; 4] = ["before", "a node catches up", "the voters change", "after"];
     let time = Duration::from_secs(args.seconds);
-    let leader = group.cluster.leader()?;
+    let leader = group.cluster.leader_at();
     let node = group.cluster.node(leader).clone();
     let term = node.status().term;
     let load = ConstantRateLoad::begin(&node, rate, 16, 1 + PHASES.len());
@@ -88,7 +83,7 @@ fn changes(group: &mut Group, rate: u64, args: &Args, figures: &mut Figures) -> 
     load.enter(1);
     std::thread::sleep(time);
     for _ in 0..args.cycles {
-        let (members, waiting) = group.sides()?;
+        let (members, waiting) = group.sides();
         let mut followers = members.into_iter().filter(|&at| at != leader);
         let mut follower = || followers.next().expect("two of three members follow");
         let (removed, replaced) = (follower(), follower());
@@ -135,7 +130,7 @@ fn changes(group: &mut Group, rate: u64, args: &Args, figures: &mut Figures) -> 
         figures.ratio(name, during, before, Goal::AtMost(2.0));
     }
     none(figures, "elections during the changes", elections);
-    none(figures, "writes failed", stats.lost);
+    none(figures, "writes failed", stats.failed);
     Ok(())
 }
 
@@ -146,7 +141,7 @@ fn transfers(
     args: &Args,
     figures: &mut Figures,
 ) -> Result<Vec<f64>, String> {
-    let (members, _) = group.sides()?;
+    let (members, _) = group.sides();
     let clients_of = group.cluster.node(members[0]);
     let load = ConstantRateLoad::begin(clients_of, rate, 16, 1 + 2 * args.transfers as usize);
     std::thread::sleep(Duration::from_millis(500));
@@ -167,7 +162,7 @@ fn transfers(
     let waits_ms = waits(&stats, args, "transfer", figures);
     let goal = Goal::AtMost(0.25);
     figures.set_goal("transfer: longest wait / election timeout", goal);
-    none(figures, "transfer: writes failed", stats.lost);
+    none(figures, "transfer: writes failed", stats.failed);
     Ok(waits_ms)
 }
 
@@ -179,8 +174,8 @@ fn removals(
     figures: &mut Figures,
 ) -> Result<(), String> {
     for _ in 0..args.removals {
-        let leader = group.cluster.leader()?;
-        let (members, _) = group.sides()?;
+        let leader = group.cluster.leader_at();
+        let (members, _) = group.sides();
         let follower = members.into_iter().find(|&at| at != leader);
         let follower = group
             .cluster
@@ -195,7 +190,11 @@ fn removals(
         std::thread::sleep(WINDOW.saturating_sub(begin.elapsed()));
         let stats = load.end()?;
         waits(&stats, args, "removal of the leader", figures);
-        none(figures, "removal of the leader: writes failed", stats.lost);
+        none(
+            figures,
+            "removal of the leader: writes failed",
+            stats.failed,
+        );
         group.wipe(leader)?;
         group.add_learner(leader)?;
         group.change(|list| all_vote(list))?; // Once it has the log.
@@ -205,11 +204,11 @@ fn removals(
 
 /// Notes the longest latency in each window, and returns those with a change, in milliseconds. The
 /// windows without one have odd numbers.
-fn waits(stats: &LoadStats, args: &Args, what: &str, figures: &mut Figures) -> Vec<f64> {
+fn waits(stats: &PhaseStats, args: &Args, what: &str, figures: &mut Figures) -> Vec<f64> {
     let name = format!("{what}: longest wait");
     let mut waits_ms = Vec::new();
     for pair in stats.phases[1..].chunks(2) {
-        let [quiet_ms, wait_ms] = [&pair[0], &pair[1]].map(|one| one.max() as f64 / 1e6);
+        let [quiet_ms, wait_ms] = [&pair[0], &pair[1]].map(|one| one.us(1.0) / 1e3);
         let timeout_ms = args.election_timeout_ms as f64;
         figures.note(name.clone(), "ms", wait_ms);
         figures.note(format!("{name} just before"), "ms", quiet_ms);
@@ -245,17 +244,11 @@ struct Group {
 impl Group {
     fn start(dir: &Path, args: &Args) -> Result<Self, String> {
         let timeout = Duration::from_millis(args.election_timeout_ms);
-        let cluster = Cluster::new(dir, NODES, move |node| {
-            node.segment_bytes(SEGMENT_BYTES)
-                .snapshot_every_bytes(4 * SEGMENT_BYTES)
-                .cluster("measure")
-                .election_timeout(timeout)
-        });
-        let mut cluster = cluster.map_err(|error| error.to_string())?;
+        let mut cluster = Cluster::new(dir, NODES)
+            .with_short_log()
+            .with_group(move |group| group.election_timeout(timeout));
         cluster.founders = MEMBERS;
-        for at in 0..NODES {
-            cluster.start(at, Count::default())?;
-        }
+        let mut cluster = cluster.start_all(Count::default)?;
         cluster.founders = 0;
         Ok(Self { cluster })
     }
@@ -264,44 +257,37 @@ impl Group {
     /// most half of it.
     fn steady_rate(&self, wanted: u64) -> Result<(f64, u64), String> {
         let many = Clients::writers(4096, 16);
-        let leader = self.cluster.leader()?;
-        let mut driver = Driver::new(self.cluster.node(leader), many);
-        let (members, _) = self.sides()?;
+        let leader = self.cluster.leader_at();
+        let mut load = Load::new(self.cluster.node(leader), many);
+        let (members, _) = self.sides();
         let members = members.iter().map(|&at| self.cluster.node(at));
-        driver.run_until_segments_are_reused(members.collect())?;
-        let peak = driver.measure(many, Duration::from_secs(2)).writes_per_s();
+        load.run_until_segments_are_reused(members.collect())?;
+        let peak = load.measure(many, Duration::from_secs(2)).writes_per_s();
         Ok((peak, wanted.min((peak / 2.0) as u64).max(1)))
     }
 
-    fn leader(&self) -> Result<&Node, String> {
-        Ok(self.cluster.node(self.cluster.leader()?))
-    }
-
     /// The members, and the nodes that wait to be added.
-    fn sides(&self) -> Result<(Vec<usize>, Vec<usize>), String> {
-        let members = self.leader()?.members().list;
+    fn sides(&self) -> (Vec<usize>, Vec<usize>) {
+        let members = self.cluster.leader().members().list;
         let is_member = |at: &usize| members.iter().any(|member| member.id == id(*at));
-        Ok((0..NODES).partition(is_member))
+        (0..NODES).partition(is_member)
     }
 
     /// Changes the members on the leader, as soon as that is possible.
     fn change(&self, edit: impl Fn(&mut Vec<Member>)) -> Result<(), String> {
         let mut failed = None;
         until("change of the members", || {
-            let changed = self.leader().and_then(|leader| {
-                let mut members = leader.members();
-                edit(&mut members.list);
-                let changed = leader.change_members(&members.list, members.index);
-                match changed.and_then(|pending| pending.wait()) {
-                    Ok(_) => Ok(true),
-                    Err(ChangeError::InProgress | ChangeError::NotCaughtUp { .. }) => Ok(false),
-                    Err(error) => Err(error.to_string()),
-                }
-            });
-            failed = changed.clone().err();
-            changed != Ok(false)
+            let leader = self.cluster.leader();
+            let mut members = leader.members();
+            edit(&mut members.list);
+            let change = leader.change_members(&members.list, members.index);
+            failed = change.and_then(|pending| pending.wait()).err();
+            !matches!(
+                failed,
+                Some(ChangeError::InProgress | ChangeError::NotCaughtUp { .. })
+            )
         })?;
-        failed.map_or(Ok(()), Err)
+        failed.map_or(Ok(()), |error| Err(error.to_string()))
     }
 
     fn add_learner(&self, at: usize) -> Result<(), String> {
@@ -310,7 +296,7 @@ impl Group {
     }
 
     fn until_caught_up(&self, at: usize) -> Result<(), String> {
-        let leader = self.leader()?;
+        let leader = self.cluster.leader();
         until("learner that has the log", || {
             let peers = leader.status().peers;
             peers.iter().any(|peer| peer.id == id(at) && peer.caught_up)
@@ -329,17 +315,10 @@ impl Group {
     fn transfer(&self) -> Result<(), String> {
         let mut failed = None;
         until("transfer of the leadership", || {
-            let transferred = self.leader().and_then(|leader| {
-                let transfer = leader.transfer_leadership(None);
-                match transfer.and_then(|pending| pending.wait()) {
-                    Ok(leader) => Ok(Some(leader.id)),
-                    Err(TransferError::InProgress) => Ok(None),
-                    Err(error) => Err(error.to_string()),
-                }
-            });
-            failed = transferred.clone().err();
-            transferred != Ok(None)
+            let transfer = self.cluster.leader().transfer_leadership(None);
+            failed = transfer.and_then(|pending| pending.wait()).err();
+            !matches!(failed, Some(TransferError::InProgress))
         })?;
-        failed.map_or(Ok(()), Err)
+        failed.map_or(Ok(()), |error| Err(error.to_string()))
     }
 }

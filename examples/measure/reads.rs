@@ -3,12 +3,10 @@
 
 use std::time::Duration;
 
+use benches::{Clients, Cluster, Count, Load, temp_dir};
 use ringraft::{Consistency, Lease};
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
-use crate::count::Count;
-use crate::driver::{Clients, Driver};
 use crate::etcd;
 use crate::figures::{Figures, Goal};
 
@@ -45,7 +43,7 @@ const MODES: [(&str, Consistency); 5] = [
 ];
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("reads");
     let floor = storage::flush_floor(dir.path(), 500).map_err(|error| error.to_string())?;
     figures.condition("clients", args.clients);
@@ -53,12 +51,10 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     figures.condition("rounds", args.common.rounds);
     figures.condition("seconds", args.seconds);
     figures.condition("flush_floor_us", floor.as_micros() as u64);
-    let cluster = Cluster::new(dir.path(), 3, |node| node.lease(Lease::default()));
-    let mut cluster = cluster.map_err(|error| error.to_string())?;
-    for at in 0..3 {
-        cluster.start(at, Count::default())?;
-    }
-    let leader = cluster.leader()?;
+    let cluster = Cluster::new(dir.path(), 3)
+        .with_group(|group| group.lease(Lease::default()))
+        .start_all(Count::default)?;
+    let leader = cluster.leader_at();
     let follower = (leader + 1) % 3;
     // After the cluster, so that the start of etcd does not disturb its election.
     let etcd = match args.no_etcd {
@@ -70,14 +66,14 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     }
 
     let time = Duration::from_secs(args.seconds);
-    let driver = |at| Driver::new(cluster.node(at), Clients::writers(0, 0));
-    let (mut leads, mut follows) = (driver(leader), driver(follower));
+    let load = |at| Load::new(cluster.node(at), Clients::writers(0, 0));
+    let (mut leads, mut follows) = (load(leader), load(follower));
     for _ in 0..args.common.rounds {
         let mut on_leader = [0.0; MODES.len()];
-        for (place, driver) in [("leader", &mut leads), ("follower", &mut follows)] {
+        for (place, load) in [("leader", &mut leads), ("follower", &mut follows)] {
             for (mode, (name, consistency)) in MODES.into_iter().enumerate() {
                 let clients = Clients::readers(args.clients.into(), consistency);
-                let span = driver.measure(clients, time);
+                let span = load.measure(clients, time);
                 if span.reads.failed > 0 {
                     return Err(format!(
                         "{} reads failed: {name}, {place}",
@@ -114,20 +110,19 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
 }
 
 /// Measures the maximum write rate, alone and with the same number of reads.
-fn with_writes(args: &Args, driver: &mut Driver, figures: &mut Figures) -> Result<(), String> {
+fn with_writes(args: &Args, load: &mut Load, figures: &mut Figures) -> Result<(), String> {
     let time = Duration::from_secs(args.seconds);
     let writers = Clients::writers(args.writers.into(), 16);
     // Before and after, because a shared machine drifts.
-    let before = driver.measure(writers, time);
+    let before = load.measure(writers, time);
     for (name, consistency) in &MODES[..2] {
         let both = Clients {
             readers: args.writers.into(),
             consistency: *consistency,
-            match_writes: true,
             ..writers
         };
-        let both = driver.measure(both, time);
-        let after = driver.measure(writers, time);
+        let both = load.measure(both, time);
+        let after = load.measure(writers, time);
         let alone = (before.writes_per_s() + after.writes_per_s()) / 2.0;
         if both.writes.failed + both.reads.failed > 0 {
             return Err("requests failed in an undisturbed cluster".into());

@@ -8,13 +8,12 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use benches::process::MemoryWatch;
+use benches::{Clients, Cluster, IntervalStats, Load, temp_dir};
 use ringraft::{Batch, CapturedState, StateMachine, Threads};
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
-use crate::driver::{Clients, Driver, IntervalStats};
 use crate::figures::{Figures, Goal};
-use crate::process::MemoryWatch;
 use crate::slow_link::{LinkSpec, SlowLink};
 
 #[derive(clap::Args)]
@@ -48,9 +47,6 @@ pub(crate) struct Args {
 /// Maximum pending requests of a node with a slow state machine. Twice as many clients send
 /// requests.
 const SLOW_PENDING: usize = 4096;
-
-/// Short, so that segments are reused soon.
-const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// A state machine that needs this long for every command.
 struct Slow(Duration);
@@ -167,27 +163,23 @@ struct CaseStats {
 }
 
 fn measure(args: &Args, case: Case) -> Result<CaseStats, String> {
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let slow_apply = case.is_slow_apply();
-    let mut cluster = Cluster::new(dir.path(), 3, move |node| {
-        let node = node
-            .segment_bytes(SEGMENT_BYTES)
-            .snapshot_every_bytes(4 * SEGMENT_BYTES);
-        if !slow_apply {
-            return node;
-        }
+    let mut cluster = Cluster::new(dir.path(), 3).with_short_log();
+    if slow_apply {
         let threads = match case {
             Case::SlowApply => Threads::Shared,
             _ => Threads::PerStage { cores: Vec::new() },
         };
         // Less than the clients want, but more than is applied within an election timeout.
-        node.threads(threads).max_pending(SLOW_PENDING)
-    })
-    .map_err(|error| error.to_string())?;
+        cluster = cluster
+            .with_group(|group| group.max_pending(SLOW_PENDING))
+            .with_host(move |host| host.threads(threads.clone()));
+    }
     // A temporary directory on the slow disk.
     let slow_dir = match (&args.slow_disk, case) {
         (Some(slow), Case::SlowDisk) => {
-            let slow_dir = temp_dir(Some(slow)).map_err(|error| error.to_string())?;
+            let slow_dir = temp_dir(Some(slow))?;
             cluster.set_parent_dir(2, slow_dir.path());
             Some(slow_dir)
         }
@@ -215,7 +207,7 @@ fn measure(args: &Args, case: Case) -> Result<CaseStats, String> {
     // The first two nodes elect one of themselves, so the slow or dead node does not lead.
     cluster.start(0, machine())?;
     cluster.start(1, machine())?;
-    let leader = cluster.leader()?;
+    let leader = cluster.leader_at();
     if case != Case::Dead {
         cluster.start(2, machine())?;
     }
@@ -226,13 +218,13 @@ fn measure(args: &Args, case: Case) -> Result<CaseStats, String> {
     } else {
         args.inflight.into()
     };
-    let mut driver = Driver::new(&node, Clients::writers(inflight, 16));
-    match slow_apply {
-        true => drop(driver.run(Duration::from_secs(1))),
-        false => driver.run_until_segments_are_reused(vec![&node])?,
+    let mut load = Load::new(&node, Clients::writers(inflight, 16));
+    if !slow_apply {
+        load.run_until_segments_are_reused(vec![&node])?;
     }
+    load.run(Duration::from_secs(1));
     let memory = MemoryWatch::begin();
-    let span = driver.run(Duration::from_secs(args.seconds));
+    let span = load.run(Duration::from_secs(args.seconds));
     let growth_mib = memory.growth_mib();
     let behind = match case {
         Case::Dead => 0,
@@ -242,7 +234,7 @@ fn measure(args: &Args, case: Case) -> Result<CaseStats, String> {
             last.saturating_sub(cluster.node(2).status().durable)
         }
     };
-    driver.finish();
+    load.finish();
     let elections = node.status().term - term;
     drop(node);
     drop(link);

@@ -14,13 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use benches::process::{MemoryWatch, cpu_seconds};
+use benches::{Cluster, ConstantRateLoad, PhaseStats, temp_dir, until};
 use ringraft::{Batch, CapturedState, Index, Node, StateMachine};
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir, until};
-use crate::constant_rate::{ConstantRateLoad, LoadStats};
 use crate::figures::{Figures, Goal};
-use crate::process::{MemoryWatch, cpu_seconds};
 
 /// Short, so that the log soon no longer has the entries that the follower lacks.
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -196,8 +195,7 @@ enum Activity {
 const PHASES: usize = 5;
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
-    let io = |error: io::Error| error.to_string();
-    let dir = temp_dir(args.common.data.as_deref()).map_err(io)?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("snapshots");
     figures.condition("bytes", args.bytes);
     figures.condition("writes_per_s", args.rate);
@@ -206,19 +204,19 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     figures.condition("flush_floor_us", floor.as_micros() as u64);
 
     let (window, pace) = (args.window, args.pace);
-    let cluster = Cluster::new(dir.path(), 3, move |node| {
-        let node = node
-            .segment_bytes(SEGMENT_BYTES)
-            .snapshot_every_bytes(None)
-            .trailing_entries(0)
-            .scrub_every(None)
-            .snapshot_bytes_per_second(pace);
-        match window {
-            Some(window) => node.snapshot_window_bytes(window as usize),
-            None => node,
-        }
-    })
-    .map_err(io)?;
+    let cluster = Cluster::new(dir.path(), 3)
+        .with_host(move |host| host.snapshot_bytes_per_second(pace))
+        .with_group(move |node| {
+            let node = node
+                .segment_bytes(SEGMENT_BYTES)
+                .snapshot_every_bytes(None)
+                .trailing_entries(0)
+                .scrub_every(None);
+            match window {
+                Some(window) => node.snapshot_window_bytes(window as usize),
+                None => node,
+            }
+        });
     figures.condition("window", args.window.unwrap_or(4 << 20));
     figures.condition("bytes_per_second", args.pace.unwrap_or(0));
     // The third node starts later, so that it does not lead when it has to be stopped.
@@ -235,7 +233,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     for at in 0..2 {
         bench.start(at)?;
     }
-    bench.leader = bench.cluster.leader()?;
+    bench.leader = bench.cluster.leader_at();
     let mut elections = bench.leader().status().term;
     for _ in 0..args.common.rounds {
         bench.round()?;
@@ -394,7 +392,7 @@ impl Bench<'_> {
 }
 
 /// Reports the latency of writes by the activity beside them.
-fn report_writes(stats: &LoadStats, figures: &mut Figures) {
+fn report_writes(stats: &PhaseStats, figures: &mut Figures) {
     let named = [
         (Activity::Undisturbed, "writes p99, undisturbed"),
         (Activity::PlainFile, "writes p99, beside a plain file"),
@@ -421,7 +419,7 @@ fn report_writes(stats: &LoadStats, figures: &mut Figures) {
         quiet,
         Goal::AtMost(2.0),
     );
-    figures.note("writes without a reply", "", stats.lost as f64);
+    figures.note("writes without a reply", "", stats.failed as f64);
 }
 
 /// Fills the current log segment, so that the snapshot makes a complete one obsolete.

@@ -3,13 +3,12 @@
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
+use benches::{Cluster, RemoteLoad, Shape};
 use ringraft::{Flush, Guard, ServeOptions, Server, TlsFiles};
 use ringraft_client::{Options, Pipeline};
 use test_support::allocator;
 use test_support::authority::Authority;
 
-use crate::remote::RemoteLoad;
-use crate::three_nodes::{Cluster, Shape};
 use crate::{ALONE, ENTRIES, ROUNDS};
 
 fn serve(dir: &std::path::Path, guard: Guard) -> (Cluster, Server) {
@@ -19,7 +18,7 @@ fn serve(dir: &std::path::Path, guard: Guard) -> (Cluster, Server) {
         sessions: true,
         ..Shape::default()
     };
-    let cluster = Cluster::start(dir, &shape);
+    let cluster = shape.start(dir);
     let server = cluster
         .leader()
         .serve("127.0.0.1:0", &ServeOptions::new().guard(guard));
@@ -33,10 +32,10 @@ fn a_command_of_a_pipeline_causes_no_allocation_on_either_side() {
     let (cluster, server) = serve(dir.path(), Guard::default());
     let mut load = RemoteLoad::new(&[server.local_addr().to_string()], 16, 256, false);
     let mut allocations_of_a_round = || {
-        let (before, end) = (allocator::allocations(), load.latency.len() + ENTRIES);
-        while load.latency.len() < end {
+        let (before, end) = (allocator::allocations(), load.writes.count() + ENTRIES);
+        while load.writes.count() < end {
             load.poll();
-            assert_eq!((load.busy, load.failed), (0, 0));
+            assert_eq!((load.writes.busy, load.writes.failed), (0, 0));
         }
         allocator::allocations() - before
     };
@@ -45,7 +44,7 @@ fn a_command_of_a_pipeline_causes_no_allocation_on_either_side() {
         "{} in a round",
         allocations_of_a_round()
     );
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
 }
 
 /// Counts what the node releases when the sessions and the connections end. Each client was busy before.
@@ -112,6 +111,6 @@ fn an_idle_client_takes_at_most_32_kib_of_a_node() {
         let each = before.saturating_sub(allocator::live_bytes()) / CLIENTS;
         println!("{name}: {each} bytes for each idle client, with its share of the server");
         assert!((1 << 10..=32 << 10).contains(&each), "{name}: {each} bytes");
-        cluster.shutdown();
+        cluster.shutdown().expect("the nodes stop in order");
     }
 }

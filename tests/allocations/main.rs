@@ -1,26 +1,15 @@
 //! Counts allocations over all threads of a three-node cluster: after startup an entry causes none, and buffers that
 //! grew for long commands shrink again. Also counts the memory and the threads of many groups.
 
-#[allow(dead_code)] // The benchmarks use the rest.
-#[path = "../../benches/three_nodes/mod.rs"]
-mod three_nodes;
-
-#[path = "../../benches/three_nodes/remote.rs"]
-mod remote;
-
 mod clients;
 
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ringraft::{
-    Batch, Flush, GroupConfig, Host, HostConfig, Member, Node, NodeId, Pending, StateMachine,
-    Threads,
-};
+use benches::{Clients, Cluster, Count, Load, Shape};
+use ringraft::{Builder, Flush, Node, Pending, Threads};
 use test_support::allocator::{self, Counting};
-use three_nodes::{Cluster, Load, Shape};
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
@@ -54,37 +43,35 @@ fn allocations(
         sessions,
         ..Shape::default()
     };
-    let cluster = Cluster::start(dir.path(), &shape);
+    let cluster = shape.start(dir.path());
     let node = choose(&cluster);
     let mut load = if sessions {
-        Load::in_session(node, payload, requests_of(payload))
+        Load::in_session(node, Clients::writers(requests_of(payload), payload))
     } else {
-        Load::new(node, payload, requests_of(payload))
+        Load::new(node, Clients::writers(requests_of(payload), payload))
     };
     let deadline = Instant::now() + Duration::from_secs(300);
     let mut counts = Vec::with_capacity(ROUNDS);
     while counts.len() < ROUNDS && counts.last() != Some(&0) {
         let before = allocator::allocations();
-        let end = load.done + entries_of(payload);
-        while load.done < end {
-            assert!(Instant::now() < deadline, "only {} commits", load.done);
+        let end = load.writes.count() + entries_of(payload);
+        while load.writes.count() < end {
+            assert!(
+                Instant::now() < deadline,
+                "only {} commits",
+                load.writes.count()
+            );
             load.poll();
         }
         counts.push(allocator::allocations() - before);
     }
     load.finish();
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
     if counts.last() == Some(&0) {
         Ok(counts.len())
     } else {
         Err(counts)
     }
-}
-
-fn follower(cluster: &Cluster) -> &Node {
-    let leader = cluster.leader().status().id;
-    let other = cluster.nodes.iter().find(|node| node.status().id != leader);
-    other.expect("three nodes")
 }
 
 /// The counters are process-wide, so the tests run one at a time.
@@ -105,7 +92,7 @@ fn an_entry_causes_no_allocation() {
         ("in a session", Threads::Shared, 16, true),
     ] {
         let on_leader = allocations(&threads, payload, sessions, Cluster::leader);
-        let on_follower = allocations(&threads, payload, sessions, follower);
+        let on_follower = allocations(&threads, payload, sessions, Cluster::follower);
         println!(
             "{what}: first round without an allocation: {on_leader:?}, on a follower {on_follower:?}"
         );
@@ -129,8 +116,8 @@ fn the_passing_of_time_causes_no_allocation() {
         flush: Flush::Never,
         ..Shape::default()
     };
-    let cluster = Cluster::start(dir.path(), &shape);
-    let mut load = Load::new(cluster.leader(), 16, 1);
+    let cluster = shape.start(dir.path());
+    let mut load = Load::new(cluster.leader(), Clients::writers(1, 16));
     let begin = Instant::now();
     let mut last = (allocator::allocations(), begin);
     while last.1.elapsed() < QUIET {
@@ -143,7 +130,7 @@ fn the_passing_of_time_causes_no_allocation() {
         }
     }
     load.finish();
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
 }
 
 #[test]
@@ -155,7 +142,7 @@ fn many_commands_in_one_call_cause_no_allocation() {
         flush: Flush::Never,
         ..Shape::default()
     };
-    let cluster = Cluster::start(dir.path(), &shape);
+    let cluster = shape.start(dir.path());
     let (node, reader) = (cluster.leader(), std::thread::current());
     let queue = node.completion_queue(move || reader.unpark());
     let mut queue = queue.expect("a queue is free");
@@ -173,7 +160,7 @@ fn many_commands_in_one_call_cause_no_allocation() {
     };
     let is_free = (0..ROUNDS).any(|_| (0..4).all(|_| allocations_of_a_call() == 0));
     assert!(is_free, "{} in a call", allocations_of_a_call());
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
 }
 
 /// The bound for memory held after the load. Every ring has had a few slots with a long batch.
@@ -188,7 +175,7 @@ fn memory_for_long_commands_is_released_when_idle() {
         segment_bytes: 16 << 20,
         ..Shape::default()
     };
-    let cluster = Cluster::start(dir.path(), &shape);
+    let cluster = shape.start(dir.path());
     let before = allocator::live_bytes();
     let held = || allocator::live_bytes().saturating_sub(before);
     let command = vec![0x5a; (1 << 20) - 1];
@@ -197,7 +184,7 @@ fn memory_for_long_commands_is_released_when_idle() {
     while done < 200 {
         let node = match done % 2 {
             0 => cluster.leader(),
-            _ => follower(&cluster),
+            _ => cluster.follower(),
         };
         if let Ok(pending) = node.propose(&command)
             && pending.wait().is_ok()
@@ -220,47 +207,21 @@ fn memory_for_long_commands_is_released_when_idle() {
         most > MOST_HELD,
         "{most} bytes are too few to test anything"
     );
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
 }
 
 /// The most bytes that a member of an idle group takes: before its first command, and after one.
 const MOST_IDLE: [u64; 2] = [16 << 10, 24 << 10];
 
-struct Nothing;
-
-impl StateMachine for Nothing {
-    fn apply(&mut self, batch: &mut Batch<'_>) -> std::io::Result<()> {
-        while batch.next().is_some() {}
-        Ok(())
-    }
-
-    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
-}
-
-fn start_hosts(dir: &Path) -> (Vec<Host>, Vec<Member>) {
-    let (mut hosts, mut members) = (Vec::new(), Vec::new());
-    for id in (1..=3).map(NodeId) {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = listener.local_addr().expect("it is bound").to_string();
-        let mut config = HostConfig::new(id, dir.join(id.to_string()), addr.clone());
-        config.cluster = "idle".into();
-        config.flush = Flush::Never;
-        hosts.push(Host::start_on(listener, config).expect("the host starts"));
-        members.push(Member::voter(id, addr));
-    }
-    (hosts, members)
+fn start_hosts(dir: &Path) -> Cluster {
+    let cluster = Cluster::new(dir, 3).with_host(|host| host.flush(Flush::Never));
+    cluster.start_hosts().expect("the hosts start")
 }
 
 /// Opens groups on all hosts, and waits until they rest.
-fn open_groups(hosts: &[Host], ids: std::ops::Range<u32>, members: &[Member]) -> Vec<Node> {
-    let open = |id| {
-        let config = GroupConfig::one_of_many(id, members.to_vec());
-        hosts.iter().map(move |host| {
-            let opened = host.open(config.clone(), Nothing);
-            opened.expect("the group opens")
-        })
-    };
-    let nodes: Vec<Node> = ids.flat_map(open).collect();
+fn open_groups(cluster: &mut Cluster, ids: std::ops::Range<u32>) -> Vec<Node> {
+    let groups = cluster.open(ids, Builder::one_of_many, Count::default);
+    let nodes = groups.expect("the groups open").concat();
     wait_for_rest(&nodes);
     nodes
 }
@@ -277,11 +238,11 @@ fn wait_for_rest(nodes: &[Node]) {
 fn an_idle_group_is_small() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (hosts, members) = start_hosts(dir.path());
-    let first = open_groups(&hosts, 0..10, &members);
+    let mut cluster = start_hosts(dir.path());
+    let first = open_groups(&mut cluster, 0..10);
     let before = allocator::live_bytes();
     let per_member = |nodes: &[Node]| (allocator::live_bytes() - before) / nodes.len() as u64;
-    let nodes = open_groups(&hosts, 10..35, &members);
+    let nodes = open_groups(&mut cluster, 10..35);
     let unused = per_member(&nodes);
     for group in nodes.chunks(3) {
         let proposed = group[0].propose(&[0x5a; 16]).and_then(Pending::wait);
@@ -291,9 +252,7 @@ fn an_idle_group_is_small() {
     let used = per_member(&nodes);
     println!("bytes of an idle member: {unused} without a command so far, {used} after one");
     drop((first, nodes));
-    for host in hosts {
-        host.shutdown().expect("it ends in order");
-    }
+    cluster.shutdown().expect("the nodes stop in order");
     assert!(
         unused <= MOST_IDLE[0] && used <= MOST_IDLE[1],
         "{unused} and {used} bytes"
@@ -314,10 +273,10 @@ fn many_groups_have_no_more_threads_than_one() {
         names
     };
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (hosts, members) = start_hosts(dir.path());
-    let _first = open_groups(&hosts, 0..1, &members);
+    let mut cluster = start_hosts(dir.path());
+    let _first = open_groups(&mut cluster, 0..1);
     let of_one = threads();
-    let nodes = open_groups(&hosts, 1..9, &members);
+    let nodes = open_groups(&mut cluster, 1..9);
     for group in nodes.chunks(3) {
         // Long enough for the log to prepare its second segment.
         let proposed = group[0].propose(&[0x5a; 48 << 10]).and_then(Pending::wait);
@@ -326,7 +285,5 @@ fn many_groups_have_no_more_threads_than_one() {
     wait_for_rest(&nodes);
     assert!(!of_one.is_empty());
     assert_eq!(threads(), of_one);
-    for host in hosts {
-        host.shutdown().expect("it ends in order");
-    }
+    cluster.shutdown().expect("the nodes stop in order");
 }

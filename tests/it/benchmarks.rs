@@ -1,18 +1,14 @@
 //! The load generator of the benchmarks.
 
-#[allow(dead_code)] // The benchmarks use the rest.
-#[path = "../../benches/three_nodes/mod.rs"]
-mod three_nodes;
-
-use three_nodes::{Cluster, Shape};
+use benches::{Clients, Cluster, Count, Shape};
 
 use crate::until;
 
 #[test]
 fn the_load_goes_on_after_a_change_of_the_leader() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::start(dir.path(), &Shape::default());
-    let mut load = cluster.load(16, 64);
+    let mut cluster = Shape::default().start(dir.path());
+    let mut load = cluster.load(Clients::writers(64, 16));
     for rate in [None, Some(2000)] {
         if let Some(rate) = rate {
             load.set_rate(rate);
@@ -25,12 +21,33 @@ fn the_load_goes_on_after_a_change_of_the_leader() {
             let _ = leader.transfer_leadership(None).and_then(|it| it.wait());
             leader.status().term > term
         });
-        let end = load.done + 200;
+        let end = load.writes.count() + 200;
         until("more commands are committed", || {
             load.poll();
-            load.done >= end
+            load.writes.count() >= end
         });
     }
     load.finish();
-    cluster.shutdown();
+    cluster.shutdown().expect("the nodes stop in order");
+}
+
+#[test]
+fn readers_beside_writers_read_once_for_each_write() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::new(dir.path(), 1).with_short_log();
+    let mut cluster = cluster.start_all(Count::default).expect("the node starts");
+    let mut load = cluster.load(Clients {
+        readers: 64,
+        ..Clients::writers(4, 16)
+    });
+    let (mut writes, mut reads) = (0, 0);
+    until("reads are answered", || {
+        let stats = load.run(std::time::Duration::from_millis(10));
+        writes += stats.writes.count();
+        reads += stats.reads.count();
+        assert!(reads <= writes, "{reads} reads for {writes} writes");
+        reads >= 100
+    });
+    load.finish();
+    cluster.shutdown().expect("the nodes stop in order");
 }

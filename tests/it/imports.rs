@@ -98,6 +98,21 @@ const LAYERS: &[Layers] = &[
         exceptions: &[],
     },
     Layers {
+        sources: "benches/src",
+        order: &[
+            "count floor process stats wait",
+            "load remote",
+            "cluster constant_rate",
+            "shape",
+        ],
+        exceptions: &[],
+    },
+    Layers {
+        sources: "demo/src",
+        order: &["main"],
+        exceptions: &[],
+    },
+    Layers {
         sources: "services/common/src",
         order: &[
             "clients monitor outbox pod properties queue secrets start",

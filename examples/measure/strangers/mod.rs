@@ -5,12 +5,11 @@ mod connections;
 
 use std::time::Duration;
 
+use benches::{Cluster, ConstantRateLoad, temp_dir};
 use connections::{Strangers, raise_file_limit, run_on};
 use ringraft::Guard;
 
 use crate::Common;
-use crate::cluster::{Cluster, temp_dir};
-use crate::constant_rate::ConstantRateLoad;
 use crate::figures::{Figures, Goal};
 use crate::guards::{PAYLOAD, certified, start};
 
@@ -31,7 +30,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     run_on(0); // The nodes and their clients.
-    let dir = temp_dir(args.common.data.as_deref()).map_err(|error| error.to_string())?;
+    let dir = temp_dir(args.common.data.as_deref())?;
     let mut figures = Figures::new("strangers");
     figures.condition("nodes", 3);
     figures.condition("payload", PAYLOAD);
@@ -59,7 +58,7 @@ fn measure(
     raise_file_limit()?;
     let time = Duration::from_secs(args.seconds);
     let nodes: Vec<String> = (0..3).map(|at| cluster.addr(at)).collect();
-    let leader = cluster.node(cluster.leader()?);
+    let leader = cluster.leader();
     let (term, rejected) = (leader.status().term, leader.status().rejected);
     for _ in 0..args.common.rounds {
         let load = ConstantRateLoad::begin(leader, args.rate, PAYLOAD, 4);
@@ -84,7 +83,7 @@ fn measure(
         figures.note("… while strangers connect to the nodes", "ms", attacked);
         let goal = Goal::AtMost(1.3);
         figures.ratio("p99 with strangers / alone", attacked, alone, goal);
-        figures.note("writes failed", "", stats.lost as f64);
+        figures.note("writes failed", "", stats.failed as f64);
     }
     let status = leader.status();
     figures.note("elections meanwhile", "", (status.term - term) as f64);

@@ -6,14 +6,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// CPU time of all threads, user and system, including those that have ended.
-pub(crate) fn cpu_seconds() -> f64 {
+pub fn cpu_seconds() -> f64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 /// Number of times that a thread of this process went to sleep voluntarily, which is about the
 /// number of wake-ups.
-pub(crate) fn sleeps() -> u64 {
+pub fn sleeps() -> u64 {
     threads("status")
         .iter()
         .filter_map(|text| field(text, "voluntary_ctxt_switches:"))
@@ -34,26 +34,26 @@ fn field(text: &str, name: &str) -> Option<u64> {
 }
 
 /// Anonymous memory in KiB. Mapped files, which are page cache, are not included.
-pub(crate) fn own_kib() -> u64 {
+pub fn own_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     field(&status, "RssAnon:").unwrap_or(0)
 }
 
 /// Memory in KiB, mapped files included.
-pub(crate) fn rss_kib() -> u64 {
+pub fn rss_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     field(&status, "VmRSS:").unwrap_or(0)
 }
 
 /// The threads that this process has started, and the workers that the kernel runs for io_uring at the moment.
-pub(crate) fn thread_counts() -> (usize, usize) {
+pub fn thread_counts() -> (usize, usize) {
     let names = threads("comm");
     let workers = names.iter().filter(|name| name.starts_with("iou-")).count();
     (names.len() - workers, workers)
 }
 
 /// Samples the memory of this process every few milliseconds.
-pub(crate) struct MemoryWatch {
+pub struct MemoryWatch {
     stop: Arc<AtomicBool>,
     most: Arc<AtomicU64>,
     base: u64,
@@ -61,7 +61,7 @@ pub(crate) struct MemoryWatch {
 }
 
 impl MemoryWatch {
-    pub(crate) fn begin() -> Self {
+    pub fn begin() -> Self {
         let (stop, most) = (
             Arc::new(AtomicBool::new(false)),
             Arc::new(AtomicU64::new(0)),
@@ -82,7 +82,7 @@ impl MemoryWatch {
     }
 
     /// Maximum growth since `begin`, in MiB.
-    pub(crate) fn growth_mib(mut self) -> f64 {
+    pub fn growth_mib(mut self) -> f64 {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join(); // The thread does not panic; if it did, the maximum so far is used.

@@ -3,19 +3,16 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use ringraft_client::{Client, Error, Options, Pending, Pipeline};
+
+use crate::stats::RequestStats;
 
 pub struct RemoteLoad {
     way: Way,
     payload: Vec<u8>,
     /// Times are nanoseconds since this. The tag of a command is its start time.
     epoch: Instant,
-    /// Of the commands that were committed.
-    pub latency: Histogram<u64>,
-    /// Commands that the node had no room for, and commands with another error.
-    pub busy: u64,
-    pub failed: u64,
+    pub writes: RequestStats,
 }
 
 enum Way {
@@ -41,9 +38,7 @@ impl RemoteLoad {
             },
             payload: vec![0x5a; payload],
             epoch: Instant::now(),
-            latency: Histogram::new_with_bounds(1, 600_000_000_000, 3).expect("sound bounds"),
-            busy: 0,
-            failed: 0,
+            writes: RequestStats::default(),
         }
     }
 
@@ -57,9 +52,9 @@ impl RemoteLoad {
             }
             seen += 1;
             match result {
-                Ok(_) => self.latency.saturating_record(now_ns - started_ns),
-                Err(Error::Busy) => self.busy += 1,
-                Err(_) => self.failed += 1,
+                Ok(_) => self.writes.latency.saturating_record(now_ns - started_ns),
+                Err(Error::Busy) => self.writes.busy += 1,
+                Err(_) => self.writes.failed += 1,
             }
         };
         match &mut self.way {

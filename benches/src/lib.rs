@@ -1,0 +1,24 @@
+//! The cluster and the load generator of the benchmarks, of the examples `load` and `measure`, and of the tests that count allocations.
+
+// The crate is not published, and only its neighbours in this repository call it.
+#![allow(missing_docs, missing_debug_implementations)]
+
+mod cluster;
+mod constant_rate;
+mod count;
+pub mod floor;
+mod load;
+pub mod process;
+mod remote;
+mod shape;
+mod stats;
+mod wait;
+
+pub use cluster::{Cluster, temp_dir};
+pub use constant_rate::{ConstantRateLoad, PhaseStats};
+pub use count::Count;
+pub use load::{Clients, Load};
+pub use remote::RemoteLoad;
+pub use shape::Shape;
+pub use stats::{IntervalStats, RequestStats};
+pub use wait::{leader_of, until};

@@ -1,0 +1,391 @@
+//! The load generator: writers and readers on one thread, for one group or many.
+//!
+//! A closed loop keeps a number of commands in flight. An open loop sends them at a fixed rate, and measures each from its planned
+//! start: a closed loop would stop sending while the cluster stalls, and so hide the stall.
+
+use std::time::{Duration, Instant};
+
+use ringraft::session::{Answer, MAX_WINDOW, SequenceTracker, Session};
+use ringraft::{CompletionQueue, Consistency, Driver, Node, ProposeError, ReadError};
+
+use crate::process::cpu_seconds;
+use crate::stats::{IntervalStats, RequestStats};
+use crate::wait::until;
+
+/// The most commands of one call.
+const BATCH: usize = 1024;
+/// The longest sleep: while replies are awaited, and before a refused command is proposed again.
+const LONGEST_SLEEP: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
+/// Marks the tag of a read.
+const READ: u64 = 1 << 63;
+/// Every command is a prefix of these bytes.
+static PAYLOAD: [u8; 1 << 20] = [0x5a; 1 << 20];
+
+/// The clients of each group. A client has one request in flight.
+#[derive(Clone, Copy)]
+pub struct Clients {
+    pub writers: usize,
+    /// The length of a command: at most 1 MiB.
+    pub payload: usize,
+    /// Beside writers, the readers send at most one read for each answered write.
+    pub readers: usize,
+    pub consistency: Consistency,
+}
+
+impl Clients {
+    pub fn writers(writers: usize, payload: usize) -> Self {
+        Self {
+            writers,
+            payload,
+            readers: 0,
+            consistency: Consistency::Stale,
+        }
+    }
+
+    pub fn readers(readers: usize, consistency: Consistency) -> Self {
+        Self {
+            readers,
+            consistency,
+            ..Self::writers(0, 0)
+        }
+    }
+}
+
+/// A load must be used on the thread that has made it. After a change of the leader, its nodes forward the commands.
+pub struct Load {
+    targets: Vec<Target>,
+    /// Tags and commands of a call. All commands are the same.
+    batch: Vec<(u64, &'static [u8])>,
+    clients: Clients,
+    /// Times are nanoseconds since this.
+    epoch: Instant,
+    /// In an open loop: the time between two commands of a group.
+    interval_ns: Option<f64>,
+    /// A host that the load polls itself, between requests and replies.
+    pub(crate) driver: Option<Driver>,
+    /// Proposes each command with a call of its own. Sessions always do.
+    pub single_calls: bool,
+    /// The results since the last call of `run` began.
+    pub writes: RequestStats,
+    reads: RequestStats,
+}
+
+/// The load on one group.
+struct Target {
+    node: Node,
+    completions: CompletionQueue,
+    /// Without a session, the tag of a request is its start time.
+    session: Option<InSession>,
+    sent: u64,
+    answered: u64,
+    reads_sent: u64,
+    reads_answered: u64,
+}
+
+/// The tag of a command is its sequence number.
+struct InSession {
+    tracker: SequenceTracker,
+    command: Vec<u8>,
+    /// Start times, by the sequence number's place in the window.
+    started_ns: Vec<u64>,
+}
+
+impl Load {
+    pub fn new(node: &Node, clients: Clients) -> Self {
+        Self::on_groups([node], clients)
+    }
+
+    /// Creates a load on one node of each group.
+    pub fn on_groups<'a>(nodes: impl IntoIterator<Item = &'a Node>, clients: Clients) -> Self {
+        Self {
+            targets: nodes.into_iter().map(Target::new).collect(),
+            batch: Vec::with_capacity(BATCH),
+            clients,
+            epoch: Instant::now(),
+            interval_ns: None,
+            driver: None,
+            single_calls: false,
+            writes: RequestStats::default(),
+            reads: RequestStats::default(),
+        }
+    }
+
+    /// Like [`new`](Self::new), but sends the commands in a session. The cluster must have sessions.
+    pub fn in_session(node: &Node, clients: Clients) -> Self {
+        assert!(clients.writers < MAX_WINDOW as usize, "beyond any window");
+        let session = Session::open([node.clone()], Duration::from_secs(10));
+        let mut load = Self::new(node, clients);
+        load.targets[0].session = Some(InSession {
+            tracker: session.expect("a session is opened").into_tracker(),
+            command: Vec::new(),
+            started_ns: vec![0; MAX_WINDOW as usize],
+        });
+        load
+    }
+
+    /// Waits for the requests in flight, and replaces the clients. The completion queues are kept, since a node has only a few.
+    pub fn change(&mut self, clients: Clients) {
+        self.finish();
+        for it in &mut self.targets {
+            (it.sent, it.answered, it.reads_sent, it.reads_answered) = (0, 0, 0, 0);
+        }
+        (self.clients, self.epoch) = (clients, Instant::now());
+    }
+
+    /// Begins an open loop with a new schedule of this many commands per second, for all groups together.
+    pub fn set_rate(&mut self, per_second: u64) {
+        self.change(self.clients);
+        self.interval_ns = Some(1e9 * self.targets.len() as f64 / per_second as f64);
+    }
+
+    /// Runs the clients for this long, and leaves their last requests in flight.
+    pub fn run(&mut self, time: Duration) -> IntervalStats {
+        (self.writes, self.reads) = Default::default();
+        let (begin, cpu) = (Instant::now(), cpu_seconds());
+        if self.clients.writers + self.clients.readers == 0 && self.driver.is_none() {
+            std::thread::sleep(time);
+        }
+        while begin.elapsed() < time {
+            self.poll();
+        }
+        IntervalStats {
+            seconds: begin.elapsed().as_secs_f64(),
+            cpu_seconds: cpu_seconds() - cpu,
+            writes: self.writes.clone(),
+            reads: self.reads.clone(),
+        }
+    }
+
+    /// Warms up with these clients, measures, and waits for the remaining requests.
+    pub fn measure(&mut self, clients: Clients, time: Duration) -> IntervalStats {
+        self.change(clients);
+        self.run(Duration::from_millis(300));
+        let stats = self.run(time);
+        self.finish();
+        stats
+    }
+
+    /// Writes until each of these nodes has compacted its log twice. From then on the log reuses its segments. The commands are
+    /// long meanwhile, because short ones need minutes to fill a log on a slow machine.
+    pub fn run_until_segments_are_reused(&mut self, nodes: Vec<&Node>) -> Result<(), String> {
+        let clients = self.clients;
+        self.change(Clients::writers(256, 4096));
+        let firsts = || nodes.iter().map(|node| node.status().first);
+        for _ in 0..2 {
+            let before: Vec<u64> = firsts().collect();
+            until("compaction of the log", || {
+                self.run(Duration::from_millis(50));
+                firsts().zip(&before).all(|(now, before)| now > *before)
+            })?;
+        }
+        self.change(clients);
+        Ok(())
+    }
+
+    /// In an open loop: the commands whose time has come, and that were not sent.
+    pub fn unsent(&self) -> u64 {
+        let planned = self.planned(self.now_ns()).unwrap_or(0);
+        let targets = self.targets.iter();
+        targets.map(|it| planned.saturating_sub(it.sent)).sum()
+    }
+
+    /// The status of each node that gets commands.
+    pub fn status(&self) -> Vec<ringraft::Status> {
+        self.targets.iter().map(|it| it.node.status()).collect()
+    }
+
+    /// Sends what is due, then takes the replies. Sleeps if there are none.
+    pub fn poll(&mut self) {
+        self.step(true, |_, _| ());
+    }
+
+    /// Waits for the requests in flight.
+    pub fn finish(&mut self) {
+        while !self.is_finished() {
+            self.step(false, |_, _| ());
+        }
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        let mut targets = self.targets.iter();
+        targets.all(|it| it.answered == it.sent && it.reads_answered == it.reads_sent)
+    }
+
+    pub(crate) fn ns_at(&self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.epoch).as_nanos() as u64
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.ns_at(Instant::now())
+    }
+
+    /// In an open loop: how many commands each group should have got by then.
+    fn planned(&self, now_ns: u64) -> Option<u64> {
+        self.interval_ns.map(|it| (now_ns as f64 / it) as u64 + 1)
+    }
+
+    /// Returns how long no further command is due, unless a reply makes room.
+    fn send(&mut self) -> Duration {
+        let payload = &PAYLOAD[..self.clients.payload];
+        let (now_ns, mut longest_sleep) = (self.now_ns(), LONGEST_SLEEP);
+        let (planned, interval_ns) = (self.planned(now_ns), self.interval_ns);
+        let start_ns = |number: u64| interval_ns.map_or(now_ns, |it| (number as f64 * it) as u64);
+        for target in &mut self.targets {
+            let room_ends = target.answered + self.clients.writers as u64;
+            let end = planned.map_or(room_ends, |planned| planned.min(room_ends));
+            while target.sent < end {
+                let accepted = if self.single_calls || target.session.is_some() {
+                    target.propose_one(start_ns(target.sent), payload)
+                } else {
+                    let numbers = target.sent..end.min(target.sent + BATCH as u64);
+                    self.batch.clear();
+                    self.batch.extend(numbers.map(|it| (start_ns(it), payload)));
+                    target
+                        .node
+                        .propose_many_to(target.completions.id(), &self.batch)
+                };
+                match accepted {
+                    Ok(count) => target.sent += count as u64,
+                    Err(ProposeError::Busy | ProposeError::NotLeader { .. }) => {
+                        self.writes.busy += 1;
+                        longest_sleep = longest_sleep.min(RETRY_PAUSE);
+                        break;
+                    }
+                    Err(error) => panic!("proposing: {error}"),
+                }
+            }
+            if let Err(error) = target.read(self.clients, now_ns) {
+                match error {
+                    ReadError::Busy => self.reads.busy += 1,
+                    _ => self.reads.failed += 1,
+                }
+                longest_sleep = longest_sleep.min(RETRY_PAUSE);
+            }
+            if planned.is_some() && target.sent == end && end < room_ends {
+                let until_next = Duration::from_nanos(start_ns(end).saturating_sub(now_ns));
+                longest_sleep = longest_sleep.min(until_next);
+            }
+        }
+        longest_sleep
+    }
+
+    /// Polls once. `observe` gets the start time and the latency of each request that has succeeded.
+    pub(crate) fn step(&mut self, may_send: bool, observe: impl FnMut(u64, u64)) {
+        let longest_sleep = if may_send { self.send() } else { LONGEST_SLEEP };
+        if let Some(driver) = &mut self.driver {
+            driver.poll();
+        }
+        if self.drain(observe) > 0 {
+            return;
+        }
+        match &mut self.driver {
+            // A driver sleeps for whole milliseconds.
+            Some(_) if longest_sleep < RETRY_PAUSE => std::thread::yield_now(),
+            Some(driver) => driver.wait(longest_sleep),
+            None => sleep_until_reply(&mut self.targets, longest_sleep),
+        }
+    }
+
+    fn drain(&mut self, mut observe: impl FnMut(u64, u64)) -> u64 {
+        let mut count = 0;
+        for target in &mut self.targets {
+            let session = &mut target.session;
+            // An answer may arrive during the drain, so the clock is read again for every few of them.
+            let (mut seen, mut now_ns) = (0, 0);
+            target.completions.drain(usize::MAX, |completion| {
+                if seen % 64 == 0 {
+                    now_ns = self.epoch.elapsed().as_nanos() as u64;
+                }
+                seen += 1;
+                let started_ns = match session {
+                    Some(session) => session.answered(completion.tag),
+                    None => completion.tag & !READ,
+                };
+                let (stats, answered) = match completion.tag & READ {
+                    0 => (&mut self.writes, &mut target.answered),
+                    _ => (&mut self.reads, &mut target.reads_answered),
+                };
+                *answered += 1;
+                if completion.result.is_err() {
+                    stats.failed += 1;
+                    return;
+                }
+                if session.is_some() {
+                    let answer = Answer::decode(completion.reply);
+                    assert!(matches!(answer, Answer::Applied(_)), "{answer:?}");
+                }
+                stats.latency.saturating_record(now_ns - started_ns);
+                observe(started_ns, now_ns - started_ns);
+            });
+            count += seen;
+        }
+        count
+    }
+}
+
+/// Sleeps unless one of the groups has a reply. A reply in any of them ends the sleep.
+fn sleep_until_reply(targets: &mut [Target], longest: Duration) {
+    match targets {
+        [] => std::thread::park_timeout(longest),
+        [first, rest @ ..] => {
+            first.completions.sleep(|| sleep_until_reply(rest, longest));
+        }
+    }
+}
+
+impl Target {
+    fn new(node: &Node) -> Self {
+        let thread = std::thread::current();
+        let completions = node.completion_queue(move || thread.unpark());
+        Self {
+            node: node.clone(),
+            completions: completions.expect("a completion queue is free"),
+            session: None,
+            sent: 0,
+            answered: 0,
+            reads_sent: 0,
+            reads_answered: 0,
+        }
+    }
+
+    /// Sends the reads for which there is room.
+    fn read(&mut self, clients: Clients, now_ns: u64) -> Result<(), ReadError> {
+        let mut end = self.reads_answered + clients.readers as u64;
+        if clients.writers > 0 {
+            end = end.min(self.answered);
+        }
+        let (queue, tag) = (self.completions.id(), now_ns | READ);
+        while self.reads_sent < end {
+            self.node.read_to(queue, tag, b"", clients.consistency)?;
+            self.reads_sent += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of accepted commands, which is one.
+    fn propose_one(&mut self, start_ns: u64, payload: &[u8]) -> Result<usize, ProposeError> {
+        let queue = self.completions.id();
+        let Some(session) = &mut self.session else {
+            return self.node.propose_to(queue, start_ns, payload).map(|()| 1);
+        };
+        let sequence = session.tracker.allocate().ok_or(ProposeError::Busy)?;
+        session.started_ns[sequence as usize % MAX_WINDOW as usize] = start_ns;
+        session.command.clear();
+        session.tracker.encode(sequence, &mut session.command);
+        session.command.extend_from_slice(payload);
+        let proposed = self.node.propose_to(queue, sequence, &session.command);
+        // A refused command is sent again under another number.
+        proposed
+            .map(|()| 1)
+            .inspect_err(|_| session.tracker.ack(sequence))
+    }
+}
+
+impl InSession {
+    /// Returns the start time of the command.
+    fn answered(&mut self, sequence: u64) -> u64 {
+        self.tracker.ack(sequence);
+        self.started_ns[sequence as usize % MAX_WINDOW as usize]
+    }
+}

@@ -1,0 +1,92 @@
+//! The options of a cluster that `load` and the benchmarks vary.
+
+use std::path::Path;
+use std::time::Duration;
+
+use ringraft::session::{MAX_WINDOW, SessionLimits, Sessions};
+use ringraft::{Builder, Flush, Group, IdleStrategy, NodeId, Threads};
+
+use crate::cluster::Cluster;
+use crate::count::Count;
+use crate::wait::{leader_of, until};
+
+/// The configuration of a cluster.
+#[derive(Clone, Debug)]
+pub struct Shape {
+    pub nodes: u32,
+    /// Several groups have the limits of `Builder::one_of_many`, but for `max_pending`.
+    pub groups: u32,
+    pub threads: Threads,
+    /// In place of `threads`: one thread for each node polls its `Driver`. The first node leads.
+    pub driven: bool,
+    pub idle: IdleStrategy,
+    pub flush: Flush,
+    pub segment_bytes: u64,
+    pub max_pending: usize,
+    /// Log bytes between snapshots, after which segments are reused.
+    pub snapshot_every_bytes: u64,
+    /// Wraps the state machine in sessions, and lets the load use one.
+    pub sessions: bool,
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Self {
+            nodes: 3,
+            groups: 1,
+            threads: Threads::Auto,
+            driven: false,
+            idle: IdleStrategy::Park {
+                grace: Duration::from_micros(50),
+            },
+            flush: Flush::Auto,
+            segment_bytes: 64 << 20,
+            max_pending: 16 << 10,
+            snapshot_every_bytes: 256 << 20,
+            sessions: false,
+        }
+    }
+}
+
+impl Shape {
+    /// Starts a new cluster below `dir`, and waits until each group has a leader.
+    pub fn start(&self, dir: &Path) -> Cluster {
+        let (threads, idle, flush) = (self.threads.clone(), self.idle, self.flush);
+        let mut cluster = Cluster::new(dir, self.nodes as usize)
+            .with_host(move |host| host.threads(threads.clone()).idle(idle).flush(flush));
+        cluster.driven = self.driven;
+        let mut cluster = cluster.start_hosts().expect("the hosts start");
+        let (ids, set) = (0..self.groups, |group| self.options(group));
+        let groups = if self.sessions {
+            let limits = || SessionLimits::default().with_window(MAX_WINDOW);
+            cluster.open(ids, set, || Sessions::new(Count::default(), limits()))
+        } else {
+            cluster.open(ids, set, Count::default)
+        };
+        for group in &groups.expect("the groups open") {
+            let settled = until("leader on the first node", || {
+                let leader = leader_of(group);
+                let must_move = self.driven && leader.status().id != NodeId(1);
+                if must_move {
+                    // A transfer that fails is tried again.
+                    let transfer = leader.transfer_leadership(Some(NodeId(1)));
+                    let _ = transfer.and_then(|it| it.wait());
+                }
+                !must_move
+            });
+            settled.expect("the leadership moves");
+        }
+        cluster
+    }
+
+    fn options(&self, group: Builder<Group>) -> Builder<Group> {
+        let group = match self.groups {
+            1 => group
+                .election_timeout(Duration::from_millis(500))
+                .segment_bytes(self.segment_bytes)
+                .snapshot_every_bytes(self.snapshot_every_bytes),
+            _ => group.one_of_many(),
+        };
+        group.max_pending(self.max_pending)
+    }
+}

@@ -1,0 +1,31 @@
+//! Waits for a condition, with a time limit.
+
+use std::time::{Duration, Instant};
+
+use ringraft::{Node, Role};
+
+/// Time limit of every wait, far longer than any of them should take.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The leader among the members of a group. Waits until there is one.
+pub fn leader_of<'a>(group: impl IntoIterator<Item = &'a Node> + Clone) -> &'a Node {
+    let mut leader = None;
+    let waited = until("leader", || {
+        let mut members = group.clone().into_iter();
+        leader = members.find(|node| node.status().role == Role::Leader);
+        leader.is_some()
+    });
+    leader.unwrap_or_else(|| panic!("{waited:?}"))
+}
+
+/// Waits until a condition holds. An error names what did not happen in time.
+pub fn until(what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !holds() {
+        if Instant::now() >= deadline {
+            return Err(format!("no {what} within {WAIT_TIMEOUT:?}"));
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
+}
