@@ -115,7 +115,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "clients monitor outbox pod properties queue secrets start",
+            "budget clients monitor outbox pod properties queue secrets start",
             "event_loop log process",
         ],
         exceptions: &[],
