@@ -1,4 +1,4 @@
-//! What a node tells its operator about the life cycle of its group.
+//! Advice: the texts that a node shows its operator about the life cycle of its group.
 //!
 //! Each text says what has happened, names the harmless step first, and ends with the section of the manual that has the rest. A test
 //! checks their length and the sections.

@@ -47,7 +47,7 @@ pub enum ProposeError {
     /// [`session`](crate::session) prevents that.
     Unknown,
     /// The call did not wait: the calling thread belongs to the node, or to another group of its host (it runs the state machine, a
-    /// callback, a waker or a `notify`), and would wait for itself. The command is under way and may be applied. Use
+    /// callback, a waker or a `notify`), and would wait for itself. The command is in flight and may be applied. Use
     /// [`Pending::on_complete`](crate::Pending::on_complete) or a [`CompletionQueue`](crate::CompletionQueue), or wait on another
     /// thread.
     WouldDeadlock,
@@ -120,7 +120,7 @@ pub enum ReadError {
     ElectionOnly,
     /// The leader was lost or cut off before it confirmed the read. Read again.
     Unconfirmed,
-    /// There was no answer within the time limit: the leader did not confirm the read, this node has not applied the writes that
+    /// There was no answer within the timeout: the leader did not confirm the read, this node has not applied the writes that
     /// the read must see, or its state machine is busy. Read again, or on another node.
     TimedOut,
     /// This node lacks more entries than [`Node::with_max_lag`](crate::Node::with_max_lag) allows. Read on another node.
@@ -199,13 +199,13 @@ pub enum ChangeError {
     /// Only of [`Node::take_back_change`](crate::Node::take_back_change): this leader has begun no change of the voters, or it is
     /// committed, and will be finished.
     NothingToTakeBack,
-    /// The outcome is unknown: the leader changed, or the time limit has passed. The next leader finishes a change that it knows of.
+    /// The outcome is unknown: the leader changed, or the timeout has expired. The next leader finishes a change that it knows of.
     /// [`Node::members`](crate::Node::members) tells.
     Unknown,
-    /// Too many requests are under way. Try again after a pause.
+    /// Too many requests are in flight. Try again after a pause.
     Busy,
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
-    /// [`ProposeError::WouldDeadlock`]. The change is under way.
+    /// [`ProposeError::WouldDeadlock`]. The change is in progress.
     WouldDeadlock,
     /// The node has stopped or is stopping, and had not begun the change.
     Stopped,
@@ -262,12 +262,12 @@ pub enum ResetError {
     DataLoss,
     /// The members are being reset already.
     InProgress,
-    /// This node was not elected, or has not applied its log, within the time limit.
+    /// This node was not elected, or has not applied its log, within the timeout.
     Unknown,
-    /// Too many requests are under way. Try again after a pause.
+    /// Too many requests are in flight. Try again after a pause.
     Busy,
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
-    /// [`ProposeError::WouldDeadlock`]. The reset is under way.
+    /// [`ProposeError::WouldDeadlock`]. The reset is in progress.
     WouldDeadlock,
     /// The node has stopped or is stopping.
     Stopped,
@@ -321,12 +321,12 @@ pub enum TransferError {
     /// No other node was ready, and elected, within an election timeout. This node leads as before. Try again after a pause, or with
     /// another node.
     NotElected,
-    /// The outcome is unknown: no leader was known within the time limit.
+    /// The outcome is unknown: no leader was known within the timeout.
     Unknown,
-    /// Too many requests are under way. Try again after a pause.
+    /// Too many requests are in flight. Try again after a pause.
     Busy,
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
-    /// [`ProposeError::WouldDeadlock`]. The transfer is under way.
+    /// [`ProposeError::WouldDeadlock`]. The transfer is in progress.
     WouldDeadlock,
     /// The node has stopped or is stopping. A leader that shuts down lets another node lead by itself.
     Stopped,
@@ -357,17 +357,17 @@ impl fmt::Display for TransferError {
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// Too many requests are under way. Try again after a pause.
+    /// Too many requests are in flight. Try again after a pause.
     Busy,
     /// Another snapshot is being written. Its progress is in [`Status::snapshot`](crate::Status::snapshot).
     AlreadyRunning,
     /// The state machine returned an error, or the snapshot could not be written or read back. The error is the source; for a
     /// state machine without snapshots its kind is [`Unsupported`](std::io::ErrorKind::Unsupported).
     Failed(Arc<io::Error>),
-    /// The state machine was busy for the whole time limit. The snapshot was not begun.
+    /// The state machine was busy for the whole timeout. The snapshot was not begun.
     TimedOut,
     /// The call did not wait: the calling thread belongs to the node and would wait for itself; see
-    /// [`ProposeError::WouldDeadlock`]. A requested snapshot is under way, but no backup is written.
+    /// [`ProposeError::WouldDeadlock`]. A requested snapshot is in progress, but no backup is written.
     WouldDeadlock,
     /// The node has stopped or is stopping.
     Stopped,
@@ -493,7 +493,7 @@ pub enum StartError {
         data_dir: PathBuf,
         /// The service or kind that wrote it.
         found: String,
-        /// Those that the node was started with.
+        /// The service or kind that the node was started with.
         given: String,
     },
     /// The state that the state machine stores itself ends before the first entry in the log, and no snapshot bridges the gap.
@@ -518,7 +518,7 @@ pub enum StartError {
     ForeignState {
         /// The last entry in the state, as [`StateMachine::open`](crate::StateMachine::open) returned it.
         applied: Index,
-        /// What shows that.
+        /// The evidence that the state has not come from this log.
         evidence: &'static str,
     },
     /// A group with this number was deleted on this host, and may have replicas left elsewhere. A new group needs a higher
@@ -625,7 +625,7 @@ pub struct StateMachineError {
     /// The position in the log: for `apply` the last command taken from the batch, or the first of the batch if none was taken;
     /// for `restore` and `migrate` the last entry in the snapshot; otherwise the last applied entry.
     pub index: Index,
-    /// How it failed.
+    /// How the state machine failed.
     pub failure: StateMachineFailure,
 }
 
@@ -633,9 +633,9 @@ pub struct StateMachineError {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum StateMachineFailure {
-    /// It returned this error.
+    /// The state machine returned this error.
     Error(Arc<io::Error>),
-    /// It panicked with this message.
+    /// The state machine panicked with this message.
     Panic(Arc<str>),
     /// `apply` returned without taking all commands of its batch.
     CommandsLeft,
@@ -705,7 +705,7 @@ pub enum Fault {
     UnknownEntry {
         /// The entry.
         index: Index,
-        /// Its kind.
+        /// The entry's kind.
         kind: u8,
     },
     /// Waiting for sockets failed as a whole. (The failure of a single connection is no fault.)
@@ -773,7 +773,7 @@ impl std::error::Error for Fault {
 pub enum ShutdownError {
     /// The node has ended because of this fault, which stopped it earlier or occurred during the shutdown.
     Fault(Fault),
-    /// The time limit has passed, and some threads are still running because user code on them (`apply`, `restore`, a callback)
+    /// The timeout has expired, and some threads are still running because user code on them (`apply`, `restore`, a callback)
     /// or the disk does not return. They end when it returns; call `shutdown` again to wait for that. Until then the directory
     /// and the address are in use.
     StillRunning {
@@ -788,7 +788,7 @@ pub enum ShutdownError {
 }
 
 impl ShutdownError {
-    /// How long a shutdown waits: for requests under way, and then for the disk.
+    /// How long a shutdown waits: for requests in flight, and then for the disk.
     pub(crate) fn limit(proposal_timeout: Duration) -> Duration {
         proposal_timeout.saturating_add(proposal_timeout.max(Duration::from_secs(2)))
     }
@@ -825,7 +825,7 @@ impl std::error::Error for ShutdownError {
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// The time limit has passed. Wait again, or check that a majority of the members is up and reachable.
+    /// The timeout has expired. Wait again, or check that a majority of the members is up and reachable.
     TimedOut,
     /// The calling thread belongs to the node and would wait for itself; see [`ProposeError::WouldDeadlock`].
     WouldDeadlock,

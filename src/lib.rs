@@ -52,7 +52,7 @@
 //! # Waiting
 //!
 //! Requests do not block: they return a [`Pending`]. Block on it, await it in any async runtime, or attach a callback. A server
-//! with many requests under way reads the answers from a [`CompletionQueue`] instead. [`Node::watch`] tells what holds now (role,
+//! with many requests in flight reads the answers from a [`CompletionQueue`] instead. [`Node::watch`] tells what holds now (role,
 //! leader, health), and [`Node::events`] what has happened, in order.
 //!
 //! These calls block: those that start a node or a host or open a group, all named `wait…`, `shutdown` and `abort`, those of a

@@ -48,7 +48,7 @@ impl History {
     }
 }
 
-/// What a log says about the directory of a node.
+/// A node's seat: the log's record of the node's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Seat {
     /// The node is no member, or a learner whose directory is not named.
@@ -83,13 +83,13 @@ impl Seat {
 pub(crate) struct Directory {
     pub(crate) incarnation: u64,
     pub(crate) history: History,
-    /// Its operator has declared the peer's earlier directory lost.
+    /// The peer's operator has declared its earlier directory lost.
     pub(crate) replaces: bool,
     /// The peer did not found its group.
     pub(crate) has_joined: bool,
 }
 
-/// What a node knows when a peer that fits connects.
+/// The facts that a node knows when a peer with a fitting history connects.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known {
     pub(crate) seat: Seat,
@@ -154,15 +154,15 @@ pub(crate) fn names_stand_ins(others: usize, voters: usize) -> bool {
 pub(crate) enum Has {
     #[default]
     Not,
-    /// Its log or its list has the id with another address.
+    /// The node's log or list has the other's id with another address.
     Elsewhere,
-    /// Only its list has the node.
+    /// Only the node's list has the other.
     Listed,
-    /// Its log has the node as a member without a seat.
+    /// The node's log has the other as a member without a seat.
     Member,
-    /// Its log has a seat there, held by some directory.
+    /// The node's log has a seat for the other, held by some directory.
     Seat,
-    /// Its log has an open seat there.
+    /// The node's log has an open seat for the other.
     OpenSeat,
 }
 
@@ -170,16 +170,16 @@ pub(crate) enum Has {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Side {
     pub(crate) history: History,
-    /// How it has the other node.
+    /// How the node's log or list names the other node.
     pub(crate) has_other: Has,
-    /// Its cluster has a name.
+    /// The node's cluster has a name.
     pub(crate) is_named: bool,
-    /// Its log is not empty. Of the other node: the entries are a leader's or a backup's, and it is not stopped.
+    /// The node's log is not empty. For the other node: the entries are a leader's or a backup's, and it is not stopped.
     pub(crate) has_entries: bool,
     pub(crate) has_commands: bool,
-    /// Its log has seats.
+    /// The node's log has seats.
     pub(crate) is_seated: bool,
-    /// It leads, or is connected to its leader.
+    /// The node leads, or is connected to its leader.
     pub(crate) has_leader: bool,
 }
 
@@ -212,9 +212,9 @@ pub(crate) enum Verdict {
 /// Why a node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Cause {
-    /// Another directory has its place in its own history. The rest of its group goes on.
+    /// Another directory has the node's place in its own history. The rest of its group goes on.
     Replaced,
-    /// Its history has no commands, and shares a seat with another one.
+    /// The node's history has no commands, and shares a seat with another one.
     NoCommands,
     /// A node with commands of another history is where its group has an open seat.
     FoundedOver,
@@ -224,7 +224,7 @@ pub(crate) enum Cause {
     Reset,
 }
 
-/// What a meeting means for this node. `None`: it goes on. Both nodes judge, so both may stop.
+/// Returns the verdict of a meeting for this node. `None`: it goes on. Both nodes judge, so both may stop.
 pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
     if meeting.is_same_cluster && own.history.fits(other.history) {

@@ -31,7 +31,7 @@ impl std::fmt::Display for NodeId {
 pub struct NewLeader {
     /// The node that leads. Rarely another one than was asked for: any node may win an election.
     pub id: NodeId,
-    /// Its term.
+    /// The new leader's term.
     pub term: Term,
 }
 
@@ -39,7 +39,7 @@ pub struct NewLeader {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// Its id, which no other member has.
+    /// The member's id, which no other member has.
     pub id: NodeId,
     /// `host:port` of its raft listener.
     pub addr: String,
@@ -60,8 +60,8 @@ impl Member {
         }
     }
 
-    /// The same member with a priority: of the voters that are up and have the log, the one with the highest leads. The leadership goes to
-    /// it after ten election timeouts, but not within [`Builder::fail_back`](crate::Builder::fail_back) after another transfer.
+    /// Returns this member with a priority: of the voters that are up and have the log, the one with the highest leads. The leadership goes
+    /// to it after ten election timeouts, but not within [`Builder::fail_back`](crate::Builder::fail_back) after another transfer.
     ///
     /// A voter with priority 0 leads only while no other can. One without a priority campaigns whenever there is no leader, as all do
     /// if none has a priority. To change priorities later, change the members ([`Node::change_members`](crate::Node::change_members)).

@@ -1,4 +1,4 @@
-//! Changes of the members for an operator: all steps, whoever leads.
+//! Carries out an operator's change of the members, step by step, on whichever node leads.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use crate::admin::message::{Answer, Command};
 use crate::admin::report::{GroupReport, MemberReport};
 use crate::types::{Index, Member};
 
-/// What a leader reports about its peers may be out of date by less than this.
+/// Upper bound on the age of a leader's report about its peers.
 const REPORT_AGE: Duration = Duration::from_secs(1);
 
-/// What has become of a step.
+/// The outcome of one step of a change.
 enum Step {
     /// The change is complete.
     Complete,
@@ -28,7 +28,7 @@ enum Step {
 struct Received {
     node: u32,
     last: Index,
-    /// Bytes of the snapshot on its way.
+    /// Bytes of the snapshot in flight.
     snapshot_bytes: u64,
 }
 
@@ -48,7 +48,7 @@ impl Received {
     }
 }
 
-/// A change under way.
+/// A change in progress.
 struct Change<'a> {
     group: u32,
     change: &'a MemberChange,

@@ -1,4 +1,4 @@
-//! The side of the tool.
+//! The administration client: a connection on which a tool sends requests to one host.
 
 use std::io::{self, Write};
 use std::net::ToSocketAddrs;

@@ -1,4 +1,4 @@
-//! The hosts of a cluster, for an operator: who answers, who leads a group, and requests to them.
+//! An operator's view of a cluster: finds the reachable hosts and the leader of each group, and sends them requests.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,15 +22,15 @@ pub(super) const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// It does not fit the members. Nothing has changed.
+    /// The change does not fit the members. Nothing has changed.
     Unfit(MemberChangeError),
     /// Refused, for this reason. Nothing has changed.
     Refused(String),
     /// No host answers, or none has the group.
     Unreachable(String),
-    /// It may have been executed, or may still be.
+    /// The request may have been executed, or may still be.
     Unknown(String),
-    /// Not executed within the time limit, for this reason. A change of the members may have made some of its steps.
+    /// Not executed within the timeout, for this reason. A change of the members may have made some of its steps.
     TimedOut(String),
 }
 
@@ -78,7 +78,7 @@ pub struct Hosts {
     pub(super) patience: Duration,
 }
 
-/// What the hosts have reported, from [`Hosts::survey`].
+/// The reports of the hosts, from [`Hosts::survey`].
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Survey {
@@ -279,7 +279,7 @@ impl Hosts {
         self.request(node, Request::new(command).of_group(group))
     }
 
-    /// Like [`ask`](Hosts::ask), for a request with further fields. Its time limit is replaced by the patience.
+    /// Like [`ask`](Hosts::ask), for a request with further fields. The request's timeout is replaced by the `patience` given to `new`.
     ///
     /// # Errors
     /// As [`ask`](Hosts::ask).
@@ -337,7 +337,7 @@ impl Hosts {
         Some((leader, report.founding.clone()))
     }
 
-    /// What a host reports that has answered before.
+    /// Fetches the report of `group` from a host that has answered before.
     pub(super) fn report(&mut self, node: u32, group: u32) -> Option<GroupReport> {
         let mut request = Request::new(Command::Status { detail: false }).of_group(group);
         request.limit_ms = ANSWER_LIMIT.as_millis() as u64;

@@ -1,4 +1,4 @@
-//! Changes of the members by name, and the lists of members that lead to them.
+//! The kinds of membership change that an operator can request, and the member lists that carry each one out.
 
 use std::fmt;
 
@@ -31,14 +31,14 @@ pub enum MemberChange {
     Move {
         /// The member.
         node: NodeId,
-        /// Its new address, `host:port`.
+        /// The member's new address, `host:port`.
         addr: String,
     },
     /// Changes the priority of a member ([`Member::with_priority`]).
     Prioritize {
         /// The member.
         node: NodeId,
-        /// Its new priority.
+        /// The member's new priority.
         priority: Option<u16>,
     },
     /// Makes exactly these nodes the members.

@@ -1,4 +1,4 @@
-//! What a client asks of a host, and what the host answers.
+//! The messages of the administration protocol: a client's requests, and the host's answers.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin::report::{HostReport, MemberReport};
 use crate::error::{ChangeError, SnapshotError, TransferError};
 
-/// The time limit of a request unless another one is set.
+/// The timeout of a request unless another one is set.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// The first byte of a message that is not JSON, but the next bytes of a file.
@@ -25,12 +25,12 @@ pub struct Request {
     /// For [`Command::RestoreGroup`]: [`Builder::backup_of_group`](crate::Builder::backup_of_group).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_of_group: Option<u32>,
-    /// What it is to do.
+    /// The command to execute.
     pub command: Command,
 }
 
 impl Request {
-    /// A request for all groups, with a time limit of 10 s.
+    /// A request for all groups, with a timeout of 10 s.
     pub fn new(command: Command) -> Self {
         Self {
             group: None,
@@ -40,7 +40,7 @@ impl Request {
         }
     }
 
-    /// The same request for one group.
+    /// Directs the request to one group.
     #[must_use = "it returns another request, and does not change this one"]
     pub fn of_group(self, group: u32) -> Self {
         Self {
@@ -49,20 +49,20 @@ impl Request {
         }
     }
 
-    /// The time limit.
+    /// The timeout.
     pub fn limit(&self) -> Duration {
         Duration::from_millis(self.limit_ms)
     }
 }
 
-/// What a host is to do.
+/// A command for a host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Command {
     /// Reports the state of the groups.
     Status {
-        /// Also rings, latencies, and the latest events.
+        /// Whether to include rings, latencies, and the latest events.
         detail: bool,
     },
     /// [`Node::change_members`](crate::Node::change_members); only the leader does it.
@@ -111,7 +111,7 @@ pub enum Command {
     },
 }
 
-/// What the host answers.
+/// A host's answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -120,9 +120,9 @@ pub enum Answer {
     Status(HostReport),
     /// The groups of the host.
     Groups {
-        /// Those in its directory.
+        /// The groups in the host's directory.
         stored: Vec<u32>,
-        /// Those that run.
+        /// The groups that are running.
         open: Vec<u32>,
     },
     /// Done.
@@ -154,7 +154,7 @@ pub enum Answer {
         /// Why, and what to do.
         why: String,
     },
-    /// It may have been done, or may still be.
+    /// The command may have been executed, or may still be.
     Unknown {
         /// Why.
         why: String,

@@ -1,4 +1,4 @@
-//! What a host reports: [`Status`] in a form that another process can read, with the same names.
+//! The reports of a host: [`Status`] in a form that another process can read, with the same names.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct HostReport {
     pub node: u32,
     /// The version of this library.
     pub version: String,
-    /// Its open groups, or the one that was asked for.
+    /// The host's open groups, or the one that was asked for.
     pub groups: Vec<GroupReport>,
 }
 
@@ -90,7 +90,8 @@ pub struct GroupReport {
     pub refusals: Vec<RefusalReport>,
     /// [`Status::rejected`]
     pub rejected: u64,
-    /// What is wrong, each with its remedy: [`Status::error`], [`Status::excluded`], [`Status::list_problem`], and a snapshot that failed.
+    /// The group's problems, each with its remedy: [`Status::error`], [`Status::excluded`], [`Status::list_problem`], and
+    /// a snapshot that failed.
     pub problems: Vec<String>,
     /// [`Status::rings`], only in detail.
     pub rings: Vec<RingReport>,

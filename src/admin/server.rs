@@ -1,4 +1,4 @@
-//! The side of the host: a thread for each client, which uses the public interface of its groups like any other user.
+//! The administration server of a host: a thread for each client, which uses the public interface of its groups like any other user.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -16,7 +16,7 @@ use crate::types::{Member, NodeId};
 const MAX_CLIENTS: usize = 32;
 /// A client that asks nothing for this long is closed.
 const IDLE: Duration = Duration::from_secs(60);
-/// The same for its first request, which the tool sends at once.
+/// Timeout for a client's first request, which the tool sends at once.
 const SILENT: Duration = Duration::from_secs(5);
 /// Refused clients are logged this often.
 const REFUSALS: Duration = Duration::from_secs(60);
@@ -24,7 +24,7 @@ const REFUSALS: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A client that takes nothing of a backup for this long is closed.
 const STALLED: Duration = Duration::from_secs(30);
-/// The longest time limit of a request.
+/// The longest timeout of a request.
 const LONGEST: Duration = Duration::from_secs(3600);
 
 /// The groups of a host that clients can reach.

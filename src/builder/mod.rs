@@ -1,4 +1,5 @@
-//! The way to start a node, a host or a group. `options.rs` has every option, `earlier.rs` the functions that earlier releases start with.
+//! The builder, which starts a node, a host or a group. `options.rs` has every option, `earlier.rs` the functions that
+//! earlier releases start with.
 
 mod earlier;
 mod options;
@@ -213,7 +214,7 @@ impl Builder<Group> {
 
 /// # On your own thread
 impl<T: HasHost> Builder<T> {
-    /// Lets the stages run on a thread of yours, in [`Driver::poll`]: `start` then returns the driver too. Only time limits, snapshots
+    /// Lets the stages run on a thread of yours, in [`Driver::poll`]: `start` then returns the driver too. Only timeouts, snapshots
     /// and transfers have threads of their own. It replaces [`threads`](Builder::threads) by [`Threads::Shared`], which states the
     /// requirements on user code. Call it after the other options.
     pub fn driven(mut self) -> Builder<(T, Driver)> {

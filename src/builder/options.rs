@@ -1,4 +1,4 @@
-//! Every option, with its effect, default and limits. `src/config` stores and checks them.
+//! Every option of the builder, with its effect, default and limits. `src/config` stores and checks them.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -186,7 +186,7 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// States that this node's old directory is gone for good and that no process runs on a copy of it: the node may then rejoin
+    /// States that this node's old directory is permanently lost and that no process runs on a copy of it: the node may then rejoin
     /// under its own id with an empty directory. **Unsafe if the old directory can come back.**
     ///
     /// The leader replaces the member, as with [`Builder::follow_list`], also at another address:
@@ -217,13 +217,13 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// The time limit of a request, unless [`Node::with_timeout`] sets another one. A request without
+    /// The timeout of a request, unless [`Node::with_timeout`] sets another one. A request without
     /// an answer by then ends with `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun) within another
     /// 10 ms, even if the state machine or the disk hangs.
     ///
     /// Threads in [`Pending::wait`](crate::Pending::wait) are always woken in time. Callbacks, wakers and `notify` run on the
     /// reply stage. With [`Threads::Shared`] and in a driven node they wait for other user code to
-    /// return. ARCHITECTURE.md lists the thread that enforces each time limit. Default: 10 s. Minimum: the election timeout.
+    /// return. ARCHITECTURE.md lists the thread that enforces each timeout. Default: 10 s. Minimum: the election timeout.
     /// Maximum: 365 days.
     pub fn proposal_timeout(mut self, value: Duration) -> Self {
         self.config.group.proposal_timeout = value;
@@ -250,7 +250,7 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// The group rests when it has had nothing to do for this long: its leader sends no heartbeats, and its threads do not poll it. The
+    /// The group quiesces when it has had nothing to do for this long: its leader sends no heartbeats, and its threads do not poll it. The
     /// nodes still notice at once that another one is gone, because each [`Host`](crate::Host) sends the others a sign of life for all
     /// of its groups. Any request wakes the group, and is answered as fast as usual. Only a read by a lease takes a round to a quorum then.
     /// Default: 5 s. `None`: never.
@@ -294,7 +294,7 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Requests under way on this node; further ones are `Busy`. A power of two. Default: 16,384. Minimum: 64. Maximum:
+    /// Requests in flight on this node; further ones are `Busy`. A power of two. Default: 16,384. Minimum: 64. Maximum:
     /// 16,777,216.
     pub fn max_pending(mut self, value: usize) -> Self {
         self.config.group.max_pending = value;

@@ -1,4 +1,4 @@
-//! What the checks of the options share: the error, and the form of addresses.
+//! Shared parts of the option checks: the error, and the syntax check of addresses.
 
 use std::net::SocketAddr;
 
@@ -19,7 +19,7 @@ pub(super) fn hash(text: &str) -> u64 {
         | u64::from(crc32c::crc32c(reversed.as_bytes()))
 }
 
-/// What is wrong with an address to which others are to connect, as far as its text shows. Host names are resolved when they
+/// Checks the text of an address to which others are to connect, and returns its problem, if any. Host names are resolved when they
 /// are dialed.
 pub(super) fn address_problem(addr: &str) -> Option<String> {
     const FORM: &str = "it is not host:port, as 10.0.0.1:7101, [fd00::1]:7101 or host-1:7101";

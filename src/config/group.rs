@@ -409,7 +409,8 @@ impl GroupConfig {
         self.membership().expect("the members were checked")
     }
 
-    /// The same for a group that begins with a backup. `digest` identifies it: members with another one, or none, are refused.
+    /// The founding membership of a group that begins with a backup. `digest` identifies the backup: members with another
+    /// one, or none, are refused.
     pub(crate) fn membership_from_backup(&self, digest: u64) -> Membership {
         let mut membership = self.founding_membership();
         membership.founding = hash(&format!("{:x} from {digest:x}", membership.founding)).max(1);
@@ -441,7 +442,7 @@ pub(crate) fn stored(
 /// The most members of a group.
 const MAX_MEMBERS: usize = 32;
 
-/// What is wrong with a list of members, as far as the list shows.
+/// Checks a list of members by itself, and returns its problem, if any.
 pub(crate) fn problem_of_members(members: &[Member]) -> Option<String> {
     if members.len() > MAX_MEMBERS {
         return Some(format!(

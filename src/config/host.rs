@@ -1,4 +1,4 @@
-//! The options of a host: what a process has once for all its groups.
+//! The options of a host, which apply to the whole process and all its groups.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ const MAX_NAME: usize = 64;
 const CONNECTION_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(60)..=Duration::from_secs(3600);
 
-/// Which threads run the stages of all groups. Time limits, snapshots and transfers have three more threads, which sleep most of
+/// Which threads run the stages of all groups. Timeouts, snapshots and transfers have three more threads, which sleep most of
 /// the time.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
@@ -167,7 +167,7 @@ impl HostConfig {
         (!self.cluster.is_empty()).then(|| id.unwrap_or_else(|| hash(&self.cluster)))
     }
 
-    /// What the directory records. `unnamed`: the id of a new cluster without a name.
+    /// The identity that the host's directory records. `unnamed`: the id of a new cluster without a name.
     pub(crate) fn identity(&self, unnamed: u64) -> HostIdentity {
         HostIdentity {
             cluster_id: self.cluster_id().unwrap_or(unnamed),

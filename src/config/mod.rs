@@ -1,5 +1,5 @@
-//! The values of the options (`builder/options.rs`), their defaults and their checks. `host.rs` has what a process has once,
-//! `group.rs` what each group has, `start.rs` further options of a start.
+//! The values of the options (`builder/options.rs`), their defaults and their checks. `host.rs` has the options of a host, `group.rs` those
+//! of a group, `start.rs` further options of a start.
 
 mod check;
 pub(crate) mod group;
@@ -20,7 +20,7 @@ use crate::util::memory_limit::memory_of_machine;
 /// The earlier place of the options of a node with one group. Use [`Node::builder`](crate::Node::builder); `Builder::from` converts.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What the process has once.
+    /// The options of the host.
     pub host: HostConfig,
     /// The group.
     pub group: GroupConfig,

@@ -1,4 +1,4 @@
-//! What has happened to a group on this node: the events, and the log of the latest ones.
+//! The events of a group on this node, and the log that keeps the latest ones.
 //!
 //! The consensus stage writes the log, and each subscriber ([`Events`](crate::Events)) reads it at its own pace. The writer never
 //! waits: it overwrites the oldest event, whether all have read it or not, and a reader that comes too late counts what it missed.
@@ -30,11 +30,11 @@ pub struct Event {
     pub group: u32,
     /// Counts the events of the group on this node, from 0 when it was opened. No number is left out: see [`EventKind::Missed`].
     pub number: u64,
-    /// What has happened.
+    /// The kind of the event, with its details.
     pub kind: EventKind,
 }
 
-/// What has happened. Node means this node, unless another one is named.
+/// The kind of an event. Node means this node, unless another one is named.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum EventKind {
@@ -265,7 +265,7 @@ pub(crate) struct EventLog {
     later: OnceLock<Box<[Chunk; (KEPT / CHUNK) as usize - 1]>>,
     /// The number of events so far.
     count: AtomicU64,
-    /// The same by name.
+    /// The number of events so far, by name.
     by_name: [AtomicU64; NAMES.len()],
 }
 

@@ -218,9 +218,9 @@ impl Default for Lone {
 }
 
 impl Lone {
-    /// The last entry of its initial log.
+    /// The last entry of the node's initial log.
     pub const LAST: u64 = 6;
-    /// Its initial term.
+    /// The node's initial term.
     pub const TERM: u64 = 3;
 
     /// A core with six entries of the terms 1 and 3, and a small send window.

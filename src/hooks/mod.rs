@@ -1,4 +1,4 @@
-//! Ways into the core for benchmarks and fuzz targets; not part of the public interface.
+//! Entry points into the core for benchmarks and fuzz targets; not part of the public interface.
 
 #[cfg(feature = "bench")]
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The handle of a host: what a process has once for all the groups that it runs.
+//! The handle of a host. A host runs any number of groups, and owns the resources that they share.
 
 mod admin;
 mod spread;
@@ -38,7 +38,7 @@ pub use stored::DeleteError;
 /// The most connections from nodes that no group has as a member, and from others.
 const STRANGERS: usize = 64;
 
-/// The longest single wait on the condition variable; a later time limit is checked again after it.
+/// The longest single wait on the condition variable; a later deadline is checked again after it.
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 
 /// One process of a cluster, which runs any number of groups: cheap to clone, `Send` and `Sync`.
@@ -106,7 +106,7 @@ struct OpenGroups {
 }
 
 struct OpenGroup {
-    /// Its number on the threads.
+    /// The group's number on the threads.
     number: usize,
     /// `None` while it is being opened.
     handles: Option<Handles>,

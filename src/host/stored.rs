@@ -71,7 +71,7 @@ impl Host {
         self.inner.stored_groups()
     }
 
-    /// Deletes this host's replica of a group for good: log, vote and snapshots. A crash leaves the whole group or nothing. Blocks
+    /// Deletes this host's replica of a group permanently: log, vote and snapshots. A crash leaves the whole group or nothing. Blocks
     /// meanwhile; the other groups go on. The state machine's own files are the caller's to delete, afterwards.
     ///
     /// The other members are not asked. To end a group, delete it on each of them. To give up one replica, remove this node from the

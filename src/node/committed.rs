@@ -12,7 +12,7 @@ use crate::types::{Index, NodeId, Term};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Committed {
-    /// Its position in the log.
+    /// The entry's position in the log.
     pub index: Index,
     /// The term in which a leader appended it.
     pub term: Term,
@@ -33,12 +33,12 @@ pub enum ReadCommittedError {
         /// The first entry in the log.
         first: Index,
     },
-    /// It is not committed, as far as this node knows. Try again later.
+    /// The entry is not committed, as far as this node knows. Try again later.
     NotCommitted {
         /// The last committed entry.
         committed: Index,
     },
-    /// Its record on the disk is damaged. The next scrub fetches the record from a peer, if there is one.
+    /// The entry's record on the disk is damaged. The next scrub fetches the record from a peer, if there is one.
     Damaged {
         /// A description of the damage.
         detail: String,

@@ -1,4 +1,4 @@
-//! Named holds: the node keeps its log for a subscriber, also across restarts.
+//! Named holds. A hold keeps the node's log from being compacted past a subscriber; a named one survives restarts.
 
 use std::fmt;
 

@@ -36,7 +36,7 @@ impl Node {
     /// again with the rest: it is accepted, or the error tells why its first command is not.
     ///
     /// The commands are no transaction. Each is an entry of its own and may fail alone, and commands of other threads may come between
-    /// them. The time limit of all begins with the call.
+    /// them. The timeout of all begins with the call.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node, queue: ringraft::QueueId) -> Result<(), ringraft::ProposeError> {

@@ -148,7 +148,7 @@ impl Node {
         }
     }
 
-    /// Returns a handle to the same node whose requests have the time limit `limit` instead of
+    /// Returns a handle to the same node whose requests have the timeout `limit` instead of
     /// [`Builder::proposal_timeout`](crate::Builder::proposal_timeout). Requests without an answer by then end with
     /// `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun), within another 10 ms. `Duration::MAX`: no
     /// limit.
@@ -259,9 +259,9 @@ impl Node {
     }
 
     /// Takes a snapshot of the state that this node has applied, unless nothing was applied since the last one. The answer
-    /// arrives when the snapshot is on disk and has been read back; its index is that of the last entry in the snapshot. The time
-    /// limit applies only until the state machine begins to capture its state. A [`DurableState`](crate::DurableState) saves a
-    /// checkpoint instead.
+    /// arrives when the snapshot is on disk and has been read back; its index is that of the last entry in the snapshot.
+    /// The timeout applies only until the state machine begins to capture its state. A
+    /// [`DurableState`](crate::DurableState) saves a checkpoint instead.
     ///
     /// # Errors
     /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by the [`Pending`].
@@ -361,7 +361,7 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Makes this node the only member of its group, after **most voters are gone for good**. Without a majority nothing else helps: no
+    /// Makes this node the only member of its group, after **most voters are permanently lost**. Without a majority nothing else helps: no
     /// leader can be elected, so no member can be added or removed. The answer arrives when this node leads and its log is applied.
     ///
     /// **What may be lost:** commands that the others acknowledged and this node does not have. **What may happen:** commands in its log
@@ -426,7 +426,7 @@ impl Node {
     ///
     /// # Errors
     /// `Busy` and `Stopped`, at once or by the [`Pending`]. `TimedOut` by the [`Pending`] if the index is not applied within the
-    /// time limit.
+    /// timeout.
     pub fn until_applied(&self, index: Index) -> Result<Pending<ReadError>, ReadError> {
         let level = ReadLevel::Applied { index };
         let token = self.request_read(A_READ, &[], level)?;
@@ -496,7 +496,7 @@ impl Node {
         shared.table.waiting().clone().wait(from_us, needs_room)
     }
 
-    /// A handle whose requests have the time limit `limit`, unless that of this handle is shorter.
+    /// A handle whose requests have the timeout `limit`, unless that of this handle is shorter.
     pub(crate) fn with_timeout_within(&self, limit: Duration) -> Self {
         let mut node = self.clone();
         node.limits.timeout_us = self.limits.timeout_us.min(micros(limit));
@@ -642,7 +642,7 @@ impl Node {
     }
 
     /// Shuts the node down gracefully, and blocks until it has ended: accepts no new requests, lets another node lead if this one does
-    /// ([`transfer_leadership`](Node::transfer_leadership)), finishes the requests under way, flushes the log, and waits for the node's
+    /// ([`transfer_leadership`](Node::transfer_leadership)), finishes the requests in flight, flushes the log, and waits for the node's
     /// threads. What is not finished within [`Builder::proposal_timeout`](crate::Builder::proposal_timeout) ends with an
     /// error. A snapshot that is being written or restored is abandoned.
     ///
@@ -659,7 +659,7 @@ impl Node {
         self.inner.stop(Stop::Drain)
     }
 
-    /// Stops the node like a crash of its process: requests under way are not finished, entries are not flushed. Blocks until the
+    /// Stops the node like a crash of its process: requests in flight are not finished, entries are not flushed. Blocks until the
     /// threads have ended, like [`shutdown`](Node::shutdown). For tests and demonstrations of failures.
     pub fn abort(&self) {
         let _ = self.inner.stop(Stop::Now);

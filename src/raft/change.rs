@@ -3,7 +3,7 @@
 //! 1. A new node becomes a learner: one entry, since no quorum changes.
 //! 2. It catches up. [`Core::plan_change`] lets it vote only when it has.
 //! 3. A change of voters begins with a joint membership, which needs a majority of the voters before and one of those after.
-//! 4. When that is committed, whoever leads appends the final membership.
+//! 4. When that is committed, the current leader appends the final membership.
 //!
 //! The core names the membership that is due ([`Core::due_membership`]), and the caller appends it: only the caller knows the
 //! addresses that the entry holds besides.

@@ -1,4 +1,4 @@
-//! When followers learn of a new commit index.
+//! The commit delay: decides when followers learn of a new commit index.
 //!
 //! An append carries the commit index for free. A heartbeat that carries nothing else wakes the follower and its state machine,
 //! just when the leader answers its client. So while commands follow each other closely, the leader waits a moment for the next

@@ -1,4 +1,5 @@
-//! Logs that contradict what was acknowledged or committed. Not in the paper, which assumes stable storage (thesis §3.8).
+//! Divergence: detects logs that contradict acknowledged or committed entries. Not in the paper, which assumes stable
+//! storage (thesis §3.8).
 //!
 //! A node that returns from an earlier copy of its directory has lost entries, and its recovery cannot see that. Its peers can:
 //!
@@ -58,7 +59,7 @@ impl Core {
         conflict.is_some()
     }
 
-    /// The same for a snapshot, whose last entry is committed.
+    /// Whether a snapshot contradicts the committed entries. Its last entry is committed too, so this node then excludes itself.
     pub(super) fn rejects_snapshot_as_diverged(&mut self, index: u64, term: u64) -> bool {
         let is_older = index > self.commit && Some(term) < self.log.term(self.commit);
         let has_diverged = is_older || self.contradicts_committed(index, term);

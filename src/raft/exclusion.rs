@@ -1,4 +1,4 @@
-//! A node that may have been started with the wrong directory. Not in the paper.
+//! Exclusion: keeps a node out of its group if it may have been started with the wrong directory. Not in the paper.
 //!
 //! A node that starts with an empty directory cannot know whether its cluster is new or the volume with its log is not
 //! mounted. Its peers can: each has recorded the incarnations of its peers' directories, and refuses a member with a

@@ -78,9 +78,9 @@ use crate::raft::{Core, InitialState, Message, Output, Role};
 pub(crate) struct DataLoss {
     /// Last entry that the node may have acknowledged; `u64::MAX` when unknown.
     pub(crate) upto: u64,
-    /// Last term in which it may have acknowledged an entry or voted.
+    /// Last term in which the node may have acknowledged an entry or voted.
     pub(crate) term: u64,
-    /// It may have voted for any node in terms that its directory does not record.
+    /// The node may have voted for any node in terms that its directory does not record.
     pub(crate) vote_lost: bool,
     /// Everything was lost, and the node has a new directory.
     pub(crate) has_new_directory: bool,
@@ -121,7 +121,7 @@ impl LostVote {
 /// Sends heal requests until the node has the replies it needs.
 #[derive(Debug)]
 pub(super) struct HealRequests {
-    /// The same for all requests of this run, and used by no other run of the node.
+    /// The id of all requests of this run. No other run of the node uses it.
     request_id: u64,
     due_us: u64,
     /// The leader has said how far this node must catch up.

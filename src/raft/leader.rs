@@ -1,4 +1,4 @@
-//! What a leader does: it replicates, sends heartbeats, and steps down when it cannot lead (thesis §3.5, §6.2).
+//! The leader's role: it replicates, sends heartbeats, and steps down when it cannot lead (thesis §3.5, §6.2).
 //!
 //! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances, followers get it soon (`commit_delay.rs`), each
 //! only up to the entry that it has acknowledged. A leader steps down when it hears from no quorum for an election timeout

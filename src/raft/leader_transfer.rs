@@ -37,9 +37,9 @@ pub(crate) enum TransferRefused {
 pub(super) struct Transfer {
     /// The node that is to lead; `None`: any voter.
     to: Option<u64>,
-    /// Then the leader goes on.
+    /// The time at which the leader abandons the transfer, and continues to lead.
     until_us: u64,
-    /// It waits no longer than until then for the peers in `forwarding`.
+    /// The time until which the leader waits for the peers in `forwarding`.
     forwarding_until_us: u64,
     /// The peers that may still have forwarded proposals.
     forwarding: Vec<u64>,

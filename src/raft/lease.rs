@@ -9,7 +9,7 @@
 //! In the thesis a reply to a heartbeat implies the grant. Here it is explicit, since a voter may have another
 //! configuration, restart, or shorten its timeout.
 //!
-//! # What holds
+//! # Invariants
 //!
 //! - A grant outlives the connection to the leader, unlike stickiness (`vote.rs`), and forbids a vote for the node itself.
 //! - A node that starts may have granted a lease in its previous run, so it does not vote for an election timeout. It grants
@@ -52,9 +52,9 @@ pub(crate) struct Lease {
     until_us: u64,
     /// The term and the number of the latest request that this node has granted.
     granted: (u64, u64),
-    /// Until then the grants forbid votes for other nodes, and to campaign.
+    /// The time until which the grants forbid votes for other nodes, and campaigns.
     granted_until_us: u64,
-    /// The same for grants of the process before this one.
+    /// The time until which grants of the previous process may forbid votes and campaigns.
     forgotten_until_us: u64,
     /// The latest time given to [`Core::observe_clock`].
     observed_us: u64,

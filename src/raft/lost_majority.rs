@@ -1,4 +1,5 @@
-//! A node goes on alone after most voters were lost for good, by order of its operator. Not in the paper.
+//! Recovery from a lost majority: by order of its operator, a node continues alone after most voters were permanently
+//! lost. Not in the paper.
 //!
 //! Without a majority nothing can be committed, not even a change of the members. So the node appends a membership of its own, in a
 //! new term, and elects itself by it. That commits all that is in its log, acknowledged or not, and whatever only the others had is
@@ -16,11 +17,11 @@ use crate::raft::{Core, Membership, Proposed, Role};
 /// Why a node does not go on alone. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResetRefused {
-    /// It leads, or has heard from this leader within an election timeout.
+    /// The node leads, or has heard from this leader within an election timeout.
     HasLeader { leader: u64 },
-    /// It is no member, or was removed.
+    /// The node is no member, or was removed.
     NotMember,
-    /// It may lack entries that it had acknowledged, or that its state machine has applied.
+    /// The node may lack entries that it had acknowledged, or that its state machine has applied.
     DataLoss,
 }
 

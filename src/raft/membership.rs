@@ -1,30 +1,30 @@
-//! Which membership is in force: the latest in the log, committed or not (thesis §4.1).
+//! The membership in force: the latest in the log, committed or not (thesis §4.1).
 //!
 //! An entry holds the whole membership, not a difference. It takes effect on this node when it is appended. A truncation
 //! brings back the one before it; a snapshot replaces all of them with its own (`testdata/membership_truncated.txt`).
 //!
 //! Invariants: the indexes rise, and only the first membership is known to be committed.
 //!
-//! # Who may campaign
+//! # Nodes that may campaign
 //!
 //! A voter of the membership in force, *or of any since the last one known to be committed*; it counts its own vote only where
-//! it is a voter. Otherwise a group could end for good: if 1 of two voters removes itself and only its own log has that
+//! it is a voter. Otherwise a group could be stuck permanently: if 1 of two voters removes itself and only its own log has that
 //! entry, 2 cannot win against the longer log of 1, and 1 would no longer try (`testdata/leaving_node_campaigns.txt`).
 //!
-//! # Who is heard
+//! # Nodes that are heard
 //!
 //! Every node of the cluster that connects for this group, member or not. A follower may have missed the entry that added its
 //! new leader, and a candidate may need the vote of a node that does not know yet that it votes. Replies count only from
 //! members of the membership in force.
 //!
-//! # Who is meant
+//! # The identity of a member
 //!
 //! A member is a node with its directory. A node that comes back without it has forgotten its votes and its log, and is another
 //! member, although it has the same id. It may be added again. Then it receives the log from the beginning, with memberships in which
 //! its id means the earlier node, perhaps as the only voter. By such a membership it must not elect itself. So the caller, who knows the
 //! directories, gives the earlier node another name ([`Membership::with_namesake`], `testdata/history_elects_nobody.txt`).
 //!
-//! # Who learns that it was removed
+//! # How a node learns of its removal
 //!
 //! A leader sends its log to a former member until that knows, or for ten election timeouts. A node that has missed this campaigns,
 //! and is told by every member that it asks for a pre-vote (`testdata/removed_node_is_told.txt`). If all voters that it knows were

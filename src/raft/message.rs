@@ -202,7 +202,7 @@ impl Message {
         matches!(self, Self::Append(append) if append.last > append.prev_index)
     }
 
-    /// Whether the message may help to a quorum: it says what its sender has stored, or promises something. An offer to rest promises
+    /// Whether the message may help to a quorum: it says what its sender has stored, or promises something. An offer to quiesce promises
     /// that the end of the leader will be noticed, which is so only for peers whose connections are reported.
     pub(crate) fn is_promise(&self) -> bool {
         match self {

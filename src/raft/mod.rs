@@ -131,13 +131,13 @@ pub(crate) struct CoreConfig {
     pub(crate) founding_wait_us: u64,
     /// The duration of a leader lease, less than an election timeout. `None`: this node neither requests nor grants leases.
     pub(crate) lease_us: Option<u64>,
-    /// A group rests when it has had nothing to do for this long; `u64::MAX`: never.
+    /// A group quiesces when it has had nothing to do for this long; `u64::MAX`: never.
     pub(crate) rest_after_us: u64,
     /// How long a new commit index may wait for an append that carries it.
     pub(crate) commit_delay_us: u64,
 }
 
-/// What recovery has found on disk.
+/// The state that recovery has found on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct InitialState {
     pub(crate) term: u64,
@@ -558,7 +558,7 @@ impl Core {
         output
     }
 
-    /// Frees the room for messages and requests that do not wait: the group rests.
+    /// Frees the room for messages and requests that do not wait: the group is quiescent.
     pub(crate) fn release_memory(&mut self) {
         self.outputs.shrink_to_fit();
         self.uncommitted.shrink_to_fit();
@@ -613,7 +613,7 @@ impl Core {
         self.log.term(index).filter(|_| is_there)
     }
 
-    /// The same also for the last compacted entry, and 0 if it is not known.
+    /// The term of an entry in the log or of the last compacted one; 0 if it is not known.
     #[cfg(feature = "sim")]
     pub(crate) fn term_upto(&self, index: u64) -> u64 {
         self.log.term(index).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! What the core asks its caller to do.
+//! The outputs of the core: the actions that its caller has to carry out.
 
 use std::fmt;
 

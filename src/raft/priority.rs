@@ -24,7 +24,7 @@ const CARETAKER_PASSES: u32 = 5;
 /// For how many election timeouts a voter must have been ready before the leadership is transferred to it.
 const READY_TIMEOUTS: u64 = 10;
 
-/// What a node remembers because of priorities.
+/// A node's state for elections and transfers by priority.
 #[derive(Debug, Default)]
 pub(super) struct Preference {
     /// How often the election timer has expired without a campaign since there was a leader.

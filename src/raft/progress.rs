@@ -107,7 +107,7 @@ pub(crate) struct Progress {
     mark: (u64, u64),
     /// The time of the latest mark that the peer has reached. It has caught up if that is recent (§4.2.1).
     pub(crate) caught_up_us: Option<u64>,
-    /// The latest offer to rest that the peer has accepted, if nothing else came from it since; 0 for none.
+    /// The latest offer to quiesce that the peer has accepted, if nothing else came from it since; 0 for none.
     pub(crate) accepted_rest: u64,
     /// The peer is no member any more, and is sent the log until then; `u64::MAX` for a member.
     pub(crate) leaves_us: u64,

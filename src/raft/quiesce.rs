@@ -1,14 +1,14 @@
-//! Rest: a group with nothing to do sends no heartbeats. Not in the paper.
+//! Quiescence: a group with nothing to do sends no heartbeats. Not in the paper.
 //!
-//! 1. For some time a leader has had nothing under way, and every connected peer has its whole log. In place of a heartbeat it offers
-//!    them a rest ([`Message::Rest`]).
+//! 1. For some time a leader has had nothing in progress, and every connected peer has its whole log. In place of a heartbeat it offers to
+//!    quiesce ([`Message::Rest`]).
 //! 2. A follower with exactly this log accepts ([`Message::Resting`]), and expects no heartbeat for a long time.
 //! 3. When all connected peers have accepted, the leader sends none either. Peers that are down are no obstacle.
 //!
 //! Meanwhile the connection between the two hosts stands for the heartbeats. The caller reports when it ends ([`Core::peer_down`]), and
 //! when the thread that runs the peer's core has shown no sign of life for about an election timeout ([`Core::peer_silent`]).
 //!
-//! # How a rest ends
+//! # How quiescence ends
 //!
 //! - The leader has something to do, or gets any message but an acceptance: it goes on with heartbeats at once.
 //! - A follower gets any message but the leader's offers: its election timer runs again, and it tells the leader, so that heartbeats
@@ -16,33 +16,33 @@
 //! - The leader steps down: it tells the followers. If that is lost, they wake when the first node of the group campaigns. The former
 //!   leader does so itself, unless it hears of another leader.
 //! - The leader's process or host ends, or closes the group: the connection reports it.
-//! - After [`FOLLOWER_TIMEOUTS`] at the latest. The leader offers the next rest before.
+//! - After [`FOLLOWER_TIMEOUTS`] at the latest. The leader renews its offer before that.
 //!
-//! # What holds
+//! # Invariants
 //!
 //! Only the timer by which a follower finds out that its leader is gone is replaced. Votes, commits and reads have the same rules. A
-//! leader has no lease while it rests, because it does not renew it. It rests only with a quorum, and wakes when it loses any peer of
-//! that; then it checks its quorum as usual.
+//! leader has no lease while it is quiescent, because it does not renew it. It quiesces only with a quorum, and wakes when it loses any
+//! peer of that; then it checks its quorum as usual.
 //!
 //! `testdata/rest*.txt`
 
 use crate::raft::progress::{Mode, Progress};
 use crate::raft::{Core, Message, Role};
 
-/// A follower rests for this many election timeouts at most: a minute, with the default timeout.
+/// A follower stays quiescent for this many election timeouts at most: a minute, with the default timeout.
 const FOLLOWER_TIMEOUTS: u64 = 60;
-/// The leader offers the next rest after this many, and up to a quarter more, so that many groups do not do so together.
+/// The leader renews its offer after this many election timeouts, and up to a quarter more, so that many groups do not do so together.
 const LEADER_TIMEOUTS: u64 = 40;
 
-/// The rest of a node, with its leader or with its followers.
+/// The quiescence of a node, with its leader or with its followers.
 #[derive(Debug, Default)]
 pub(super) struct Rest {
     pub(super) is_resting: bool,
-    /// As a leader: when something was last under way.
+    /// As a leader: when something was last in progress.
     busy_us: u64,
     /// As a leader: the number of the latest offer.
     offer: u64,
-    /// As a leader: followers may rest, since they got no heartbeat after that offer.
+    /// As a leader: followers may be quiescent, since they got no heartbeat after that offer.
     is_offered: bool,
 }
 
@@ -53,7 +53,7 @@ impl Core {
         self.rest.is_resting
     }
 
-    /// Ends a rest: this node is about to need its leader, or its followers.
+    /// Ends quiescence: this node is about to need its leader, or its followers.
     pub(crate) fn wake(&mut self, now_us: u64) {
         self.now_us = now_us;
         self.rest.busy_us = now_us;
@@ -118,12 +118,12 @@ impl Core {
 
 /// As a leader.
 impl Core {
-    /// Something is under way that no entry and no message shows: the group does not rest for now.
+    /// Keeps the group from quiescing for now: work is in progress that no entry and no message shows.
     pub(crate) fn stay_awake(&mut self, now_us: u64) {
         self.rest.busy_us = now_us;
     }
 
-    /// Offers the peers a rest, when a heartbeat is due. False: they need the heartbeat.
+    /// Sends the peers an offer to quiesce, when a heartbeat is due. False: they need the heartbeat.
     pub(super) fn offer_rest(&mut self) -> bool {
         if self.rest.is_offered {
             self.rest.busy_us = self.now_us; // Not all peers have accepted the last offer.
@@ -178,7 +178,7 @@ impl Core {
         self.election_due_us = u64::MAX;
     }
 
-    /// The time of a rest is over. It is renewed if nothing else is to do.
+    /// Ends quiescence when its time is over. It is renewed if nothing else is to do.
     pub(super) fn end_due_rest(&mut self) {
         if self.rest.is_resting && self.now_us >= self.heartbeat_due_us {
             let busy_us = self.rest.busy_us;
@@ -192,13 +192,13 @@ impl Core {
         peer.connected && self.is_connected(peer.id)
     }
 
-    /// Whether the peer has replied within the last election timeout, or rests.
+    /// Whether the peer has replied within the last election timeout, or is quiescent.
     pub(super) fn is_heard(&self, peer: &Progress) -> bool {
         let silent_from_us = peer.contact_us + self.config.election_timeout_us;
         self.now_us < silent_from_us || self.rest.is_resting && self.is_present(peer)
     }
 
-    /// Whether nothing has been under way for long enough, and the peers that are there have everything.
+    /// Whether nothing has been in progress for long enough, and the peers that are there have everything.
     fn may_rest(&self) -> bool {
         let (last, members) = (self.log.last(), self.memberships.current());
         let is_idle = self.commit == last
@@ -236,7 +236,7 @@ impl Core {
         }
     }
 
-    /// This node leads no more: followers that rest must not wait for its heartbeats.
+    /// This node leads no more: quiescent followers must not wait for its heartbeats.
     pub(super) fn dismiss_resting(&mut self) {
         self.rest.is_resting = false;
         if !std::mem::take(&mut self.rest.is_offered) {

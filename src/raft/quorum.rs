@@ -98,7 +98,7 @@ impl Membership {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// The same members, if the one called `id` is not the node of that id, but an earlier one with another directory.
+    /// Returns these members with `id` renamed, because it means an earlier node with the same id and another directory.
     pub(crate) fn with_namesake(&self, id: u64) -> Self {
         let renamed = |ids: &[u64]| -> Vec<u64> {
             let name = |&one: &u64| if one == id { one | NAMESAKE } else { one };

@@ -193,7 +193,7 @@ impl Core {
     }
 }
 
-/// What a leader does for reads.
+/// The leader's side of reads.
 impl Core {
     pub(super) fn on_read_index(&mut self, from: u64, term: u64, request_id: u64) {
         self.lead_peer_read(Reader::Peer(from), term, request_id);

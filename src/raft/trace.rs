@@ -1,4 +1,4 @@
-//! What happens to the core, step by step, for the simulator: it compares runs with a specification (`docs/testing.md`).
+//! A trace of the core's steps for the simulator, which compares runs with a specification (`docs/testing.md`).
 //!
 //! Recording changes nothing, and without the feature `sim` there is none. A step is recorded where it happens, with the state at that
 //! moment. A message that the core ignores counts as lost.
@@ -33,13 +33,13 @@ pub(crate) enum Step {
     },
     /// A candidate saves its vote for itself.
     SaveOwnVote,
-    /// That vote is durable, and counts.
+    /// The candidate's own vote is durable, and counts.
     CountOwnVote,
     /// A leader writes its log up to `last`.
     SaveOwnEntries {
         last: u64,
     },
-    /// That is durable, and counts.
+    /// The leader's log is durable up to `last`, and counts.
     CountOwnEntries {
         last: u64,
     },

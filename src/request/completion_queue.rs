@@ -1,4 +1,4 @@
-//! The answers to many requests, for a server that reads them itself.
+//! The completion queue: collects the answers to many requests, for a server that reads them itself.
 
 use std::fmt;
 use std::sync::Arc;

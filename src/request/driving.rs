@@ -1,4 +1,4 @@
-//! Which thread of the embedder polls a driven host. That thread cannot wait for the host or for one of its groups.
+//! Records which thread of the embedder polls a driven host. That thread cannot wait for the host or for one of its groups.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};

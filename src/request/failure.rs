@@ -1,4 +1,5 @@
-//! Why a request has no reply, as the stages record it. The caller gets it as the error type of its operation.
+//! The failure of a request: the reason why it has no reply, as the stages record it. The caller gets it as the error
+//! type of its operation.
 
 use std::io;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub(crate) enum Failure {
     Behind { entries: u64 },
     /// The read would wait for a snapshot.
     Installing,
-    /// The time limit has passed.
+    /// The timeout has expired.
     TimedOut,
     /// The command may have been applied, and its reply is lost: a snapshot has replaced the state, or the connection to the leader ended.
     AnswerLost,

@@ -127,7 +127,7 @@ impl HostQueue {
         }
     }
 
-    /// Also forgets the groups that are gone, so that opening and closing does not accumulate memory.
+    /// Adds the new queues, and forgets the groups that are gone, so that opening and closing does not accumulate memory.
     #[cold]
     fn take_arrivals(&mut self) {
         for place in &mut self.places {

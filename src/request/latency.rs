@@ -74,7 +74,7 @@ struct Times {
 /// A precise histogram for each hop.
 type Histograms = Box<[hdrhistogram::Histogram<u32>; HOPS.len()]>;
 
-/// It grows to the longest time that it has recorded.
+/// Creates an empty histogram, which grows to the longest time that it has recorded.
 fn empty() -> hdrhistogram::Histogram<u32> {
     hdrhistogram::Histogram::new(2).expect("a sound precision")
 }

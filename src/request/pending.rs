@@ -18,7 +18,7 @@ use crate::util::panic;
 
 type Callback<E, T> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
-/// A request under way: yields its [`Reply`] or another result `T`, or the error type of its operation.
+/// A request in flight: yields its [`Reply`] or another result `T`, or the error type of its operation.
 ///
 /// Block on it ([`wait`](Pending::wait), [`wait_timeout`](Pending::wait_timeout)), attach a callback
 /// ([`on_complete`](Pending::on_complete)), or await it: it is a `Future` for any runtime, and panics when polled again after
@@ -35,7 +35,7 @@ pub struct Pending<E = ProposeError, T = Reply> {
     read: fn(Reply) -> T,
 }
 
-/// What a request yields.
+/// The result type of a request, made from its reply.
 pub(crate) trait FromReply {
     fn from_reply(reply: Reply) -> Self;
 }
@@ -105,14 +105,14 @@ impl<E, T> Pending<E, T> {
         }
     }
 
-    /// Blocks until the answer arrives. Every request is answered within its time limit
+    /// Blocks until the answer arrives. Every request is answered within its timeout
     /// ([`Builder::proposal_timeout`](crate::Builder::proposal_timeout),
     /// [`Node::with_timeout`](crate::Node::with_timeout)), even if the state machine hangs. The exception is a snapshot
-    /// that has begun: it has no time limit.
+    /// that has begun: it has no timeout.
     ///
     /// # Errors
     /// The error type of the operation. `WouldDeadlock` at once on a thread of the node's host (in the state machine, a
-    /// callback, a waker or a `notify`); the request remains under way.
+    /// callback, a waker or a `notify`); the request remains in flight.
     /// The same on the thread that polls the host's [`Driver`](crate::Driver), unless the answer has arrived.
     pub fn wait(self) -> Result<T, E> {
         let waited = self.wait_timeout(Duration::MAX);
@@ -123,7 +123,7 @@ impl<E, T> Pending<E, T> {
     /// checks whether the answer has arrived, and is allowed on any thread.
     ///
     /// # Errors
-    /// Returns the request itself when the limit has passed: it is still under way. The thread that polls the host's
+    /// Returns the request itself when the limit has passed: it is still in flight. The thread that polls the host's
     /// [`Driver`](crate::Driver) gets it back early, because no answer can arrive while that thread waits.
     pub fn wait_timeout(mut self, limit: Duration) -> Result<Result<T, E>, Self> {
         if !limit.is_zero() && self.table.host().runs_here() {

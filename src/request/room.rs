@@ -1,8 +1,8 @@
 //! Tasks that wait until there is room for another request, or only for a pause.
 //!
-//! Whoever makes room tells nobody: that would cost every request something. Instead the thread `limits` looks once in a while, as long as
-//! tasks wait, and lets as many of them continue as there is room for, in the order in which they came. The reply stage wakes them, because
-//! wakers are user code.
+//! A thread that makes room notifies no task: that would cost every request something. Instead the thread `limits` looks once in a while,
+//! as long as tasks wait, and lets as many of them continue as there is room for, in the order in which they came. The reply stage wakes
+//! them, because wakers are user code.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,7 +25,7 @@ pub(crate) struct WaitingTasks {
     waiting: Mutex<Vec<Arc<Turn>>>,
     /// When the thread `limits` looks again; `u64::MAX` while no task waits. Written under the lock of `waiting`.
     next_look_us: AtomicU64,
-    /// Those that the reply stage has to wake.
+    /// The tasks that the reply stage has to wake.
     released: Mutex<Vec<Arc<Turn>>>,
     has_released: AtomicBool,
     has_ended: AtomicBool,
@@ -34,7 +34,7 @@ pub(crate) struct WaitingTasks {
 }
 
 struct Turn {
-    /// It continues no earlier.
+    /// The earliest time at which the task continues.
     from_us: u64,
     needs_room: bool,
     has_come: AtomicBool,

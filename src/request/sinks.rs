@@ -1,4 +1,4 @@
-//! Where answers go: a ring of answered slots for callers with a `Pending`, and a list of them for each completion queue.
+//! Sinks, the destinations of answers: a ring of answered slots for callers with a `Pending`, and a list of them for each completion queue.
 //!
 //! The reply stage reads sink 0. Every other sink is a [`CompletionQueue`](crate::CompletionQueue), read by the embedder; the stage that
 //! answers calls its `notify`, or leaves that to the reply stage.

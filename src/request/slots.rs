@@ -39,7 +39,7 @@ struct Chunk<T> {
 pub(super) struct Found<'a, T> {
     pub(super) slot: &'a T,
     chunk: &'a Chunk<T>,
-    /// Its place in the chunk.
+    /// The slot's position in the chunk.
     at: usize,
 }
 

@@ -1,6 +1,6 @@
-//! Enforces the time limits of requests, on a thread that waits for no other.
+//! Enforces the timeouts of requests, on a thread that waits for no other.
 //!
-//! A time limit matters most when user code or a disk hangs, and the stages with it. So a separate thread enforces them,
+//! A timeout matters most when user code or a disk hangs, and the stages with it. So a separate thread enforces them,
 //! whichever threads run the stages; it runs no user code and waits for no disk and no socket. It answers expired requests in the
 //! table and unparks the threads that wait for them. Wakers, callbacks and notifications are user code and left to the reply
 //! stage.

@@ -16,7 +16,7 @@ pub struct Reply {
 ///
 /// An answer may arrive as long as the log keeps the entry, so no token may repeat within a node's life. The table hands out all
 /// slots in turn, so a token repeats after `slots << 40` requests: at 1,000,000 per second after 570 years with 16,384 slots, and after
-/// 2 years with 64. A table has fewer slots while no more requests are under way at a time; it takes years to use up their rounds, too.
+/// 2 years with 64. A table has fewer slots while no more requests are in flight at a time; it takes years to use up their rounds, too.
 pub(super) const SLOT_BITS: u32 = 24;
 
 pub(super) const ROUND_MASK: u64 = u64::MAX >> SLOT_BITS;

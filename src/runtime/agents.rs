@@ -1,4 +1,4 @@
-//! How each stage runs on its thread, and several stages as one.
+//! Agents: the adapters through which a thread runs one stage, or several stages as one.
 
 use std::sync::Arc;
 

@@ -37,7 +37,7 @@ const BULK_QUEUE_FRAMES: usize = 4096;
 /// The longest request of an administration client.
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 
-/// What a host needs to know besides its configuration.
+/// The inputs that a host needs besides its configuration.
 pub(crate) struct Surroundings {
     /// The id of a new cluster without a name.
     pub(crate) unnamed_cluster_id: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Surroundings {
 }
 
 impl Surroundings {
-    /// Those of a node with a host of its own.
+    /// The surroundings of a node with a host of its own.
     fn of(config: &Config, on_client: Option<OnClient>) -> Self {
         Self {
             unnamed_cluster_id: config.unnamed_cluster_id(),
@@ -98,7 +98,7 @@ pub(crate) fn start_driven(
     }
 }
 
-/// What a node with a host of its own does before that opens.
+/// Checks the descriptor limit and, if asked to, renumbers the node, before its own host opens.
 fn prepare(config: &Config, options: &StartOptions) -> Result<(), StartError> {
     config.check_descriptors(storage::descriptor_limit())?;
     match options.renumber {

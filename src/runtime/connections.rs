@@ -28,7 +28,7 @@ pub(crate) trait HasNetwork {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConsensusPulse(Arc<AtomicBool>);
 
-/// What the thread of the consensus stages has.
+/// The thread of the consensus stages sets the pulse for all its groups.
 impl Common<Consensus> for ConsensusPulse {
     fn reap(&mut self) {
         if !self.0.load(Ordering::Relaxed) {

@@ -41,7 +41,7 @@ pub(crate) const NAME: &str = "driver";
 /// ```
 ///
 /// A node that is asked to stop ([`Node::shutdown`](crate::Node::shutdown) or [`Host::shutdown`](crate::Host::shutdown) from another
-/// thread, [`Driver::shutdown`] from this one) stops while it is polled: it takes no new requests, finishes those under way within
+/// thread, [`Driver::shutdown`] from this one) stops while it is polled: it takes no new requests, finishes those in flight within
 /// `Builder::proposal_timeout`, flushes, and answers the rest. So keep polling until [`is_running`](Driver::is_running) is
 /// false. Dropping the driver earlier finishes no request: everything written is flushed, and every request is answered.
 pub struct Driver {
@@ -55,12 +55,12 @@ pub struct Driver {
 /// The thread that a driver stands for.
 pub(crate) struct DrivenThread {
     pub(super) worker: Worker<SharedAgent>,
-    /// That of the poll of the connections.
+    /// The descriptor of the poll of the connections.
     pub(super) descriptor: OwnedFd,
     pub(super) driving: Arc<Driving>,
 }
 
-/// What a driver runs: a node or a host.
+/// The node or host that a driver runs.
 pub(crate) trait Driven: Send {
     /// Asks all groups to end once their requests are done, and the threads to end with the last one. Returns the groups.
     fn drain(&self) -> Vec<Handles>;

@@ -10,7 +10,7 @@ use crate::runtime::scheduler::{Agent, Common};
 /// The longest sleep while a flush may be running: its end does not wake the thread.
 const FLUSH_POLL: Duration = Duration::from_micros(20);
 
-/// What the append thread has once for all groups.
+/// The append thread's access to the flushes of all groups.
 pub(crate) struct Flushes(pub(super) Env);
 
 impl<A: Agent> Common<A> for Flushes {

@@ -1,4 +1,4 @@
-//! The ways to the threads of a host: hands each thread its part of a group.
+//! The inboxes of a host's threads, through which each thread gets its part of a group.
 
 use std::sync::Arc;
 
@@ -214,7 +214,7 @@ impl GroupThreads<'_> {
     }
 }
 
-/// What the parts of one group have in common.
+/// The state that the parts of one group share.
 struct Parts {
     shared: Arc<Shared>,
     ending: Arc<Ending>,

@@ -1,4 +1,4 @@
-//! Which stages share a thread.
+//! The thread layout: which stages share a thread.
 
 use crate::config::host::Threads;
 

@@ -1,4 +1,4 @@
-//! When the threads of a host end, and what they hold until then.
+//! The lifetime of a host's threads: when they end, and the resources that they hold until then.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

@@ -1,7 +1,7 @@
 //! Runs groups on threads.
 //!
-//! What a process has once: the listener and the connections, the threads, what the logs share, and the end of it all (`build`,
-//! `listen`, `connections`, `flushes`, `threads`, `worker`, `driver`, `lifetime`). What a group has: its log, stages and rings
+//! Per process: the listener and the connections, the threads, the logs' shared resources, and the shutdown (`build`,
+//! `listen`, `connections`, `flushes`, `threads`, `worker`, `driver`, `lifetime`). Per group: its log, stages and rings
 //! (`group`). In between, each thread has its part of every group (`agents`, `scheduler`, `inboxes`). `resources` computes the
 //! descriptors and the memory for all that.
 

@@ -14,13 +14,13 @@ use crate::util::memory_limit::Memory;
 /// for them.
 const MAX_STRANGERS: u64 = 64;
 
-/// This many are served in any case.
+/// The number of unidentified connections that are served in any case.
 const MIN_STRANGERS: u64 = 4;
 
 /// Standard input, output and error.
 const STANDARD: u64 = 3;
 
-/// What the log needs.
+/// The descriptors that the log needs.
 const OF_LOG: u64 = storage::min_descriptors(1) as u64;
 
 /// Epoll, its eventfd, the listener, and one in reserve.
@@ -90,7 +90,7 @@ impl Config {
 /// One part of the node's memory.
 #[derive(Clone, Copy, Debug)]
 struct Term {
-    /// Its purpose, and the options that determine it.
+    /// The purpose of the memory, and the options that determine it.
     what: &'static str,
     bytes: u64,
     /// Allocated when the node starts, or soon after under load; otherwise as needed.

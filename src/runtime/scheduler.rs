@@ -1,4 +1,4 @@
-//! The groups of one thread: what it runs of each, and which of them to poll next.
+//! The scheduler of one thread: holds the thread's part of each group, and chooses the groups to poll next.
 //!
 //! A group has the same number on every thread of its host. Its wakers mark that number, so a thread polls only the groups that
 //! have news, whose time has come, or that have not finished their work. The others cost nothing.
@@ -34,7 +34,7 @@ pub(crate) trait Agent: Sized + Send + 'static {
     const HAS_LONG_TURNS: bool = false;
     /// The longest sleep of its thread.
     const LONGEST_SLEEP: Duration = Duration::from_secs(10);
-    /// What the thread has once for all groups.
+    /// The state that all groups of the thread share.
     type Common: Common<Self>;
 
     /// One turn. Returns how much was done.
@@ -55,7 +55,7 @@ pub(crate) trait Agent: Sized + Send + 'static {
     fn deadline_us(&self) -> u64;
     /// Whether all accepted work is done, so that a draining group may end.
     fn drained(&mut self) -> bool;
-    /// Gives back memory that is only needed for messages and requests: the group rests.
+    /// Releases memory that is only needed for messages and requests: the group is quiescent.
     fn release_memory(&mut self) {}
     /// Ends the stages in order. Never called after a panic.
     fn close(&mut self);
@@ -63,7 +63,7 @@ pub(crate) trait Agent: Sized + Send + 'static {
     fn stage(&self) -> &'static str;
 }
 
-/// What a thread has once for all groups: the connections, or nothing.
+/// The state that all groups of a thread share: the connections, or nothing.
 pub(crate) trait Common<A>: Send + 'static {
     /// Whether only a system call finds its input.
     const HAS_SOCKETS: bool = false;
@@ -109,7 +109,7 @@ impl<A: Agent> Common<A> for () {}
 /// The name under which a part is registered in its `Ending`, and whether it is a background stage: no request waits for that.
 pub(crate) type Label = (&'static str, bool);
 
-/// What a thread runs of one group, and what it needs to end it.
+/// One thread's part of a group: the agent, and the handles needed to end it.
 pub(crate) struct Part<A> {
     pub(crate) agent: A,
     pub(crate) shared: Arc<Shared>,
@@ -123,13 +123,13 @@ pub(crate) struct Part<A> {
 
 struct Entry<A> {
     part: Part<A>,
-    /// It stands in `Groups::next`.
+    /// The group is in `Groups::next`.
     is_next: bool,
-    /// Its last turn did something.
+    /// The group's last turn did something.
     has_worked: bool,
-    /// Its entry in `Groups::timers`; `u64::MAX` for none.
+    /// The group's entry in `Groups::timers`; `u64::MAX` for none.
     timer_us: u64,
-    /// A later entry that it still has there, and may need again.
+    /// A later entry that the group still has there, and may need again.
     superseded_us: u64,
     /// When draining gives up; set when it begins.
     drain_until_us: Option<NonZeroU64>,
@@ -141,7 +141,7 @@ pub(crate) struct Groups<A> {
     numbers: BTreeMap<u32, u32>,
     /// The groups to poll in the next turn.
     next: Vec<usize>,
-    /// Those of the current turn.
+    /// The groups of the current turn.
     current: Vec<usize>,
     /// Ids of the groups that have ended since [`Groups::take_ended`].
     ended: Vec<u32>,
@@ -370,7 +370,7 @@ impl<A: Agent> Groups<A> {
         self.set_timer(number, due_us);
     }
 
-    /// What all groups of the thread need has failed, and they with it. They end in order at their next turn.
+    /// Fails all groups of the thread, because a resource that they share has failed. They end in order at their next turn.
     pub(super) fn fail_all(&mut self, fault: &Fault) {
         for entry in self.entries.iter().flatten() {
             entry.part.shared.fail(fault.clone());

@@ -53,14 +53,14 @@ pub(super) fn warn_of_misconfiguration(config: &HostConfig, layout: Layout) {
     }
 }
 
-/// What a process runs once for all its groups.
+/// The threads of a host, and the resources that all its groups share.
 pub(crate) struct HostThreads {
     number: HostNumber,
     inboxes: Inboxes,
     running: Mutex<Running>,
     lifetime: Arc<Lifetime>,
     clock: Clock,
-    /// What the logs share.
+    /// The resources that the logs share.
     env: Env,
     budgets: Arc<Budgets>,
     /// Connections that were rejected.
@@ -69,7 +69,7 @@ pub(crate) struct HostThreads {
     driving: Option<Arc<Driving>>,
 }
 
-/// What the threads of a host are made of.
+/// The resources from which the threads of a host are built.
 pub(super) struct HostParts {
     /// The locked directory.
     pub(super) directory: HostDirectory,
@@ -243,7 +243,7 @@ impl HostThreads {
 /// A thread's share of the processor.
 enum CpuShare {
     Full,
-    /// Likewise, on one core.
+    /// A full share, on one core.
     Pinned(usize),
     /// Low priority, for background stages that no request waits for.
     Low,

@@ -24,7 +24,7 @@ pub(crate) const MAX_GROUPS: usize = (16 << 10) - 1;
 /// The mark that stands for the thread itself: groups have arrived, or the host is ending. Groups are numbered from 1.
 const THREAD: usize = 0;
 
-/// Groups on their way to a thread; `None` once it has ended.
+/// Groups being handed to a thread; `None` once it has ended.
 type Arriving<A> = Option<Vec<(usize, Part<A>)>>;
 
 /// The way to a thread from outside: hands it groups, and makes their wakers.
@@ -130,7 +130,7 @@ impl<A: Agent> Worker<A> {
         }
     }
 
-    /// What all groups of the thread need has failed, and they with it.
+    /// Fails all groups of the thread, because a resource that they share has failed.
     fn fail(&mut self, fault: &Fault) {
         self.lifetime.fail(fault.clone());
         self.groups.fail_all(fault);
@@ -289,7 +289,7 @@ impl<A: Agent> Worker<A> {
             .for_each(|number| self.groups.end(number));
     }
 
-    /// The same for one group.
+    /// Ends one group in order, without waiting for its requests.
     #[cfg(feature = "sim")]
     pub(crate) fn end(&mut self, number: usize) {
         self.take_arriving();
@@ -315,7 +315,7 @@ impl<A: Agent> Worker<A> {
 }
 
 impl<A: Agent> Drop for Worker<A> {
-    /// After a panic, groups may still be on their way.
+    /// After a panic, groups may still be arriving.
     fn drop(&mut self) {
         let arriving = self.arriving().take();
         let parts = arriving.into_iter().flatten();

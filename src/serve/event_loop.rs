@@ -1,4 +1,5 @@
-//! The thread that has the connections of clients. In each turn, a connection gets one read, and one write for all its answers.
+//! The event loop: the thread that serves the connections of clients. In each turn, a connection gets one read, and one
+//! write for all its answers.
 //!
 //! Invariants:
 //! - The thread waits for no socket, no disk and no user code, so one client delays no other.
@@ -39,7 +40,7 @@ const TICK: Duration = Duration::from_millis(500);
 const TURN_ACCEPTS: usize = 8;
 const TURN_ANSWERS: usize = 4096;
 
-/// What the thread shares with its `Server`.
+/// The state that the thread shares with its `Server`.
 #[derive(Debug)]
 pub(super) struct Control {
     pub(super) clients: AtomicUsize,
@@ -66,7 +67,7 @@ struct Connection {
     /// `None` once it is closed.
     link: Option<Box<Link>>,
     in_flight: InFlight,
-    /// It has finished its handshake, and counts against the limit.
+    /// The connection has finished its handshake, and counts against the limit.
     is_client: bool,
     is_due: bool,
 }
@@ -74,7 +75,7 @@ struct Connection {
 struct Link {
     channel: Channel,
     addr: SocketAddr,
-    /// When it is closed, unless a client makes progress before.
+    /// When the connection is closed, unless a client makes progress before.
     deadline_us: u64,
 }
 
@@ -83,9 +84,9 @@ struct Connections {
     /// By their numbers.
     all: Vec<Connection>,
     free: Vec<usize>,
-    /// Those to visit in this turn.
+    /// The connections to visit in this turn.
     due: VecDeque<usize>,
-    /// Those in their handshake, the oldest first.
+    /// The connections in their handshake, the oldest first.
     handshakes: VecDeque<usize>,
 }
 

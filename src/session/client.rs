@@ -51,7 +51,7 @@ pub enum SessionError {
     },
     /// The command was applied once, but its stored answer was evicted to make room for others.
     NotKept,
-    /// The time limit passed and the outcome of at least one attempt is unknown. The command may still be applied, until
+    /// The timeout expired and the outcome of at least one attempt is unknown. The command may still be applied, until
     /// a later command of this session is.
     Unknown,
     /// The command was not applied. Carries the reason for the last refusal.
@@ -130,7 +130,7 @@ impl Session {
     }
 
     /// Applies `command` exactly once and returns the wrapped machine's answer. Blocks, and retries on the nodes in turn, until
-    /// the outcome is known or the time limit passes.
+    /// the outcome is known or the timeout expires.
     ///
     /// # Errors
     /// [`SessionError`] says whether the command was applied.
@@ -288,7 +288,7 @@ struct Client<W> {
     at: usize,
     limit: Duration,
     tracker: SequenceTracker,
-    /// The command under way. Still set when the next one begins if its future was dropped.
+    /// The command in flight. Still set when the next one begins if its future was dropped.
     current: Option<Sequence>,
     /// The present request.
     bytes: Vec<u8>,

@@ -211,7 +211,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.read(from, |machine, from| machine.migrate(version, from))
     }
 
-    /// That of the wrapped machine, combined with one of the table.
+    /// The digest of the wrapped machine, combined with one of the table.
     fn digest(&self) -> io::Result<StateDigest> {
         let inner = self.machine.digest()?;
         let value = self.table.digest(inner.value);

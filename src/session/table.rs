@@ -83,12 +83,12 @@ pub(super) struct AnswerSlot {
     index: Index,
 }
 
-/// What to do with an entry.
+/// The table's decision about an entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Admission {
     /// The entry has no command for the wrapped machine, and the reply is complete.
     Answered,
-    /// Its command is a retry, or refused. The reply is complete.
+    /// The entry's command is a retry, or refused. The reply is complete.
     Skipped,
     /// Apply the command at this offset in the entry, and pass its answer to [`Table::store_answer`].
     Apply(usize, AnswerSlot),

@@ -1,4 +1,4 @@
-//! How a leader makes batches: the runs of commands in them, and their pace.
+//! Tests of a leader's batches: the runs of commands in them, and their pace.
 
 use std::io;
 use std::time::Duration;

@@ -316,11 +316,11 @@ mod tests {
     use super::*;
     use crate::state_machine::{Batch, CapturedState};
 
-    /// What is wrong with a state machine.
+    /// A bug of the state machine under test.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     enum Bug {
         None,
-        /// It takes no snapshots, which is allowed.
+        /// The state machine takes no snapshots, which is allowed.
         NoSnapshots,
         /// The reply tells how many commands came in the same batch before.
         ReplyOfBatch,

@@ -33,7 +33,7 @@ const TURN: [Task; 6] = [
     Task::Send,
 ];
 
-/// What the worker needs of its host. Groups count from 0.
+/// The worker's interface to its host. Groups count from 0.
 pub(crate) trait DrivenHost {
     /// Polls these tasks of a group, and returns how much they did.
     fn poll(&mut self, group: usize, tasks: &[Task]) -> usize;
@@ -156,7 +156,7 @@ pub(crate) enum Embedder {
     Busy {
         until_us: u64,
     },
-    /// Until then, or until the descriptor is readable.
+    /// The embedder sleeps until this time, or until the descriptor is readable.
     Sleeps {
         until_us: u64,
     },

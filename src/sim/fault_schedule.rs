@@ -1,4 +1,4 @@
-//! When the next fault is injected, and when lasting ones end.
+//! The fault schedule: when the next fault is injected, and when lasting ones end.
 
 use crate::sim::nodes::Replica;
 use crate::sim::plan::RunPlan;

@@ -72,7 +72,8 @@ impl File {
         synced.clone_from(written);
     }
 
-    /// What the next process finds, which no destructor of this one can change. `power_cut`: a seed for the losses.
+    /// Returns the file as the next process finds it: a copy, which no destructor of this process can change.
+    /// `power_cut`: a seed for the losses.
     pub(crate) fn after_end(&self, power_cut: Option<u64>) -> Self {
         let mut content = self.lock().clone();
         if let Some(mut rng) = power_cut.map(Rng::new) {

@@ -14,7 +14,7 @@ use crate::sim::nodes::Replica;
 use crate::sim::plan::RunPlan;
 use crate::sim::rng::Rng;
 
-/// What the nodes on a host share between its start and its end.
+/// The state that the nodes on a host share between its start and its end.
 pub(crate) struct HostProcess {
     pub(crate) clock: NodeClock,
     pub(crate) connections: SimConnections,
@@ -86,9 +86,9 @@ pub(crate) struct SimHost {
     pub(crate) slow_until_us: u64,
     /// A task whose thread is descheduled, and until when.
     pub(crate) stalled: Option<(u16, u64)>,
-    /// It is shutting down: it ends once none of its nodes runs.
+    /// The host is shutting down: it ends once none of its nodes runs.
     pub(crate) leaves: bool,
-    /// Its connections may have something to receive, or its embedder is awake.
+    /// The host's connections may have something to receive, or its embedder is awake.
     pub(crate) receives: bool,
 }
 

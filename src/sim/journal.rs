@@ -43,12 +43,12 @@ pub(crate) struct SimJournal {
     write_back_flushes: u64,
     /// By actor, the time of its next step; `u64::MAX` without one.
     due_us: [u64; ACTORS.len()],
-    /// What the thread waited for when its time was drawn.
+    /// The event that the journal's thread waited for when its time was drawn.
     thread_waits: Option<ThreadWaits>,
     /// The thread of a driven host reaps. Then a direct write that has ended waits for it.
     is_driven: bool,
     has_unreaped: bool,
-    /// The same for the submission of the flushes that were started.
+    /// A flush was started since the last call of `submit`. On a driven host, the submission waits for the host's thread.
     has_unsubmitted: bool,
     /// Bits of the groups whose flush has ended in the journal.
     flushed: Arc<AtomicU32>,

@@ -1,4 +1,4 @@
-//! A member of an earlier release holds back the kinds of entries and snapshots that it does not read (`wire/level.rs`).
+//! Tests that a member of an earlier release holds back the kinds of entries and snapshots that it does not read (`wire/level.rs`).
 
 use std::io;
 use std::sync::Arc;

@@ -70,7 +70,7 @@ use crate::util::panic::text;
 /// The most groups of a run.
 pub const MAX_GROUPS: usize = 16;
 
-/// What to run.
+/// The options of a run.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
@@ -158,7 +158,7 @@ pub fn expected() -> impl Iterator<Item = &'static str> {
         .chain(coverage::EXPECTED.iter().copied())
 }
 
-/// The same for runs with [`Options::erring_operator`].
+/// The names that a long run must have reached with [`Options::erring_operator`].
 pub fn expected_with_erring_operator() -> impl Iterator<Item = &'static str> {
     site::expected()
 }

@@ -1,4 +1,4 @@
-//! The nodes of all groups, each at its place: a group and a host.
+//! The simulated nodes of all groups, indexed by group and host.
 
 use std::ops::{Index, IndexMut};
 

@@ -15,7 +15,7 @@ use crate::sim::plan::OperatorPlan;
 use crate::sim::rng::Rng;
 use crate::types::{Index, Member, NewLeader, NodeId};
 
-/// What the operator does at a time.
+/// One action of the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// A node from outside becomes a learner.
@@ -38,7 +38,7 @@ pub(crate) enum Action {
     Renew,
     /// Another node leads.
     Transfer,
-    /// Most voters are lost for good, and one node goes on alone.
+    /// Most voters are permanently lost, and one node goes on alone.
     Reset,
 }
 
@@ -62,7 +62,7 @@ pub(crate) const ACTIONS: [(Action, &str); 16] = [
     (Action::Reset, "operator: members reset"),
 ];
 
-/// What shall become of a node.
+/// The operator's goal for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
     Votes,
@@ -134,7 +134,7 @@ impl<T: Send + 'static, E: Send + 'static> Mailbox<Result<T, E>> {
     }
 }
 
-/// What was asked of a node, and where the answer arrives.
+/// A request to a node, and the mailbox for its answer.
 #[derive(Debug)]
 pub(crate) enum Asked {
     Members {
@@ -150,7 +150,7 @@ pub(crate) enum Asked {
     },
 }
 
-/// A request on its way.
+/// A request in flight.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) host: usize,

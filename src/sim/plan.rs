@@ -94,7 +94,7 @@ pub(crate) const FAULTS: [(FaultKind, &str); 23] = [
     (FaultKind::RotInUse, "fault: bit rot under a running node"),
 ];
 
-/// What the clients do.
+/// The workload of the clients.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Workload {
     /// Number of registers to read, write and compare-and-set. 0: the clients increment a counter.
@@ -103,7 +103,7 @@ pub(crate) struct Workload {
     pub(crate) sessions: Option<SessionWorkload>,
     /// The state machine keeps its state on a disk of its own.
     pub(crate) own_disk: bool,
-    /// It does so by checkpoints.
+    /// The state machine saves its state there by checkpoints.
     pub(crate) has_checkpoints: bool,
     /// Commands set and cancel timers.
     pub(crate) has_timers: bool,
@@ -182,7 +182,7 @@ impl Workload {
     }
 }
 
-/// What the operators of the groups do.
+/// The plan for the operators of the groups.
 #[derive(Clone, Debug)]
 pub(crate) struct OperatorPlan {
     /// Mean time between two operations.

@@ -1,6 +1,6 @@
 //! The only source of randomness: splitmix64, seeded with the run's seed.
 
-/// What each draw adds to the state.
+/// The increment that each draw adds to the state.
 const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A sequence of pseudo-random numbers, which a seed determines.

@@ -13,11 +13,11 @@ pub(crate) struct MovingSubscriber {
     pub(crate) stored: [u8; Position::BYTES],
     /// The entry of the next item, and the number of that entry's items before it. Counted without the position.
     pub(crate) next: (Index, usize),
-    /// Its subscription, with the origin of the process that serves it.
+    /// The current subscription, with the origin of the process that serves it.
     pub(crate) subscription: Option<(u64, Subscription)>,
-    /// It has got an item since it began with a bare index.
+    /// The subscriber has received an item since it began with a bare index.
     pub(crate) has_items: bool,
-    /// Those items are of an earlier history. The present one begins with the members of this entry.
+    /// The received items are of an earlier history. The present one begins with the members of this entry.
     pub(crate) outdated_by: Option<Index>,
 }
 

@@ -1,4 +1,4 @@
-//! A cluster in the hands of a test: production nodes with a simulated network, disks and clocks, and no faults but those that the
+//! A cluster that a test controls: production nodes with a simulated network, disks and clocks, and no faults but those that the
 //! test makes.
 
 use std::collections::BTreeSet;
@@ -84,7 +84,7 @@ pub struct TestCluster {
     /// The ids of sender and receiver.
     cut_links: BTreeSet<(u64, u64)>,
     _own_thread: Entered,
-    /// It stays on the thread that it has marked.
+    /// Keeps the cluster on the thread that it has marked.
     _not_send: PhantomData<*const ()>,
 }
 
@@ -453,7 +453,7 @@ impl World<'_> {
     }
 }
 
-/// What a step of the simulation returned, if no check has failed.
+/// Unwraps the result of a step of the simulation, and panics if a check has failed.
 fn sound<T>(result: Result<T, Violation>) -> T {
     result.unwrap_or_else(|Violation { check, facts }| panic!("{check}: {facts}"))
 }

@@ -1,4 +1,4 @@
-//! The simulator itself: runs are deterministic, sound seeds pass, and every check can fail.
+//! Tests of the simulator itself: runs are deterministic, sound seeds pass, and every check can fail.
 
 use std::sync::Arc;
 
@@ -375,7 +375,7 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
     }
 }
 
-/// A cluster of three nodes that have rested for a short time, with its leader and a follower.
+/// A cluster of three nodes that have been quiescent for a short time, with its leader and a follower.
 fn resting_cluster() -> (World<'static>, Replica, Replica) {
     let worlds = (0..).map(|seed| World::new(&one_group(seed), None));
     let mut world = worlds

@@ -17,7 +17,7 @@ use crate::types::{Index, NodeId, Term};
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Entry<'a> {
-    /// Its position in the log.
+    /// The entry's position in the log.
     pub index: Index,
     /// The term in which a leader appended it.
     pub term: Term,
@@ -62,7 +62,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// What tells this entry from one of another history with the same index.
+    /// Returns the stamp that tells this entry from one of another history with the same index.
     pub fn stamp(&self) -> EntryStamp {
         EntryStamp {
             term: self.term,
@@ -141,7 +141,7 @@ pub(crate) trait Lend {
     fn note(&mut self, _note: Note<'_>) {}
 }
 
-/// What a batch changes besides the state.
+/// The effects of a batch besides those on the state.
 #[derive(Debug)]
 pub(crate) struct Effects {
     pub(crate) timers: Timers,
@@ -156,7 +156,7 @@ struct Records<'a> {
     entries: EntryReader<'a>,
     /// The index before the batch.
     after: Index,
-    /// That command was proposed by this process, and is not answered yet.
+    /// The last command taken was proposed by this process, and is not answered yet.
     owes_answer: bool,
     /// The last entry taken is a command, and the batch goes on after it.
     is_at_command: bool,
@@ -254,7 +254,7 @@ impl<'a> Batch<'a> {
     /// [`Entry::time_us`].
     ///
     /// The timer fires once, as an entry with [`Entry::timer`], at the same index on every node: the leader appends it when the time has
-    /// come, also in a group that rests. Without a leader it fires late, and never early. Pending timers are part of snapshots and
+    /// come, also in a quiescent group. Without a leader it fires late, and never early. Pending timers are part of snapshots and
     /// checkpoints, so a state machine that stores its state itself needs [`StateMachine::durable`](crate::StateMachine::durable):
     /// otherwise its next start is refused.
     ///

@@ -26,7 +26,7 @@ use crate::types::{Index, StateDigest, Term};
 ///
 /// A slow method delays the commands, reads and snapshots of this node, and of other groups of the same [`Host`](crate::Host)
 /// unless it has a thread of its own ([`Builder::own_apply_thread`](crate::Builder::own_apply_thread)). Those that exceed
-/// their time limit are answered `Unknown` or `TimedOut`. Heartbeats and votes continue, except with
+/// their timeout are answered `Unknown` or `TimedOut`. Heartbeats and votes continue, except with
 /// [`Threads::Shared`](crate::Threads::Shared) and in a driven node. No method can wait for its own node: see
 /// [`ProposeError::WouldDeadlock`](crate::ProposeError::WouldDeadlock).
 ///
@@ -263,7 +263,7 @@ pub struct Service {
     pub version: u16,
 }
 
-/// What directories and snapshots record of a state machine.
+/// Returns the format that directories and snapshots record of a state machine.
 pub(crate) fn format_of(machine: &dyn StateMachine) -> MachineFormat {
     let service = machine.service();
     MachineFormat {

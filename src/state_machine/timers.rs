@@ -63,7 +63,7 @@ pub(crate) struct Timers(Option<Box<Pending>>);
 #[derive(Clone, Debug, Default)]
 struct Pending {
     by_key: BTreeMap<u64, u64>,
-    /// The same as `(due, key)`.
+    /// The pending timers as `(due, key)`.
     by_time: BTreeSet<(u64, u64)>,
     /// The wrapping sum of their hashes.
     digest: u64,

@@ -48,17 +48,17 @@ pub struct Status {
     pub group: u32,
     /// The [generation](crate::Builder::generation) of the group on this node.
     pub generation: u16,
-    /// The id of its cluster. As text, `0x…`, it can be given as the name ([`Builder::cluster`](crate::Builder::cluster)).
+    /// The id of the node's cluster. As text, `0x…`, it can be given as the name ([`Builder::cluster`](crate::Builder::cluster)).
     pub cluster: u64,
-    /// Its role.
+    /// The node's role.
     pub role: Role,
-    /// Its term.
+    /// The node's term.
     pub term: Term,
     /// The leader of this term, as far as it knows.
     pub leader: Option<NodeId>,
     /// How long role, term and leader have been the same.
     pub since: Duration,
-    /// Whether the group rests: it has nothing to do, and exchanges no heartbeats
+    /// Whether the group is quiescent: it has nothing to do, and exchanges no heartbeats
     /// ([`Builder::rest_after`](crate::Builder::rest_after)).
     pub resting: bool,
     /// The first entry in its log.
@@ -86,7 +86,7 @@ pub struct Status {
     pub apply_times: Histogram,
     /// Calls of the state machine that took longer than 100 ms, by method.
     pub slow_calls: Vec<SlowCalls>,
-    /// Requests under way on this node.
+    /// Requests in flight on this node.
     pub pending: usize,
     /// Requests on this node that ended without a reply.
     pub failed: FailedRequests,
@@ -118,9 +118,9 @@ pub struct Status {
     /// The latency of commands by part of their path. Covers commands that were proposed on this node while it led, in the last
     /// 10 to 20 seconds.
     pub hops: Vec<HopStatus>,
-    /// Its snapshots, and transfers of snapshots.
+    /// The node's snapshots, and transfers of snapshots.
     pub snapshot: SnapshotStatus,
-    /// Whether it lost acknowledged entries and is fetching them from its peers. Until it has them it does not campaign, and does not
+    /// Whether the node lost acknowledged entries and is fetching them from its peers. Until it has them it does not campaign, and does not
     /// compare candidates with its shortened log.
     pub healing: bool,
     /// Whether a leader has removed the node from the group. It takes no commands and no reads but stale ones, and can be shut down.
@@ -136,7 +136,7 @@ pub struct Status {
     /// The lines of this node's list that the members do not have: new nodes, and new addresses. The node dials these. Only their ids and
     /// addresses count.
     pub listed: Vec<Member>,
-    /// What keeps the members from following this node's list
+    /// The problem that keeps the members from following this node's list
     /// ([`Builder::follow_list`](crate::Builder::follow_list)), and what to do.
     pub list_problem: Option<String>,
     /// How often this node, as the leader, has found a follower without entries that it had acknowledged, since the process started.
@@ -156,7 +156,7 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeStatus {
-    /// What has to be committed next.
+    /// The step that has to be committed next.
     pub phase: ChangePhase,
     /// The voters whose disks do not have that entry yet, as far as the leader knows; empty on other nodes. A majority is enough: of
     /// the new voters, and in the joint phase also of the old ones.
@@ -217,7 +217,7 @@ impl ChangeStatus {
 pub struct FailedRequests {
     /// There was no room: `Busy`.
     pub busy: u64,
-    /// They had no effect, for another reason: for example there was no leader.
+    /// Requests that had no effect, for another reason: for example there was no leader.
     pub refused: u64,
     /// Commands that may have been applied or not: `Unknown`.
     pub unknown: u64,
@@ -254,7 +254,7 @@ pub struct EventCount {
 pub struct RingStatus {
     /// The ring's name, as in ARCHITECTURE.md.
     pub name: &'static str,
-    /// Its number of slots.
+    /// The ring's number of slots.
     pub capacity: usize,
     /// Slots that wait to be read. In `propose`, a run counts with all its commands.
     pub depth: usize,
@@ -368,13 +368,13 @@ pub struct Exclusion {
     pub known_incarnation: u64,
     /// The incarnation of this directory.
     pub incarnation: u64,
-    /// What does not fit.
+    /// The reason for the exclusion.
     pub cause: ExclusionCause,
     /// The members follow the node's list.
     follows_list: bool,
 }
 
-/// What does not fit in the directory of an excluded node.
+/// The reason why the directory of an excluded node does not fit its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ExclusionCause {
@@ -491,7 +491,7 @@ pub struct PeerStatus {
     /// Whether it has answered within the last election timeout.
     pub active: bool,
     /// Whether it has the log, up to what was appended within about an election timeout. Only then may a learner become a voter. How
-    /// far it is: [`matched`](Self::matched) of [`Status::last`], and the snapshot on its way in [`SnapshotStatus::sending`].
+    /// far it is: [`matched`](Self::matched) of [`Status::last`], and the snapshot in flight in [`SnapshotStatus::sending`].
     pub caught_up: bool,
     /// The bytes it last attached to its acknowledgements ([`Node::set_ack_metadata`](crate::Node::set_ack_metadata)).
     pub ack_metadata: Vec<u8>,

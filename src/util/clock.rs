@@ -13,7 +13,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The end of a caller's time limit; `None` if it is beyond the clock's range.
+/// The end of a caller's timeout; `None` if it is beyond the clock's range.
 pub(crate) fn deadline(limit: Duration) -> Option<Instant> {
     Instant::now().checked_add(limit)
 }

@@ -1,4 +1,4 @@
-//! Keeps a peer that does the same again and again from filling the log of this node.
+//! Limits repeated log lines, so that a peer cannot flood this node's log output.
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ use crate::util::clock::Clock;
 /// The bytes of this time may be moved at once after a pause. Also the longest turn of one user.
 const BURST_US: u64 = 20_000;
 
-/// What the groups of a host share.
+/// The rate limits that the groups of a host share.
 #[derive(Debug)]
 pub(crate) struct Budgets {
     /// Snapshots that are written and verified.

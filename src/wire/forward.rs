@@ -10,7 +10,7 @@ const HEAD: usize = 12;
 const IS_QUERY: u32 = 1 << 31;
 const IS_MESSAGE: u32 = 1 << 30;
 
-/// What a follower forwards.
+/// The kind of request that a follower forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Forwarded {
     Command,

@@ -1,4 +1,4 @@
-//! Format levels: what a node can read. Each node announces its level (`presence.rs`).
+//! Format levels: the kinds of entries, messages and snapshots that a node can read. Each node announces its level (`presence.rs`).
 //!
 //! A node sends a message only to a peer that has announced the level of its kind. It appends an entry, or writes a snapshot, only
 //! when no member holds its level back (`Shared::check_level`). So nodes of different versions work together while a cluster is upgraded. A
@@ -9,7 +9,7 @@
 pub(crate) struct Level(u8);
 
 impl Level {
-    /// What every node of protocol version 2 reads. Also the level of a node that has announced none.
+    /// The level that every node of protocol version 2 reads. Also the level of a node that has announced none.
     pub(crate) const BASE: Self = Self(0);
     /// The messages about the life cycle of a group.
     pub(crate) const LIFE_CYCLE: Self = Self(1);
@@ -17,8 +17,8 @@ impl Level {
     pub(crate) const REQUESTED_LEADERS: Self = Self(2);
     /// The entries of timers, snapshots with timers, and the commands of settings.
     pub(crate) const TIMERS_AND_SETTINGS: Self = Self(2);
-    /// What a member is taken to read until it has connected. The release f7023cfe writes the kinds of this level while a member is away,
-    /// and programs rely on that. Every later level waits until all members have announced it.
+    /// The level that a member is taken to read until it has connected. The release f7023cfe writes the kinds of this level while a member
+    /// is away, and programs rely on that. Every later level waits until all members have announced it.
     pub(crate) const ASSUMED: Self = Self(2);
     /// The question for a peer's log time, and its answer.
     pub(crate) const LOG_TIME: Self = Self(3);
@@ -28,7 +28,7 @@ impl Level {
     pub(crate) const RUNS: Self = Self(5);
     /// The question whether a follower is ready to lead, and its answer.
     pub(crate) const READINESS: Self = Self(5);
-    /// What this build reads.
+    /// The level that this build reads.
     pub(crate) const OWN: Self = Self::RUNS;
 
     /// An announcement has room for this many bits.

@@ -1,6 +1,6 @@
-//! What a node says about its own place in the life cycle of a group: whether it has history, whom it takes for members, and what its
-//! list asks for. It passes also between nodes that refuse each other: as a frame within a cluster, and as the note of a hello between
-//! clusters (`net/src/foreign.rs`).
+//! The member status: a node's description of its own place in the life cycle of a group: whether it has history, whom it takes for
+//! members, and what its list asks for. It passes also between nodes that refuse each other: as a frame within a cluster, and as the note
+//! of a hello between clusters (`net/src/foreign.rs`).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const CAUSES: [Cause; 4] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DialedNode {
     pub(crate) id: u32,
-    /// Its [`address_number`].
+    /// The node's [`address_number`].
     pub(crate) address: u32,
     /// At least [`Has::Listed`].
     pub(crate) has: Has,
@@ -51,29 +51,29 @@ pub(crate) struct MemberStatus {
     pub(crate) history: History,
     pub(crate) incarnation: u64,
     pub(crate) has_joined: bool,
-    /// Its log has entries of a leader of its group or of a backup, and it is not excluded.
+    /// The node's log has entries of a leader of its group or of a backup, and it is not excluded.
     pub(crate) has_history: bool,
     /// True for an earlier release that has history.
     pub(crate) has_commands: bool,
     pub(crate) is_seated: bool,
-    /// Why its group has to stop, and the node that has shown that. `None` in a note.
+    /// Why the node's group has to stop, and the node that has shown that. `None` in a note.
     pub(crate) stop: Option<(Cause, u32)>,
-    /// Its cluster has a name.
+    /// The node's cluster has a name.
     pub(crate) is_named: bool,
-    /// If a member with its id has another directory, it asks to take that member's place.
+    /// If a member with the node's id has another directory, the node asks to take that member's place.
     pub(crate) replaces: bool,
-    /// The same also if that member has another address.
+    /// The node asks to take that place even if that member has another address.
     pub(crate) replaces_anywhere: bool,
-    /// Its list has changed, and asks for a change of the members.
+    /// The node's list has changed, and asks for a change of the members.
     pub(crate) is_pending: bool,
-    /// It leads, or is connected to its leader. Only peers that are refused hear when that changes.
+    /// The node leads, or is connected to its leader. Only peers that are refused hear when that changes.
     pub(crate) has_leader: bool,
     /// The [`address_number`] of its own address.
     pub(crate) own_address: u32,
     pub(crate) places: Vec<DialedNode>,
-    /// Its own address. Empty in a note.
+    /// The node's own address. Empty in a note.
     pub(crate) address: String,
-    /// Its list, if the members follow that. `None` in a note.
+    /// The node's list, if the members follow that. `None` in a note.
     pub(crate) list: Option<Arc<Membership>>,
     /// Since when this directory has been connected, on the receiver's clock. It is not sent.
     pub(crate) since_us: u64,
@@ -231,7 +231,7 @@ fn is_list(list: &Membership) -> bool {
     !list.joint && members.all(|one| is_node(one.id) && !one.outgoing && one.voter != one.learner)
 }
 
-/// What is left of a head.
+/// The unread bytes of a head.
 struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {

@@ -76,7 +76,7 @@ pub(crate) struct Announcement {
     pub(crate) replaces: bool,
     /// The node did not found the group: it has joined, or is to join.
     pub(crate) has_joined: bool,
-    /// What the node can read.
+    /// The format level that the node can read.
     pub(crate) level: Level,
 }
 

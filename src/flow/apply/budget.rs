@@ -1,4 +1,5 @@
-//! How much of the log one call of `StateMachine::apply` gets, so that a slow state machine delays only its own callers.
+//! The apply budget: limits how much of the log one call of `StateMachine::apply` gets, so that a slow state machine
+//! delays only its own callers.
 //!
 //! During a call the thread does nothing else: no read is answered, and where all stages share the thread (`Threads::Shared`, a
 //! driven node) no heartbeat is sent or received. How long a command takes is known only afterwards, so the first call gets

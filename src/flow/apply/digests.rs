@@ -1,10 +1,11 @@
-//! When the apply stage takes a digest of the state. All nodes have to choose the same entries without asking each other:
+//! Decides when the apply stage takes a digest: a hash of the state, which the nodes compare. All nodes have to choose the same entries
+//! without asking each other:
 //!
 //! - Under a light load: the last entry in each second of log time. A node that is many entries or seconds behind leaves these out, which
 //!   costs only a comparison.
 //! - Under a heavy load: an index that is a multiple of 1,024, if its log time is in another second than that of the multiple before.
 //! - When nothing was applied for a while, the last entry. All nodes of an idle group end there, also one that has just started. This
-//!   comes before the group rests, and no timer is left afterwards.
+//!   comes before the group quiesces, and no timer is left afterwards.
 
 use std::io;
 

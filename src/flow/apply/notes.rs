@@ -1,4 +1,4 @@
-//! Writes the notes of applied entries for the subscribers (`storage/src/feed`).
+//! Writes notes for the subscribers: facts about applied entries that the log lacks, such as outputs (`storage/src/feed`).
 //!
 //! Invariants: an entry's notes are written before it is published as applied, and durable before a snapshot or checkpoint that contains it.
 

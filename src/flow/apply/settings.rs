@@ -1,4 +1,5 @@
-//! The settings of a state machine (`StateMachine::settings`) get into the log in two ways:
+//! Replicates the settings of a state machine: the configuration that decides the results of commands (`StateMachine::settings`). Settings
+//! get into the log in two ways:
 //!
 //! - Entry 1, with which the first term begins, carries those of the first leader. No command can precede it.
 //! - A node that is started with other settings than before proposes them as ordinary commands. The file `settings` tells it which
@@ -70,10 +71,10 @@ fn before_the_file(shared: &Shared) -> &[u8] {
     &shared.settings[..first.map_or(0, |(_, rest)| shared.settings.len() - rest.len())]
 }
 
-/// What the apply stage has to do about this node's settings.
+/// This node's settings, as far as the apply stage has to act on them.
 #[derive(Default)]
 pub(crate) struct OwnSettings {
-    /// Those of the first start, if they have changed since. A log whose first entry has none was applied with them.
+    /// The settings of the first start, if they have changed since. A log whose first entry has none was applied with them.
     pub(super) first: Vec<u8>,
     pub(super) change: Option<Box<Change>>,
 }

@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::types::Index;
 use crate::util::clock::micros;
 
-/// What was applied since the last snapshot, and the limits of that.
+/// Tracks the bytes, entries and time since the last snapshot against their limits.
 #[derive(Debug)]
 pub(crate) struct SnapshotTrigger {
     every_bytes: u64,

@@ -1,4 +1,4 @@
-//! The leader's apply stage proposes an entry for each timer that is due (`state_machine/timers.rs`).
+//! Timers on the apply stage: the leader's apply stage proposes an entry for each timer that is due (`state_machine/timers.rs`).
 //!
 //! It proposes them in rounds, and begins the next one when all entries of the last are applied. A leader that loses its proposals has
 //! lost its leadership too, and the next one begins anew. An entry that comes too early fires nothing, and is proposed again.

@@ -1,7 +1,7 @@
 //! Reads that wait until their index is applied.
 //!
 //! They are ordered by index, not by arrival: a read whose index is not reached for long, for instance without a leader, delays no
-//! other one. `request/time_limits.rs` answers those that exceed their time limit. They are removed here afterwards, and whenever
+//! other one. `request/time_limits.rs` answers those that exceed their timeout. They are removed here afterwards, and whenever
 //! there would otherwise be more than `GroupConfig::max_pending`.
 
 use std::cmp::Reverse;
@@ -18,7 +18,7 @@ pub(crate) struct Due {
     /// Orders the requests of one index by arrival.
     number: u64,
     pub(crate) token: u64,
-    /// It has a query for the state machine; otherwise it only waits for the index.
+    /// The read has a query for the state machine; otherwise it only waits for the index.
     pub(crate) is_query: bool,
 }
 

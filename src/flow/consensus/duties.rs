@@ -1,4 +1,5 @@
-//! The duties of the consensus stage. A duty states in one place whether it has work, when it is due, and what it does in a turn.
+//! The duties of the consensus stage. A duty is one of the stage's recurring tasks. It states in one place whether it has work, when it is
+//! due, and what it does in a turn.
 //!
 //! The stage sleeps while no duty has work, until the earliest deadline. The one list below yields the turn and both answers, so a duty
 //! cannot be missing from one of them.

@@ -1,4 +1,4 @@
-//! Events: compares what the core knows with what was reported last, and records the differences for the subscribers.
+//! The event recorder: compares the core's state with the last reported one, and records the differences for the subscribers.
 //!
 //! Invariant: events come in pairs. Every `Leads` is followed by `StoppedLeading`, and every `Follows` by `StoppedFollowing`, also
 //! when the stage has panicked: dropping the recorder ends the pair.
@@ -7,7 +7,7 @@ use crate::event::{EventWriter, Record, public_index};
 use crate::flow::consensus::Engine;
 use crate::types::NodeId;
 
-/// Whom the node follows, or that it leads.
+/// The leader that the node follows, or its own leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Leadership {
     Own { term: u64 },
@@ -31,9 +31,9 @@ struct Peer {
     is_up: bool,
     /// A connection was lost in this turn.
     was_lost: bool,
-    /// It was reported as up.
+    /// The peer was reported as up.
     is_reported: bool,
-    /// This leader has reported that it has caught up.
+    /// This leader has reported that the peer has caught up.
     has_caught_up: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Writes that the clock has caused while ring 3 was full. They go before all later ones, in their order.
+//! A queue for the log writes that timeouts have caused while ring 3 was full. They go before all later ones, in their order.
 
 use std::collections::VecDeque;
 

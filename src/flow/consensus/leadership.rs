@@ -1,4 +1,4 @@
-//! Lets another node lead: when a caller asks for it, and before this node shuts down. The core does it (`raft/leader_transfer.rs`).
+//! Starts a leadership transfer when a caller asks for it, and before this node shuts down. The core does it (`raft/leader_transfer.rs`).
 //!
 //! Meanwhile proposals wait in the ring. Once the new leader is known they are forwarded there, in order.
 

@@ -77,7 +77,7 @@ impl Engine {
         followed.unwrap_or_else(|| self.steer(wall_us))
     }
 
-    /// The same for the first entry of a term.
+    /// The log time of the first entry of this leader's term.
     pub(super) fn first_stamp(&mut self) -> u64 {
         self.log_clock.doubt = None;
         self.steer(self.shared.clock.unix_us())

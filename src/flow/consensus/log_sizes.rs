@@ -14,7 +14,7 @@ const MOST_KEPT: usize = 64 << 10;
 
 pub(crate) struct LogSizes {
     reader: Reader,
-    /// Entries up to `committed` are that, and no truncation of them is under way: what the log holds there is final.
+    /// Entries up to `committed` are committed, and no truncation of them is in progress: what the log holds there is final.
     watermarks: Watermarks,
     /// The end of the records that only the reader knows.
     low: End,

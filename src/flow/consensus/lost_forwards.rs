@@ -1,10 +1,10 @@
 //! Proposals that this node has forwarded over a connection that ended. The leader may have appended them, or never got them. Mostly their
-//! entries come, or the first one of the next term tells that they are lost. If the leader goes on, nobody tells: so after an election
-//! timeout their callers learn that the outcome is unknown, long before their own time limit.
+//! entries come, or the first one of the next term tells that they are lost. If the leader goes on, neither happens: so after an election
+//! timeout their callers learn that the outcome is unknown, long before their own timeout.
 
 use crate::flow::consensus::Engine;
 
-/// What was forwarded in `term` before `before_us`, and not answered by `due_us`, is given up.
+/// The proposals that were forwarded in `term` before `before_us`. They are given up unless answered by `due_us`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LostForwards {
     term: u64,

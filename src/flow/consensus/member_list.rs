@@ -1,7 +1,7 @@
-//! The consensus stage's part in the life cycle of a group: it follows what becomes of this node's list (`life_cycle/desired.rs`), makes
+//! The consensus stage's part in the life cycle of a group: it tracks this node's desired members (`life_cycle/desired.rs`), makes
 //! the changes that are due while it leads (`life_cycle/reconcile.rs`), and tells the operator what keeps them from being made.
 //!
-//! It looks when a peer, the leader or the members have changed, and by the clock only while something is under way.
+//! It runs when a peer, the leader or the members have changed, and by the clock only while something is in progress.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +25,7 @@ use crate::wire::member_status::MemberStatus;
 
 /// For so many election timeouts a node is without a leader before it says that the majority may be lost.
 const LEADERLESS_TIMEOUTS: u64 = 3;
-/// So many election timeouts pass between two attempts to let a listed voter lead. Commands wait during each.
+/// Election timeouts between two attempts to let a listed voter lead. Commands wait during each.
 const TRANSFER_TIMEOUTS: u64 = 10;
 
 /// The state of a node that asks for changes: its members follow its list, or it asks for the seat of its lost directory.
@@ -46,7 +46,7 @@ pub(super) struct MemberList {
     pub(super) is_due: bool,
     /// When to look again; `u64::MAX`: only after a change.
     pub(super) due_us: u64,
-    /// This leader waits until a new directory may take its seat, so the group must not rest.
+    /// This leader waits until a new directory may take its seat, so the group must not quiesce.
     pub(super) awaits_successor: bool,
     /// Since when no leader is known.
     leaderless_us: Option<u64>,
@@ -54,9 +54,9 @@ pub(super) struct MemberList {
     transfer_us: u64,
 }
 
-/// What the operator has to know.
+/// A problem to report to the operator, by severity.
 enum Problem {
-    /// It is to be expected while nodes are started or restarted in turn.
+    /// A condition that is to be expected while nodes are started or restarted in turn.
     Note(String),
     Warning(String),
     Error(String),
@@ -235,7 +235,7 @@ impl Engine {
         }
     }
 
-    /// Those of the peers, and this node's own.
+    /// Returns the member statuses of the peers and of this node.
     fn statuses(&self, members: &Arc<Membership>) -> Vec<(u64, Arc<MemberStatus>)> {
         let mut statuses = self.shared.life_cycle.statuses();
         if let Some(requester) = &self.list.requester {
@@ -278,7 +278,7 @@ impl Engine {
         }
     }
 
-    /// What is in the way, and when the passing of time changes that.
+    /// Returns the problem to report to the operator, if any, and the time at which to check again.
     fn list_problem(&self, now_us: u64, group: &Group<'_>, step: &Step) -> (Option<Problem>, u64) {
         if self.list.leaderless_us.is_some() && self.core.stand_ins().next().is_some() {
             let voters = group.members.members().iter().filter(|one| one.voter);

@@ -1,4 +1,4 @@
-//! Membership changes in the consensus stage: the core decides which members are due, and this writes them, with their addresses,
+//! Membership changes in the consensus stage: the core decides which members are due, and the stage writes them, with their addresses,
 //! into the log.
 
 use std::sync::Arc;

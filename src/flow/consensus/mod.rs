@@ -76,9 +76,9 @@ use crate::util::clock::micros;
 const TURN: usize = 256;
 /// Free slots of the send rings without which no input is taken: one input makes at most a few messages per peer.
 const ROOM: usize = 64;
-/// The same for the entry ring.
+/// Free slots of the entry ring without which no input is taken.
 const ENTRY_ROOM: usize = 4;
-/// The same for the entry ring and inputs that bring entries.
+/// Free slots of the entry ring without which no input that brings entries is taken.
 const BULK_ENTRY_ROOM: usize = 8;
 
 /// The rings that the stage reads.
@@ -148,7 +148,7 @@ struct Engine {
     trim_bulk: Trim,
     /// Reads that wait for a round, in the order of their request ids; the reads of one turn share one.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// Their leader has gone on purpose: they wait until the next leader is known.
+    /// The leader of the unconfirmed reads has gone on purpose: they wait until the next leader is known.
     reads_wait: bool,
     /// Reads whose answer depends on the time; empty between two turns.
     timed: Vec<ReadRequest>,
@@ -464,7 +464,7 @@ impl Engine {
             }
             PeerEvent::Time(message) => self.exchange_time(slot.from, message),
             PeerEvent::Excluded => self.core.exclude(now_us),
-            // The answer would be that the log may not stay empty, which excludes the node for good.
+            // The answer would be that the log may not stay empty, which excludes the node permanently.
             PeerEvent::Outranked if self.is_giving_up() => return Take::Stop,
             PeerEvent::Outranked => self.yield_to_history(now_us),
             PeerEvent::Undecided(is_undecided) => self.core.set_undecided(is_undecided),

@@ -19,7 +19,7 @@ use crate::flow::shared::intake::Intake;
 const INTERVAL_FLUSHES: u32 = 3;
 /// A shorter interval would save less than it costs.
 const MIN_INTERVAL_US: u32 = 50;
-/// So many batches in a row are load.
+/// The number of batches in a row that counts as load.
 const LOAD_BATCHES: u8 = 8;
 /// A batch with so many commands, or bytes, pays for its flush.
 const FULL_COMMANDS: usize = 1024;

@@ -1,4 +1,4 @@
-//! The consensus stage's outcome, as other stages and the node's handles see it: commit index, role, leadership, peers.
+//! Publishes the state of the consensus stage to the other stages and the node's handles: commit index, role, leadership, peers.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) struct Publisher {
     /// Role, term and leader as last logged.
     logged: (Role, u64, Option<u64>),
     peers_due_us: u64,
-    /// What each peer last attached to its acknowledgements, until it is copied for the status.
+    /// The bytes that each peer last attached to its acknowledgements, until they are copied for the status.
     ack_metadata: Vec<(u64, Vec<u8>)>,
     pub(super) has_new_metadata: bool,
 }
@@ -209,9 +209,9 @@ impl Engine {
         }
     }
 
-    /// Publishes whether the group rests.
+    /// Publishes whether the group is quiescent.
     pub(super) fn publish_rest(&mut self) {
-        // At rest, the thread does not look at timers.
+        // While the group is quiescent, the thread does not look at timers.
         let has_timer = || self.lost_forwards_due_us().min(self.list.due_us) < u64::MAX;
         let is_resting = self.core.is_resting() && !has_timer();
         self.publisher.role.set_resting(is_resting);

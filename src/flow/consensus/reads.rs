@@ -21,7 +21,7 @@ pub(super) struct Unconfirmed {
     pub(super) token: u64,
     /// How many of the last entries it may miss.
     max_lag: u64,
-    /// It has a query for the state machine.
+    /// The read has a query for the state machine.
     has_query: bool,
     /// See [`ReadRequest::max_wait`].
     max_wait: u64,

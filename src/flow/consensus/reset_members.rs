@@ -1,5 +1,5 @@
-//! This node leaves its group: it goes on alone, by order of its operator, because most members are gone for good
-//! (`raft/lost_majority.rs`); or it gives up founding, and waits to join (`network/admission/mod.rs` has these steps).
+//! The reset of the members, by which this node leaves its group. Either it continues alone, by order of its operator, because most members
+//! are permanently lost (`raft/lost_majority.rs`); or it gives up founding, and waits to join (`network/admission/mod.rs` has these steps).
 //!
 //! The danger: a message of a former member, received before, reaches the core after the reset, and the node follows the old group
 //! again. So the network stage goes first:
@@ -36,7 +36,7 @@ pub(super) struct Reset {
     alone: Option<(u64, Token)>,
     /// Nothing of a former peer is left on the ring `in_small`.
     pub(super) has_small: bool,
-    /// The same for the ring `in_bulk`.
+    /// Nothing of a former peer is left on the ring `in_bulk`.
     pub(super) has_bulk: bool,
 }
 

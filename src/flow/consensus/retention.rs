@@ -27,7 +27,7 @@ pub(super) struct Retention {
 
 struct CatchingUp {
     id: u64,
-    /// It needs the entries after this one.
+    /// The follower needs the entries after this one.
     after: Index,
     heard_us: u64,
 }
@@ -61,7 +61,7 @@ impl Engine {
             || watermarks.must_compact.get() > retention.compacted
     }
 
-    /// The log of a group that rests does not grow, so it can wait.
+    /// The log of a quiescent group does not grow, so it can wait.
     pub(super) fn retention_due_us(&self) -> u64 {
         match self.core.is_resting() {
             true => u64::MAX,
@@ -131,7 +131,7 @@ impl Engine {
         needs.fold(allowed, Index::min)
     }
 
-    /// The same for the subscribers.
+    /// Lowers the compaction index `allowed`, so that the log keeps the entries that subscribers hold.
     fn needed_by_subscribers(&self, allowed: Index) -> Index {
         let earliest = |max_bytes| self.sizes.extent().back_from(allowed, max_bytes);
         let first = self.shared.subscribers.first_held(earliest);

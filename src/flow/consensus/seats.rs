@@ -1,4 +1,5 @@
-//! Seats in the consensus stage: a leader names the directories of the voters in the log, and only those count (`src/life_cycle.rs`).
+//! Seats in the consensus stage. A seat is a voter's place in the log: its id, its address and its directory. A leader names the
+//! directories of the voters in the log, and only those count (`src/life_cycle.rs`).
 //!
 //! A new group begins in these steps:
 //!

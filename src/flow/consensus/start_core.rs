@@ -116,7 +116,7 @@ mod tests {
     use crate::raft::{Append, Message};
     use crate::types::NodeId;
 
-    /// Its leader had not committed the entry that added it, and the next one has another entry there.
+    /// The node's leader had not committed the entry that added it, and the next one has another entry there.
     #[test]
     fn a_node_that_joined_can_lose_its_first_members_again() {
         let config = Config::joining(NodeId(4), "unused", "n4:1", "test");

@@ -38,7 +38,7 @@ pub(crate) enum Job {
     },
 }
 
-/// What the apply stage has captured for a snapshot.
+/// The data that the apply stage has captured for a snapshot.
 pub(crate) struct Capture {
     pub(crate) meta: SnapshotMeta,
     /// Has to end before the snapshot counts.
@@ -121,7 +121,7 @@ impl Handoff {
         self.apply.wake();
     }
 
-    /// The same, and a checkpoint does not suffice.
+    /// Requests a snapshot like `want`, but with the state: a checkpoint does not suffice.
     pub(crate) fn want_state(&self) {
         self.wants_state.store(true, Ordering::Release);
         self.apply.wake();

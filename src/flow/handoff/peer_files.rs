@@ -41,7 +41,7 @@ pub(crate) enum NewGroup {
 /// Records a generation of the group in the directory of its host.
 pub(crate) type SetGeneration = Arc<dyn Fn(u16) -> Result<(), StorageError> + Send + Sync>;
 
-/// What must be on disk before it counts.
+/// An update of the files about the peers. It counts only once it is durable.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Update {
     pub(crate) group: Option<NewGroup>,

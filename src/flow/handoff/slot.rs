@@ -1,4 +1,4 @@
-//! A value on its way between two threads: neither waits for the other.
+//! A slot that passes one value between two threads. Neither thread waits for the other.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};

@@ -83,14 +83,14 @@ impl DesiredMembers {
         self.is_unsaved = true;
     }
 
-    /// These members are committed.
+    /// Ends the pending change if the committed `members` match the list.
     pub(crate) fn settle(&mut self, members: &Membership) {
         if self.is_pending && is_as_listed(members, &self.list) {
             (self.is_pending, self.is_unsaved) = (false, true);
         }
     }
 
-    /// What the directory has to save, if that has changed since the last call.
+    /// Returns the list to save in the directory, if it has changed since the last call.
     pub(crate) fn take_unsaved(&mut self) -> Option<StartList> {
         std::mem::take(&mut self.is_unsaved).then(|| {
             let mut saved = StartList::default();

@@ -1,4 +1,4 @@
-//! The life cycle of a group: who founds it, who waits to join, and how its members follow the operators' lists.
+//! The life cycle of a group: which nodes found it, which wait to join, and how its members follow the operators' lists.
 //!
 //! The rules are functions of what the nodes say about themselves (`wire/member_status.rs`):
 //!
@@ -9,7 +9,7 @@
 //! | `reconcile.rs` | which change the leader makes, for lists and for lost directories | `consensus/member_list.rs` |
 //! | `dialed.rs` | which addresses the node dials | `network/admission/statuses.rs` |
 //!
-//! `published.rs` is what the stages tell each other about it.
+//! `published.rs` has the life-cycle state that the stages share.
 
 pub(crate) mod desired;
 pub(crate) mod dialed;

@@ -1,4 +1,4 @@
-//! What the stages tell each other, and the status, about the node's place in its group. None of it changes with an entry.
+//! The life-cycle state that the stages publish for each other and for the status. None of it changes with an entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,7 +37,7 @@ pub(crate) struct LifeCycle {
     pub(crate) has_commands: Flag,
     /// consensus → network: `History::is_tentative`. When it ends, the members in force have the number.
     pub(crate) is_tentative: Flag,
-    /// network → consensus: a known peer has the founders' number for good, as one of an earlier release does. So none is drawn.
+    /// network → consensus: a known peer keeps the founders' number permanently, as one of an earlier release does. So none is drawn.
     pub(crate) keeps_number: Flag,
     /// Before this start the node had entries, and a peer that may be of a release without seats.
     pub(crate) has_met_earlier_release: Flag,

@@ -1,5 +1,5 @@
-//! The changes of the members that a leader makes by itself, one step at a time. Each step follows from the members in force and from
-//! what the connected nodes say, so the next leader continues where the last one stopped. Each is an ordinary change
+//! Reconciliation: the changes of the members that a leader makes by itself, one step at a time. Each step follows from the members in
+//! force and from what the connected nodes say, so the next leader continues where the last one stopped. Each is an ordinary change
 //! (`raft/change.rs`), which a majority has to commit.
 //!
 //! | the first of these that holds | step |
@@ -31,9 +31,9 @@ pub(crate) const FOLLOWS_LIST: &str = "a majority of the voters has a new list";
 /// The members in force, which are not joint, and the nodes that are connected.
 pub(crate) struct Group<'a> {
     pub(crate) members: &'a Membership,
-    /// Of the history. After a skipped command it is not that of the members.
+    /// The number of the history. After a skipped command it is not that of the members.
     pub(crate) number: u64,
-    /// Those that have said something, this node among them.
+    /// The member statuses known so far, including this node's.
     pub(crate) statuses: &'a [(u64, Arc<MemberStatus>)],
     /// Whether a node is connected, and counts.
     pub(crate) is_up: &'a dyn Fn(u64) -> bool,
@@ -168,7 +168,7 @@ impl Group<'_> {
         (count, majority_of(self.members.members()))
     }
 
-    /// Of the voters whose list asks for a change.
+    /// The member statuses of the voters whose list asks for a change.
     fn pending(&self) -> impl Iterator<Item = &MemberStatus> {
         let statuses = self.statuses.iter();
         let asking = statuses.filter(|(id, theirs)| theirs.is_pending && self.is_voter(*id));
@@ -306,7 +306,7 @@ mod tests {
         (id, Arc::new(member_status))
     }
 
-    /// The same with a new directory.
+    /// The member status of a node with a new directory.
     fn empty(id: u64, list: &str) -> (u64, Arc<MemberStatus>) {
         let member_status = MemberStatus {
             incarnation: 10 * id,

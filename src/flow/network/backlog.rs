@@ -1,4 +1,4 @@
-//! Rings 6 and 7, and the messages that wait for room in them.
+//! The backlog: received messages that wait for room in rings 6 and 7.
 //!
 //! All groups share the connections of their host, so a group that takes no input must not keep a connection from being read. Its
 //! messages wait here, in order, up to a limit. What a correct leader has in flight to this node is below the limit. Beyond it:
@@ -18,7 +18,7 @@ use crate::flow::rings::{InBulk, InBulkMessage, InSmall, PeerEvent, RecordSummar
 /// Maximum small messages that wait. Changes of connections come on top.
 const MAX_SMALL: usize = 4096;
 
-/// What a waiting message needs besides its payload.
+/// The memory that a waiting message needs besides its payload.
 const MESSAGE_BYTES: usize = 256;
 
 /// The most bytes of bulk messages that wait: what a leader sends before it needs an acknowledgement, and one probe.

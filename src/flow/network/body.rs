@@ -1,4 +1,4 @@
-//! The part of a frame that is not copied into its head, and the buffers that it is made of.
+//! The body of a frame: the part that is not copied into its head, and the buffers that it is made of.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

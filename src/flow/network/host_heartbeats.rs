@@ -1,4 +1,4 @@
-//! Heartbeats between hosts. They stand for those of all groups that rest (`raft/quiesce.rs`).
+//! Heartbeats between hosts. They replace the heartbeats of all quiescent groups (`raft/quiesce.rs`).
 //!
 //! While two hosts are connected, each sends the other one several times per election timeout. It does so only if the thread of its
 //! consensus stages has had a turn since the last one: a connection that works proves nothing about the groups.
@@ -18,10 +18,10 @@ const SILENT_INTERVALS: u64 = 4;
 /// A connected host.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The time between two of its heartbeats. It follows from the groups that are open there.
+    /// The time between two of the host's heartbeats. It follows from the groups that are open there.
     interval_us: u64,
     silent_us: u64,
-    /// Its silence is reported when it is this long.
+    /// The host's silence is reported when it is this long.
     report_us: u64,
 }
 
@@ -96,7 +96,7 @@ impl HostHeartbeats {
         self.peers.keys().copied()
     }
 
-    /// A peer that is silent, and for how long. It is reported again after the same time: a group may have begun to rest meanwhile.
+    /// A peer that is silent, and for how long. It is reported again after the same time: a group may have quiesced meanwhile.
     pub(crate) fn take_silent(&mut self) -> Option<(u64, u64)> {
         let own_us = self.interval_us;
         self.peers.iter_mut().find_map(|(&id, peer)| {

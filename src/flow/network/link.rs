@@ -1,4 +1,4 @@
-//! What passes between a group and the connections of its host (`runtime/connections.rs`), or the simulator's.
+//! The frames and events that pass between a group and the connections of its host (`runtime/connections.rs`), or the simulator's.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::flow::shared::Shared;
 use crate::wire::level::Level;
 use crate::wire::presence::Announcement;
 
-/// A frame on its way out.
+/// An outgoing frame.
 pub(crate) struct Outgoing<'a> {
     pub(crate) to: u64,
     pub(crate) group: u32,
@@ -21,7 +21,7 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) body: Option<Body>,
 }
 
-/// What a group learns from the connections.
+/// An event that the connections report to a group.
 #[derive(Debug)]
 pub(crate) enum LinkEvent<'a> {
     Group(GroupEvent),

@@ -95,7 +95,7 @@ impl Network {
         }
     }
 
-    /// What the peers are told of the group when they connect.
+    /// Returns the announcement of the group, which peers get when they connect.
     pub(crate) fn announcement(&self) -> Announcement {
         let (_, history, has_joined) = self.inbound.group();
         Announcement {

@@ -1,4 +1,4 @@
-//! Which groups are up with which peer.
+//! Presence: tracks which groups are open at both ends of each connection.
 //!
 //! A connection joins two hosts. A group takes part in it while both have the group open and neither refuses the other's member.
 //! Each side announces its groups first on every connection, and later the ones that it opens and closes.
@@ -41,7 +41,7 @@ pub(crate) enum GroupEvent {
     Up {
         peer: u64,
         directory: Directory,
-        /// What the peer can read.
+        /// The format level that the peer can read.
         level: Level,
     },
     /// The tentative history of a peer that is up has got another number, or is settled.

@@ -1,7 +1,7 @@
 //! The receiving half of the network stage.
 //!
 //! Messages are decoded here and entries verified, record by record. An invalid frame is dropped with a warning; its sender finds
-//! out because no answer comes. `admission.rs` decides which peers are heard, and `backlog.rs` passes the messages on. Nothing here
+//! out because no answer comes. `admission/` decides which peers are heard, and `backlog.rs` passes the messages on. Nothing here
 //! keeps a connection from being read.
 
 use std::fmt;
@@ -39,7 +39,7 @@ pub(super) struct RefusedForward {
     pub(super) to: u64,
     pub(super) term: u64,
     pub(super) tokens: Vec<u8>,
-    /// They are longer than this; 0: there was no room for them.
+    /// The size limit that the proposals exceed; 0: there was no room for them.
     pub(super) limit: u64,
 }
 
@@ -62,12 +62,12 @@ pub(crate) struct Inbound {
     /// For each peer, until it is up.
     pub(super) refusals: Vec<LastRefusal>,
     pub(super) generation: u16,
-    /// Of invalid frames: a broken peer can send any number.
+    /// Limits the log lines about invalid frames: a broken peer can send any number.
     invalid: LogLimiter,
     refused_forwards: Vec<RefusedForward>,
     /// Appends have been lost since the backlog was last empty.
     is_losing: bool,
-    /// Of the append that was verified last; swapped with that of a ring slot.
+    /// The summary of the append that was verified last; swapped with that of a ring slot.
     pub(super) records: RecordSummary,
     pub(super) digests: DigestExchange,
     pub(super) term_check: TermCheck,

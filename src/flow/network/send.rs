@@ -33,7 +33,7 @@ pub(super) struct Outbound {
     pool: Arc<Pool>,
     /// Attached to every answer to a leader.
     ack_metadata: Arc<[u8]>,
-    /// Those that the stage has not carried out yet.
+    /// The orders that the stage has not carried out yet.
     orders: Vec<Order>,
 }
 
@@ -227,7 +227,7 @@ enum AppendState {
     Ready(Append),
     /// The append stage has not written all of its entries yet.
     Unwritten,
-    /// Of an earlier term: the log may no longer hold its entries.
+    /// The append is of an earlier term: the log may no longer hold its entries.
     Outdated,
 }
 

@@ -125,13 +125,13 @@ pub(crate) fn batch_bytes_of_run(count: usize, bytes: usize) -> usize {
 /// Which writes a read must see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadLevel {
-    /// All that were acknowledged before the read arrived; confirmed by a round to a quorum.
+    /// All writes that were acknowledged before the read arrived; confirmed by a round to a quorum.
     Linearizable,
-    /// The same; confirmed by the leader's lease while it is valid, by a round otherwise.
+    /// The writes that `Linearizable` sees; confirmed by the leader's lease while it is valid, by a round otherwise.
     Lease,
-    /// All that were committed `max_age_us` ago, except for the last `max_lag` entries of those.
+    /// All writes that were committed `max_age_us` ago, except for the last `max_lag` entries of those.
     BoundedStaleness { max_age_us: u64, max_lag: u64 },
-    /// Those that are applied here.
+    /// The writes that are applied here.
     Stale,
     /// No query: the request is answered once `index` is applied.
     Applied { index: u64 },
@@ -145,7 +145,7 @@ pub(crate) enum ReadLevel {
 pub(crate) struct ReadRequest {
     pub(crate) level: ReadLevel,
     pub(crate) token: u64,
-    /// It fails if it would wait for a snapshot, or for more entries. `u64::MAX`: it waits.
+    /// The read fails if it would wait for a snapshot, or for more than this many entries. `u64::MAX`: it waits.
     pub(crate) max_wait: u64,
 }
 
@@ -159,7 +159,7 @@ impl ReadRequest {
     }
 }
 
-/// What the append stage does with the log. The order on disk is the order in the ring.
+/// An operation of the append stage on the log. The order on disk is the order in the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogOperation {
     /// Append the records `first ..= last`, which are in `LogWrite::bytes`.
@@ -241,7 +241,7 @@ pub(crate) enum BulkMessage {
     Nothing,
 }
 
-/// What the network stage has to record and tell the peers.
+/// A decision that the network stage has to record and tell the peers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Order {
     /// This node goes on alone, as the group `founding`.
@@ -303,7 +303,7 @@ pub(crate) enum PeerEvent {
 pub(crate) struct InSmall {
     pub(crate) from: u64,
     pub(crate) event: PeerEvent,
-    /// What a follower attached to its acknowledgement; mostly empty.
+    /// The bytes that a follower attached to its acknowledgement; mostly empty.
     pub(crate) ack_metadata: Vec<u8>,
 }
 
@@ -340,11 +340,11 @@ pub(crate) struct InBulk {
     pub(crate) from: u64,
     pub(crate) message: InBulkMessage,
     pub(crate) body: Vec<u8>,
-    /// Of an append.
+    /// The summary of the records, if the message is an append.
     pub(crate) records: RecordSummary,
 }
 
-/// What the verification of an append has learned about its records, so that no later stage decodes them again.
+/// Facts about an append's records, gathered during verification so that no later stage decodes them again.
 #[derive(Debug, Default)]
 pub(crate) struct RecordSummary {
     /// The latest log time among them.

@@ -28,7 +28,7 @@ impl AckMetadata {
     /// Copies the bytes into `into` if they have changed since the last call. An acknowledgement never waits for the lock: while
     /// a thread sets new bytes, the old ones are sent once more.
     ///
-    /// Call it only for an acknowledgement that is being sent: a node at rest sends one only while [`Self::has_changed`] holds.
+    /// Call it only for an acknowledgement that is being sent: a quiescent node sends one only while [`Self::has_changed`] holds.
     pub(crate) fn refresh(&self, into: &mut Arc<[u8]>) {
         if self.has_changed.load(Ordering::Acquire)
             && let Ok(current) = self.bytes.try_lock()

@@ -1,4 +1,4 @@
-//! The files of a node for code that does not know their medium: the newest snapshot for `Node::export_snapshot`, `skipped` and `holds`
+//! Access to a node's files, independent of the storage back end: the newest snapshot for `Node::export_snapshot`, `skipped` and `holds`
 //! for subscriptions, and `timers` for the apply stage.
 
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The intake of proposals: what their senders and the consensus stage share besides the rings.
+//! The intake of proposals: the state that their senders and the consensus stage share besides the rings.
 //!
 //! While a leader paces its batches (`consensus/pacing.rs`), the intake is closed: senders count their commands down, and do not wake it.
 //! The sender that uses up the count, or comes after the end of the interval, opens it.

@@ -1,5 +1,5 @@
-//! What every handle and every stage of a node may use: its identity, its requests, the read side of what the stages publish, and
-//! the order to stop.
+//! The state that all handles and stages of a node share: its identity, its requests, the values that the stages publish,
+//! and the order to stop.
 
 pub(crate) mod ack_metadata;
 pub(crate) mod digests;
@@ -55,7 +55,7 @@ use crate::util::rate_limit::Budgets;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stop {
     No = 0,
-    /// Take no new request; finish those under way.
+    /// Take no new request; finish those in flight.
     Drain = 1,
     /// Finish nothing.
     Now = 2,
@@ -64,12 +64,12 @@ pub(crate) enum Stop {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) id: NodeId,
-    /// Changes only while the log is empty (`life_cycle/evidence.rs`).
+    /// Changes only while the log is empty (`network/admission/mod.rs`).
     cluster: AtomicU64,
     pub(crate) group: u32,
     /// For the status. The network stage writes it.
     generation: AtomicU16,
-    /// What this node writes into its snapshots, and can read.
+    /// The state machine format that this node writes into its snapshots, and can read.
     pub(crate) machine: MachineFormat,
     /// The last entry of a state that was ahead of the log at the start, and that cannot be compared with it; 0: there is none.
     pub(crate) unproven_state: Index,
@@ -248,10 +248,10 @@ impl Shared {
         self.role.is_resting() && !self.is_out()
     }
 
-    /// Attaches these bytes to the node's acknowledgements. All threads are woken: a group that rests sends one.
+    /// Attaches these bytes to the node's acknowledgements. All threads are woken: a quiescent group sends one.
     pub(crate) fn set_ack_metadata(&self, bytes: &[u8]) {
         self.ack_metadata.set(bytes);
-        // Pairs with the fence before the consensus stage sleeps: it sees the bytes, or this thread sees that it rests.
+        // Pairs with the fence before the consensus stage sleeps: it sees the bytes, or this thread sees that the group is quiescent.
         fence(Ordering::SeqCst);
         if self.role.is_resting() {
             self.wake_all();

@@ -80,7 +80,8 @@ fn announced(levels: &[(u64, Level)], peer: u64) -> Option<Level> {
     found.map(|known| known.1)
 }
 
-/// What a member reads that has not connected: a group has seats only if it was founded by this level, or all members have announced it.
+/// The level assumed for a member that has not connected: a group has seats only if it was founded by this level, or all
+/// members have announced it.
 fn of_seats(members: &Membership) -> Level {
     members.author().map_or(Level::BASE, |_| Level::SEATS)
 }

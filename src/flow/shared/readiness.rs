@@ -1,7 +1,7 @@
 //! Asks a follower whether it is ready to lead. Its acknowledgements tell only what its log has, not what its state machine has.
 //!
-//! The thread that spreads the leaders asks, one question at a time. The network stages carry it and answer it, so a group at rest stays
-//! at rest.
+//! The thread that spreads the leaders asks, one question at a time. The network stages carry it and answer it, so a
+//! quiescent group stays quiescent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};

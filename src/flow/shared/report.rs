@@ -1,4 +1,4 @@
-//! What the stages report about themselves for `Node::status`.
+//! The values that the stages report about themselves for `Node::status`.
 //!
 //! `Node::status` copies these values under their locks, so no stage waits for one on the path of an entry or of an
 //! acknowledgement: consensus only tries the lock of the peers.
@@ -106,7 +106,7 @@ impl Report {
             .retain(|refusal| u64::from(refusal.peer.0) != peer);
     }
 
-    /// What an operator can do about damage on disk that no snapshot has superseded.
+    /// Returns advice for the operator about damage on disk that no snapshot has superseded.
     pub(crate) fn advice_on_damage(&self) -> &'static str {
         match self.has_peers() {
             false => {

@@ -1,4 +1,4 @@
-//! Calls of the state machine that take long: they delay this node's commands and reads, and those of groups that share the thread.
+//! Tracks slow calls of the state machine. Such calls delay this node's commands and reads, and those of groups that share the thread.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;

@@ -18,7 +18,7 @@ impl Shared {
             .saturating_sub(ring.depth() + self.intake.beyond_slots())
     }
 
-    /// The same for a sender, which is refused without room.
+    /// Returns `room_for_proposals` to a sender, and counts a refusal if there is no room.
     pub(crate) fn room_to_propose(&self) -> usize {
         let room = self.room_for_proposals();
         if room == 0 {

@@ -1,4 +1,5 @@
-//! What the stages share with the subscriptions (`node/subscription`): the notes of applied entries, the holds on the log, and the wakers.
+//! The state that the stages share with the subscriptions (`node/subscription`): the notes of applied entries, the holds
+//! on the log, and the wakers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};

@@ -1,4 +1,4 @@
-//! How far each stage has come, and how long it takes: numbers that one stage writes and any thread reads.
+//! Watermarks: numbers that one stage writes and any thread reads. They show each stage's progress and timing.
 //!
 //! [`watermarks`] makes the read side and one writer per stage. A writer cannot be cloned and moves into its stage, so no second stage
 //! can write its numbers. These are the edges that run against the flow of entries, and the commit index: a newer value replaces an
@@ -73,7 +73,7 @@ impl Deref for Watermarks {
     }
 }
 
-/// What the append stage writes.
+/// The watermarks that the append stage writes.
 #[derive(Debug)]
 pub(crate) struct AppendWatermarks(Watermarks);
 
@@ -104,7 +104,7 @@ impl AppendWatermarks {
     }
 }
 
-/// What the apply stage writes.
+/// The watermarks that the apply stage writes.
 #[derive(Debug)]
 pub(crate) struct ApplyWatermarks(Watermarks);
 
@@ -120,7 +120,7 @@ impl ApplyWatermarks {
     }
 }
 
-/// What the consensus stage writes.
+/// The watermarks that the consensus stage writes.
 #[derive(Debug)]
 pub(crate) struct ConsensusWatermarks(Watermarks);
 
@@ -138,7 +138,7 @@ impl ConsensusWatermarks {
     }
 }
 
-/// What the background worker writes.
+/// The watermarks that the background worker writes.
 #[derive(Debug)]
 pub(crate) struct BackgroundWatermarks(Watermarks);
 

@@ -72,7 +72,7 @@ pub(crate) struct Outputs {
     pub(crate) event: Sender<TransferEvent>,
 }
 
-/// What both halves use. Separate from the inputs, so that a slot can be read meanwhile.
+/// The state that the sending and the receiving half share. Separate from the inputs, so that a slot can be read meanwhile.
 struct Tools<D: Dir> {
     snapshots: Snapshots<D>,
     shared: Arc<Shared>,
@@ -83,7 +83,8 @@ struct Tools<D: Dir> {
     chunk: u64,
     /// No chunk is sent before this time, to keep the pace.
     pause_until_us: u64,
-    /// Of transfers that begin, and of those that fail: a follower with a full disk is offered a snapshot again and again.
+    /// Limiters for the log lines about transfers that begin, and those that fail: a follower with a full disk is offered
+    /// a snapshot again and again.
     begun_log: LogLimiter,
     failed_log: LogLimiter,
 }

@@ -1,4 +1,4 @@
-//! The follower's half: receives one snapshot at a time.
+//! The follower's half of the transfer stage: receives one snapshot at a time.
 //!
 //! A start replaces the log by any later snapshot that it finds. So a file gets a snapshot's name only after the core has admitted it:
 //! one that contradicts the committed entries excludes this node, which has to keep its log (`raft/divergence.rs`).

@@ -23,7 +23,7 @@ pub(super) struct Records<D: Dir> {
     fetch: Option<Box<Fetch>>,
 }
 
-/// A repair request on its way through the peers.
+/// A repair request that goes to one peer after another.
 struct Fetch {
     wanted: Wanted,
     /// The peers still to be asked, the next one last. A peer that does not answer is asked twice.

@@ -1,4 +1,4 @@
-//! The leader's half: which snapshot each follower gets, and how much of it has arrived.
+//! The leader's half of the transfer stage: tracks which snapshot each follower gets, and how much of it has arrived.
 //!
 //! The bytes `written .. sent` are in the window. A file that is being sent stays readable when the store removes its name.
 
@@ -14,7 +14,7 @@ use crate::wire::transfer::{Refusal, TransferMessage};
 /// Maximum chunks sent to one follower in one turn.
 const BURST: usize = 16;
 
-/// The snapshots on their way to followers.
+/// The snapshots in flight to followers.
 pub(super) struct Sending<D: Dir> {
     uploads: Vec<Upload<D>>,
     /// Followers whose snapshot is being taken, because the newest one only marks a checkpoint.
@@ -23,7 +23,7 @@ pub(super) struct Sending<D: Dir> {
     term: u64,
 }
 
-/// A snapshot on its way to one follower.
+/// A snapshot in flight to one follower.
 struct Upload<D: Dir> {
     to: u64,
     id: SnapshotId,

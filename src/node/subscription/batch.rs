@@ -21,7 +21,7 @@ pub struct FeedItem<'a> {
     pub time_us: u64,
     /// The position right after this item.
     pub position: Position,
-    /// What has happened.
+    /// The event that the item reports.
     pub event: FeedEvent<'a>,
 }
 

@@ -1,4 +1,4 @@
-//! The name of a history in a position. Positions are stored, so the hash must not change.
+//! The hash that names a history in a subscriber's position. Positions are stored, so the hash must not change.
 //!
 //! A node has two numbers for its history, and a restore, a reset and a new founding change both. Each alone also differs in a harmless
 //! case: the number that the node announces changes when an operator skips a command, and the one in its members is outdated while a new

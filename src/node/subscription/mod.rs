@@ -1,4 +1,5 @@
-//! Subscriptions to the feed: what the state machine has got and emitted, copied from the log and its notes by the subscriber's own thread.
+//! Subscriptions to the feed: the inputs and outputs of the state machine, copied from the log and its notes by the
+//! subscriber's own thread.
 
 pub(crate) mod batch;
 pub(crate) mod error;

@@ -28,7 +28,7 @@ pub(super) struct FeedReader {
     is_verified: bool,
     /// The subscriber needs no outputs and no ends of sessions.
     is_commands_only: bool,
-    /// What an earlier release has saved in place of notes, which suffices for such a subscriber.
+    /// The data that an earlier release has saved in place of notes, which suffices for such a subscriber.
     skipped: Option<Skipped>,
 }
 

@@ -1,4 +1,4 @@
-//! The table of requests under way. Each request has a slot, which is used again, instead of a channel of its own.
+//! The table of requests in flight. Each request has a slot, which is used again, instead of a channel of its own.
 //!
 //! A slot passes through these phases. Its state contains the round as well, and changes by compare-and-swap, so a late answer to an
 //! earlier round of the slot has no effect:
@@ -53,7 +53,7 @@ const PHASE: u64 = 0xff;
 /// `Slot::term` while the consensus stage has not yet taken the request.
 pub(crate) const NOT_SENT: u64 = u64::MAX;
 
-/// `Slot::deadline_us` of a request without a time limit.
+/// `Slot::deadline_us` of a request without a timeout.
 const NO_LIMIT: u64 = u64::MAX;
 
 /// The sink of callers that hold a `Pending`: the reply stage wakes them.
@@ -66,7 +66,7 @@ pub(crate) struct Caller {
     pub(crate) sink: SinkId,
     /// The caller's name for the request, in a completion queue.
     pub(crate) tag: u64,
-    /// Its errors are those of a read.
+    /// The request's errors are those of a read.
     pub(crate) is_read: bool,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Slot {
     term: AtomicU64,
     /// When it was taken, by the node's clock.
     since_us: AtomicU64,
-    /// When its time limit expires, by the same clock.
+    /// When its timeout expires, by the same clock.
     deadline_us: AtomicU64,
     /// The requests that share the slot: 1, unless they are a run.
     count: AtomicUsize,
@@ -150,7 +150,7 @@ impl Answer {
 // `run.rs` has the same order for each command of a run.
 unsafe impl Sync for Slot {}
 
-/// The table of requests under way.
+/// The table of requests in flight.
 pub(crate) struct Table {
     /// Unique in this process.
     id: u64,
@@ -258,7 +258,7 @@ impl Table {
         self.slots.capacity() - self.taken()
     }
 
-    /// The number of requests under way.
+    /// The number of requests in flight.
     pub(crate) fn taken(&self) -> usize {
         self.slots.taken()
     }
@@ -564,7 +564,7 @@ impl Table {
         self.expired.load(Ordering::Acquire)
     }
 
-    /// Removes the time limit of a request.
+    /// Removes the timeout of a request.
     pub(crate) fn lift_limit(&self, token: Token) {
         let slot = &self.slots[token.slot()];
         if slot.state.load(Ordering::Acquire) >> 8 == token.round() {

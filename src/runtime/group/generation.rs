@@ -1,4 +1,4 @@
-//! The generation with which a group opens (`Builder::generation`).
+//! The generation with which a group opens (`Builder::generation`). It tells the group from deleted ones with the same number.
 
 use std::sync::Arc;
 

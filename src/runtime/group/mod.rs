@@ -49,7 +49,7 @@ pub(crate) struct Group<D: Dir = SharedDisk> {
     pub(crate) background: BackgroundStages<D>,
 }
 
-/// What a [`Node`](crate::Node) needs of its group.
+/// The handles that a [`Node`](crate::Node) needs of its group.
 #[derive(Clone)]
 pub(crate) struct Handles {
     pub(crate) shared: Arc<Shared>,

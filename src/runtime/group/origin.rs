@@ -1,4 +1,4 @@
-//! What a start makes of its list of members: whether an empty directory founds a group with it, and what it asks of a group that
+//! Interprets the list of members at a start: whether an empty directory founds a group with it, and what it asks of a group that
 //! exists (`flow/life_cycle`).
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::flow::network::admission::statuses::stop_of;
 use crate::life_cycle::History;
 use crate::wire::member_status::{MemberStatus, address_number};
 
-/// What a group has to know of its host.
+/// The facts that a group has to know of its host.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HostCluster {
     pub(crate) id: u64,

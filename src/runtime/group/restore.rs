@@ -32,7 +32,7 @@ const MOST_UNFLUSHED: u64 = 1 << 32;
 /// No log is that long.
 const MOST_ENTRIES: u64 = 1 << 60;
 
-/// What a state machine has found in its own files.
+/// The state that a state machine has found in its own files.
 struct Opened {
     /// The last entry in them.
     last: (Index, Option<EntryStamp>),
@@ -203,7 +203,7 @@ fn check_no_timers<D: Dir>(log: &Log<D>, own: Index) -> Result<(), StartError> {
     Err(StartError::StateMachine(error))
 }
 
-/// What shows that a state whose last entry is `own` has not come from this log, if anything does.
+/// Returns evidence, if there is any, that a state whose last entry is `own` has not come from this log.
 fn foreign_evidence<D: Dir>(
     (own, stamp): (Index, Option<EntryStamp>),
     log: &Log<D>,

@@ -22,7 +22,7 @@ pub(crate) struct RingSizes {
 }
 
 impl RingSizes {
-    /// The sizes follow from how many messages with entries are on their way, so that a group with low limits is small.
+    /// The sizes follow from how many messages with entries are in flight, so that a group with low limits is small.
     pub(crate) fn of(config: &GroupConfig) -> Self {
         let messages = config.max_inflight_messages.next_power_of_two();
         Self {
@@ -45,7 +45,7 @@ pub(crate) fn first_buffer(config: &GroupConfig) -> usize {
     }
 }
 
-/// Likewise for the buffers of single commands.
+/// The initial size of the buffer for a single command; 0 if `first_buffer` is 0.
 fn first_inline(config: &GroupConfig) -> usize {
     match first_buffer(config) {
         0 => 0,

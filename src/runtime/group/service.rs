@@ -1,4 +1,4 @@
-//! Which state machine may open a directory: that of the service that made it, and no earlier version of it
+//! Checks that a state machine may open a directory: it must be of the service that created the directory, and of no earlier version
 //! (`StateMachine::service`).
 
 use storage::{MachineFormat, Recovered, ServiceName};

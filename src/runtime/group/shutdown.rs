@@ -1,4 +1,4 @@
-//! The end of a group: which threads still run a part of it, and how a caller waits for the last one.
+//! The shutdown of a group: which threads still run a part of it, and how a caller waits for the last one.
 //!
 //! A thread leaves in three steps: it drops what it holds of the group (log, state machine); the last thread on the path of an entry
 //! answers every request that is left; then the thread leaves the list, which wakes those that wait for the end. No request waits

@@ -47,7 +47,7 @@ impl<D: Dir> Stages<D> {
             .min(self.apply.deadline_us())
     }
 
-    /// Gives back the memory of rings and buffers that nothing is in: the group rests.
+    /// Releases the memory of empty rings and buffers: the group is quiescent.
     pub(crate) fn release_memory(&mut self) {
         self.consensus.release_memory();
         self.append.release_memory();

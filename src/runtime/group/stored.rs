@@ -1,4 +1,4 @@
-//! What a data directory says about its node before that starts, and how it gets another id (`Builder::renumber`).
+//! Reads a node's identity and members from its data directory before the start, and gives the node another id (`Builder::renumber`).
 //!
 //! The id is part of most files, so the group is copied: by a backup of its folder, which is restored. Each step can be repeated:
 //!
@@ -20,7 +20,7 @@ use crate::error::StartError;
 use crate::event::members_of;
 use crate::types::{Member, NodeId};
 
-/// What a data directory records about its node and one group. For a program that has to work out the ids in its list of members.
+/// The facts that a data directory records about its node and one group. For a program that has to work out the ids in its list of members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredNode {
@@ -32,9 +32,9 @@ pub struct StoredNode {
     pub has_entries: bool,
     /// The last members in the directory; none for a node that waits to join.
     pub members: Vec<Member>,
-    /// The list of its last start with [`Builder::follow_list`](crate::Builder::follow_list); empty without one.
+    /// The list of the node's last start with [`Builder::follow_list`](crate::Builder::follow_list); empty without one.
     pub last_list: Vec<Member>,
-    /// That list still asks for a change of the members.
+    /// Whether `last_list` still asks for a change of the members.
     pub is_list_pending: bool,
 }
 

@@ -90,7 +90,7 @@ pub(crate) struct Clients {
     pub(crate) counts: Counts,
 }
 
-/// What is known when the members are reset.
+/// The starting point of the history after a reset of the members.
 #[derive(Debug)]
 struct Beginning {
     /// The history begins with the state after this entry.

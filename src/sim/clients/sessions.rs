@@ -93,7 +93,7 @@ pub(crate) struct SessionClients {
     limits_changed: bool,
 }
 
-/// What an answer says about a command: its operation, the event of its call if this is the first answer, the update, and
+/// The answer to a command: its operation, the event of its call if this is the first answer, the update, and
 /// what the client observed.
 pub(crate) type CommandAnswer = (u64, Option<u64>, Update, Option<Observed>);
 

@@ -1,4 +1,4 @@
-//! The order of a node's watermarks, and the limits of its memory.
+//! Checks the order of a node's watermarks, and the limits of its memory.
 
 use crate::config::Config;
 use crate::flow::network::backlog::max_waiting_bytes;

@@ -1,4 +1,4 @@
-//! Events: a subscriber that reads all of them knows whom the node follows, and its committed members.
+//! Checks events: a subscriber that reads all of them knows whom the node follows, and its committed members.
 
 use crate::event::{EventKind, public_index};
 use crate::flow::shared::Shared;

@@ -1,4 +1,4 @@
-//! Elections and commits: at most one leader per term, and no commit without a quorum.
+//! Checks elections and commits: at most one leader per term, and no commit without a quorum.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +17,10 @@ pub(crate) struct Leadership {
     by: Vec<u64>,
 }
 
-/// What was special about a commit, for the coverage counters.
+/// The notable properties of a commit, for the coverage counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NewCommit {
-    /// It committed entries of earlier terms.
+    /// The commit included entries of earlier terms.
     pub(crate) earlier_terms: bool,
     /// The leader's own log was not durable up to it.
     pub(crate) before_own_flush: bool,

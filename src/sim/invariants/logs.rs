@@ -1,4 +1,4 @@
-//! The contents of the nodes' logs: they match across nodes and survive crashes.
+//! Checks the contents of the nodes' logs: they match across nodes and survive crashes.
 //!
 //! A `LogModel` follows each node's log as it is written, with the term and checksum of every entry. Index and term identify
 //! an entry; the first node that writes it determines its content and the term of its predecessor. By induction, two logs
@@ -11,7 +11,7 @@ use storage::{Membership, Reader, Vote};
 
 use crate::sim::invariants::{CheckResult, Violation, violation};
 
-/// What identifies an entry's content.
+/// The values that identify an entry's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryRecord {
     pub(crate) term: u64,
@@ -26,7 +26,7 @@ pub(crate) struct LogModel {
     entries: Vec<(u64, u32)>,
 }
 
-/// What must survive the end of a process.
+/// The state that must survive the end of a process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DurableState {
     pub(crate) durable: u64,

@@ -1,4 +1,4 @@
-//! The members of a group: each change is one that Raft allows, and decisions need the right majorities.
+//! Checks the members of a group: each change is one that Raft allows, and decisions need the right majorities.
 //!
 //! An entry holds all members. Its index and term identify it (`logs.rs`), so each one is checked once, when its leader writes it:
 //! against the members before it in the same log, and against what is committed by then. At most one change in a log is uncommitted,
@@ -26,7 +26,7 @@ pub(crate) struct KnownMembers {
     reset: Option<EntryId>,
 }
 
-/// What a change was, for the coverage counters.
+/// The kind of a change, for the coverage counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChangeKind {
     /// The voters stay the same.

@@ -8,7 +8,7 @@
 //! | `promises` | no vote, acknowledgement or term is sent before it is durable |
 //! | `bounds` | `purged <= older snapshot`, `purged <= applied <= committed`, `durable <= written`; rings and tables keep their limits |
 //! | `events` | the events of a node tell whom it follows, and its committed members |
-//! | `rest` | a group at rest has no timer; no follower rests without its leader |
+//! | `rest` | a quiescent group has no timer; no follower stays quiescent without its leader |
 //! | `wakes` | a thread polls each group that has work; a fault ends only its group |
 //!
 //! The reference history (`machine::reference`) checks that state machines agree and that no command is applied twice or

@@ -1,4 +1,4 @@
-//! A message may only promise what is on the sender's disk: a vote, an acknowledgement, a new term.
+//! Checks that a message promises only what is on the sender's disk: a vote, an acknowledgement, a new term.
 //!
 //! Messages are checked when they are sent. One may have waited in a ring, so the disk may already be in a later term; that
 //! voids promises of earlier terms.
@@ -8,7 +8,7 @@ use storage::Vote;
 use crate::raft::{Message, Outcome};
 use crate::sim::invariants::{CheckResult, violation};
 
-/// What is durable on a node.
+/// The durable state of a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OnDisk {
     pub(crate) vote: Vote,

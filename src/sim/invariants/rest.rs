@@ -1,9 +1,9 @@
-//! What the checks remember of a node that rests (`world/rest.rs`).
+//! The state that the checks keep about a quiescent node (`world/rest.rs`).
 
-/// The rest of a node, as last seen.
+/// The quiescence of a node, as last seen.
 #[derive(Debug, Default)]
 pub(crate) struct SeenRest {
     pub(crate) is_resting: bool,
-    /// The leader with which it rests, the term, and since when that node does not lead it any more.
+    /// The leader with which the node is quiescent, the term, and since when that leader does not lead the term any more.
     pub(crate) orphaned: Option<(u64, u64, u64)>,
 }

@@ -1,4 +1,4 @@
-//! A stage that gets work is polled, and one group's fault ends no other.
+//! Checks that a stage with work is polled, and that one group's fault ends no other.
 //!
 //! Simulated stages have no threads and are all polled in the end, so a lost notification would go unnoticed. In production the thread
 //! would sleep on, or poll only its other groups. So the threads of a host exist here as well, as far as they choose what to poll: their
@@ -170,11 +170,11 @@ pub(crate) struct Threads {
     driven: usize,
 }
 
-/// What the threads are about to do with one group.
+/// The stages of one group that the threads are about to poll.
 #[derive(Debug, Default)]
 pub(crate) struct Chosen {
     stages: Arc<AtomicU16>,
-    /// What each stage had left after its last poll.
+    /// The work and the deadline that each stage had left after its last poll.
     left: [Option<(bool, u64)>; STAGES.len()],
 }
 

@@ -33,7 +33,7 @@ const OP_BYTES: usize = 8;
 /// Tells what is wrong with a state, if anything is.
 pub(crate) type Invariant<M> = Arc<dyn Fn(&M) -> Result<(), String> + Send + Sync>;
 
-/// What a simulated node gives to its state machine.
+/// The environment that a simulated node gives to its state machine.
 pub(crate) struct Surroundings {
     /// The id of the node.
     pub(crate) node: u64,

@@ -46,7 +46,7 @@ pub(crate) enum Update {
     },
 }
 
-/// What a client learns from an answer.
+/// The value that a client learns from an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Observed {
     /// The counter after the increment, or when it was read.

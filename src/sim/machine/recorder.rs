@@ -36,7 +36,7 @@ pub(crate) struct RecordingMachine {
     machine: Box<dyn StateMachine>,
     /// The state machine's own disk, if it has one.
     disk: Option<MachineDisk>,
-    /// It saves its state there only with checkpoints.
+    /// The state machine saves its state on that disk only with checkpoints.
     has_checkpoints: bool,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct RecordingMachine {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MachineDisk {
     saved: Arc<Mutex<Option<Saved>>>,
-    /// What an embedder's state machine has instead.
+    /// The file that an embedder's state machine uses in place of `saved`.
     pub(crate) file: File,
 }
 
@@ -72,7 +72,7 @@ struct Recorder {
     leads: Option<Term>,
     reference: SharedReference,
     has_sessions: bool,
-    /// It sets timers, of which the wrapped machine learns nothing.
+    /// The recorder sets timers, of which the wrapped machine learns nothing.
     has_timers: bool,
     long_timer_us: u64,
     /// Sessions expire when they are idle for so long.
@@ -268,7 +268,7 @@ struct CurrentEntry {
     /// The operation whose stored answer is repeated if nothing is applied.
     repeats: Option<u64>,
     digest: u64,
-    /// Its header, if the workload has sessions.
+    /// The entry's session header, if the workload has sessions.
     request: Option<Request>,
 }
 

@@ -67,7 +67,7 @@ pub(crate) struct ReferenceHistory {
     registers: Vec<Vec<(Index, i64)>>,
     /// The index at which each session has ended.
     session_ends: BTreeMap<u64, Index>,
-    /// The same by index, in the order of the ends.
+    /// The ended sessions by index, in the order of the ends.
     ended_at: BTreeMap<Index, Vec<u64>>,
     /// The state machines emit outputs.
     pub(crate) has_outputs: bool,

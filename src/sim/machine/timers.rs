@@ -7,7 +7,8 @@ use crate::types::Index;
 /// Few keys, so that pending timers are often moved and cancelled.
 const KEYS: u64 = 12;
 
-/// What the command at `index` does to a timer: its key, and the delay or `None` to cancel it. `long_us`: some delays are up to so long.
+/// Draws the change that the command at `index` makes to a timer: its key, and the delay or `None` to cancel it.
+/// `long_us`: some delays are up to so long.
 pub(crate) fn change_at(index: Index, long_us: u64) -> Option<(u64, Option<u64>)> {
     let mut rng = Rng::new(index);
     let key = rng.below(KEYS);

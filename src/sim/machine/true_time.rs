@@ -10,7 +10,7 @@ use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::clock::{TRUE_RATE, true_unix_us};
 use crate::types::{Index, Term};
 
-/// What the clocks of a run can be wrong by.
+/// The largest errors of the clocks in a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClockErrors {
     pub(crate) wall_us: u64,
@@ -25,20 +25,20 @@ impl ClockErrors {
         self.wall_us + at_us * self.rate_ppm / TRUE_RATE + rounding_us
     }
 
-    /// The same for a duration: both of its ends can be wrong.
+    /// The largest error of a duration: both of its ends can be wrong.
     pub(crate) fn of_duration(self, until_us: u64) -> u64 {
         2 * self.of_time(until_us)
     }
 }
 
-/// What an entry asks of the table of sessions.
+/// An entry's use of the session table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionUse {
     /// A command without a session.
     Nothing,
     Use(u64),
     Close(u64),
-    /// It opens this session, or changes the limits. Either may evict sessions to make room.
+    /// The entry opens this session, or changes the limits. Either may evict sessions to make room.
     MakeRoom(Option<u64>),
 }
 

@@ -63,7 +63,7 @@ pub(super) struct Dialing {
     introduced: BTreeSet<(usize, usize)>,
 }
 
-/// What a process does.
+/// The operations that a process calls.
 impl State {
     /// A process accepts connections from now on, if it does not yet.
     pub(crate) fn listen(&mut self, host: usize, id: u64, address: &str, cluster: u64) {
@@ -296,7 +296,7 @@ fn replacement(peer: Option<&Peer>, nonce: u64) -> Option<u64> {
     earlier.contains(&nonce).then_some(*latest)
 }
 
-/// What `dialed` has against the hello of `dialer`, which is meant for the node `target`.
+/// Returns the reason, if any, why `dialed` refuses the hello of `dialer`, which is meant for the node `target`.
 fn refusal_of(dialer: &Endpoint, target: u64, dialed: &Endpoint) -> Option<Refusal> {
     if dialer.cluster != dialed.cluster {
         let (ours, theirs) = (dialed.cluster, dialer.cluster);

@@ -64,7 +64,7 @@ pub(crate) enum Packet {
 pub(crate) struct Frame {
     pub(crate) group: u32,
     pub(crate) kind: u8,
-    /// It is in the small lane, and [`State::drop_small_frames`] may drop it.
+    /// The frame is in the small lane, and [`State::drop_small_frames`] may drop it.
     pub(crate) is_small: bool,
     pub(crate) head: Vec<u8>,
     pub(crate) body: Vec<u8>,
@@ -317,7 +317,7 @@ impl State {
         [row_len, rows.as_slice()].concat()
     }
 
-    /// Drops the small frames of a group that are on their way. On a real connection they precede the next announcement, so a later
+    /// Drops the small frames of a group that are in flight. On a real connection they precede the next announcement, so a later
     /// generation of the group never gets them. Here an announcement overtakes frames that are delayed.
     pub(crate) fn drop_small_frames(&mut self, group: u32) {
         let is_dropped = |delivery: &Delivery| {

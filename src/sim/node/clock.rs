@@ -12,7 +12,7 @@ pub(crate) const TRUE_RATE: u64 = 1_000_000;
 /// The wall clock at the true time 0, in microseconds since 1970: a day in 2020.
 const WALL_EPOCH_US: i64 = 1_600_000_000_000_000;
 
-/// What a right wall clock shows at a true time.
+/// The reading of a correct wall clock at a true time.
 pub(crate) fn true_unix_us(true_us: u64) -> u64 {
     WALL_EPOCH_US as u64 + true_us
 }

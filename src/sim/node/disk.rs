@@ -26,7 +26,7 @@ const JOURNAL: JournalOptions = JournalOptions {
     from_logs: 1,
 };
 
-/// The same for a single group, whose short flushes are direct writes.
+/// The journal's options for a single group, whose short flushes are direct writes.
 const JOURNAL_OF_ONE: JournalOptions = JournalOptions {
     from_logs: 4,
     ..JOURNAL
@@ -39,7 +39,7 @@ pub(crate) const JOURNAL_FILES: [&str; 2] = ["journal-0", "journal-1"];
 pub(crate) struct DiskSpeed {
     pub(crate) mean_us: u64,
     pub(crate) election_us: u64,
-    /// They take about two election timeouts longer.
+    /// Flushes take about two election timeouts longer.
     pub(crate) is_slow: bool,
     /// Without faults, they take a small part of an election timeout at most.
     pub(crate) has_faults: bool,

@@ -42,7 +42,7 @@ use crate::state_machine::StateMachine;
 use crate::status::Role;
 use crate::util::clock::Clock;
 
-/// A reply on its way to a client: the operation's number and the outcome.
+/// A reply in flight to a client: the operation's number and the outcome.
 pub(crate) type Answer = (u64, Result<Reply, RequestError>);
 
 /// Replies that clients have not taken yet.
@@ -335,7 +335,7 @@ pub(crate) struct ArmedFaults {
 }
 
 impl ArmedFaults {
-    /// Those that are left after the end of a process. `is_full`: the disk is full now.
+    /// Returns the faults that stay armed after the end of a process. `is_full`: the disk is full now.
     pub(crate) fn after_end(self, has_lost_power: bool, is_full: bool) -> Self {
         Self {
             full: is_full,
@@ -358,7 +358,7 @@ pub(crate) struct SimNode {
     /// Number of starts so far.
     pub(crate) starts: u64,
     pub(crate) model: LogModel,
-    /// What was durable when the last process ended.
+    /// The state that was durable when the last process ended.
     pub(crate) last_durable: Option<DurableState>,
     /// While down: the time of the next start. `u64::MAX`: it has never run, until an operator needs it.
     pub(crate) start_us: u64,
@@ -381,9 +381,9 @@ pub(crate) struct SimNode {
     pub(crate) backup: Option<Memory>,
     /// The node is not started again.
     pub(crate) retired: bool,
-    /// Its directory is from before a reset of the members: it belongs to the group no more.
+    /// The node's directory is from before a reset of the members: it belongs to the group no more.
     pub(crate) is_left_behind: bool,
-    /// The term and leader that it knew at that reset, until it gives that leader up.
+    /// The term and leader that the node knew at that reset, until it gives that leader up.
     pub(crate) former_leader: Option<(u64, u64)>,
     /// A clean shutdown is in progress, until this time on the node's clock at the latest.
     pub(crate) drains_until_us: Option<u64>,

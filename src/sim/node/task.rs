@@ -1,4 +1,4 @@
-//! The units that the scheduler polls, and which others each one may give work to.
+//! Tasks: the units that the scheduler polls, and the other tasks that each one may give work to.
 
 /// A part of a node that can be polled. The order is that of the shared thread; the simulator polls in any order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(crate) enum Task {
     /// Polls the background worker.
     Background,
     Transfer,
-    /// Enforces time limits.
+    /// Enforces timeouts.
     TimeLimits,
 }
 

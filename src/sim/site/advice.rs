@@ -1,5 +1,5 @@
-//! The operator obeys the first advice (`src/advice.rs`): it reads the status of any node, and takes the first step in the text whose
-//! condition holds. It knows the steps by their words, so a text that names a harmful step first fails the run.
+//! Makes the simulated operator follow the nodes' advice (`src/advice.rs`): it reads the status of any node, and takes the first step in
+//! the text whose condition holds. It knows the steps by their words, so a text that names a harmful step first fails the run.
 
 use storage::Dir;
 
@@ -65,7 +65,7 @@ impl Site<'_> {
         }
     }
 
-    /// Its place among the server's copies. A directory that serves is not in doubt.
+    /// Returns the position of the unmounted volume among the server's copies. A directory that serves is not in doubt.
     fn unmounted_volume(&self, at: usize) -> Option<usize> {
         let found = self.servers[at]
             .copies

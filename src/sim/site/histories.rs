@@ -24,7 +24,7 @@ pub(super) struct History {
     /// `State::origin`, and the founding number of the group.
     pub(super) key: (u64, u64),
     pub(super) begin: Begin,
-    /// It has begun on the servers beside the operator's.
+    /// The history has begun on the servers beside the operator's.
     pub(super) is_beside: bool,
     /// By count: the hash of each state that a node has had.
     pub(super) hashes: BTreeMap<u64, u64>,

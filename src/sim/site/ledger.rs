@@ -85,7 +85,7 @@ impl StateMachine for Ledger {
         self.add(term, time_us);
     }
 
-    /// So limits of sessions that differ between the nodes would show.
+    /// Hashes the end of a session, so that session limits that differ between the nodes show.
     fn session_ended(&mut self, session: u64, _: Index, time_us: u64) {
         self.add(session, time_us);
     }

@@ -1,4 +1,5 @@
-//! A site with an operator who errs: the second kind of simulated run, about the life cycle of a cluster (`flow/life_cycle`).
+//! A site: simulated servers with an operator who makes mistakes. It is the second kind of simulated run, about the life cycle of a cluster
+//! (`flow/life_cycle`).
 //!
 //! The other kind (`world`) has one history in each group, and checks every entry of it. Here there may be several: servers have
 //! addresses, lists and volumes, which the operator edits, wipes and replaces. They run the same production stages on the same network.
@@ -48,7 +49,7 @@ use crate::types::{Member, NodeId};
 
 /// The servers of the operator's cluster, with the ids 1 and up.
 const OWN: usize = 6;
-/// Those of the cluster beside it, with the ids 1 and up too.
+/// The servers of the neighbouring cluster, with the ids 1 and up too.
 const BESIDE: usize = 3;
 const ELECTION_US: u64 = 150_000;
 /// `HostConfig::connection_timeout`
@@ -91,7 +92,7 @@ pub(super) fn expected() -> impl Iterator<Item = &'static str> {
     moves::MOVES.iter().map(|(_, name)| *name).chain(PATHS)
 }
 
-/// What a seed draws for the whole run.
+/// The parameters that a seed draws for the whole run.
 #[derive(Debug)]
 struct Plan {
     follows: bool,

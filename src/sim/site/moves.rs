@@ -1,5 +1,5 @@
-//! What the operator does to a site, rightly or not. A move returns whether it was *proper*: done as the manual says, so that a site
-//! that was right before becomes right again without any command.
+//! Moves: the operator's actions on a site, correct or mistaken. A move returns whether it was *proper*: done as the manual says, so that a
+//! site that was right before becomes right again without any command.
 
 use std::pin::pin;
 use std::task::{Context, Waker};

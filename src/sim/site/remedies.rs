@@ -1,5 +1,6 @@
-//! How the operator puts a site right. It obeys the nodes' advice first (`advice.rs`), and then `docs/operating.md`: each attempt takes the
-//! first of these remedies that applies, and then waits. A site to which none applies, or that is still not right after a few, fails the run.
+//! Remedies: the steps by which the operator repairs a site. The operator obeys the nodes' advice first (`advice.rs`), and then
+//! `docs/operating.md`: each attempt takes the first of these remedies that applies, and then waits. A site to which none applies, or that
+//! is still not right after a few, fails the run.
 //!
 //! | what the operator sees | remedy |
 //! |---|---|
@@ -7,7 +8,7 @@
 //! | two processes use one id | stops the cluster beside |
 //! | a node is excluded, or has stopped for its digest | empties its directory. Without `follow_list`, or a list that leads to the group, it joins by the cluster's id |
 //! | a node is refused as one of another cluster or group than the one to keep | the same |
-//! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter down for good, or after a rollback | resets the members on the node with the most recent log |
+//! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter permanently down, or after a rollback | resets the members on the node with the most recent log |
 //! | that node refuses, because it has heard of its removal | empties its directory |
 //! | after a rollback, there is a leader and nobody serves, and other remedies do not apply or have failed | empties the leader's directory |
 //! | a node that is to leave still runs with a wrong address in its list, and other remedies do not apply or have failed | corrects that line |
@@ -229,7 +230,7 @@ impl Site<'_> {
         let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);
         };
-        // No node can know that a voter is down for good, or has lost its directory at an address that the node does not dial, or that
+        // No node can know that a voter is permanently down, or has lost its directory at an address that the node does not dial, or that
         // its own members are of long ago.
         let is_down = |member: &storage::Member| {
             self.servers.get(member.id as usize - 1).is_none_or(|it| {
@@ -248,7 +249,8 @@ impl Site<'_> {
         self.reset_on(at, history)
     }
 
-    /// Its log names voters that have left long ago, so the node cannot know that they are lost.
+    /// Resets the members on a node with outdated ones. Its log names voters that have left long ago, so the node cannot
+    /// know that they are lost.
     fn reset_outdated_members(&mut self) -> Applied {
         let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);

@@ -25,7 +25,7 @@ use crate::sim::world::trace;
 use crate::state_machine::StateMachine;
 use crate::types::{Member, NodeId};
 
-/// What a directory has promised.
+/// The promises of a directory: its term and its last entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Position {
     pub(super) term: u64,
@@ -37,16 +37,16 @@ pub(super) struct Position {
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     pub(super) disk: Memory,
-    /// What the file `host` would record: the cluster, and whether that has a name. `None`: the directory is empty.
+    /// The values that the file `host` would record: the cluster, and whether that has a name. `None`: the directory is empty.
     pub(super) host: Option<(u64, bool)>,
     pub(super) incarnation: u64,
-    /// The history of which it has applied something last.
+    /// The history of which the directory's node has applied something last.
     pub(super) history: Option<usize>,
-    /// It is the volume of its server, which runs with another directory because it is not mounted.
+    /// The directory is the volume of its server, which runs with another directory because it is not mounted.
     pub(super) is_unmounted: bool,
-    /// Its first start has `GroupConfig::rejoin_with_empty_dir`.
+    /// The directory's first start has `GroupConfig::rejoin_with_empty_dir`.
     pub(super) rejoins: bool,
-    /// These three are as of [`Server::look`].
+    /// The fields `durable`, `written` and `members` are as of [`Server::look`].
     pub(super) durable: Position,
     pub(super) written: Position,
     pub(super) members: Arc<Membership>,

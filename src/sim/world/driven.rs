@@ -16,7 +16,7 @@ use crate::sim::world::{MAX_SPINS, World, trace};
 use crate::util::clock::micros;
 use crate::util::panic::text;
 
-/// So many polls without progress take no time.
+/// The number of polls without progress that take no simulated time.
 const FREE_SPINS: u32 = 3;
 
 impl World<'_> {

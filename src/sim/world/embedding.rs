@@ -1,4 +1,4 @@
-//! What embedders do beside commands and reads: they subscribe to the log, and use a deleted group's number again.
+//! The actions of simulated embedders besides commands and reads: they subscribe to the log, and use a deleted group's number again.
 
 use crate::node::subscription::batch::AppliedBatch;
 use crate::node::subscription::error::SubscribeError;

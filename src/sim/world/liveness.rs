@@ -109,7 +109,7 @@ impl World<'_> {
     }
 
     /// Retries open session commands on a random member, but not on a wiped one: its peers refuse it, so each attempt would run
-    /// into the time limit, and a short window allows only one attempt at a time.
+    /// into the timeout, and a short window allows only one attempt at a time.
     fn try_again(&mut self, leader: Replica) {
         let (count, group) = (self.hosts.len(), leader.group);
         let clients = &mut self.groups[group].clients;

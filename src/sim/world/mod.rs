@@ -347,7 +347,7 @@ impl<'a> World<'a> {
         self.receive_for(host).map(|(work, _)| work)
     }
 
-    /// Also returns the bits of their groups.
+    /// Polls as `receive` does, and also returns the bits of the groups that have received something.
     fn receive_for(&mut self, host: usize) -> Result<(usize, u64), Violation> {
         let mut nodes = NodesOfHost {
             nodes: &mut self.nodes,

@@ -1,4 +1,4 @@
-//! The operator lets one node go on alone after most voters were lost, and the checks go on with what that node has.
+//! Simulates a reset of the members: one node continues alone after most voters were lost, and the checks continue from its log.
 //!
 //! A reset may lose the committed entries that only the lost nodes had, and may commit entries that were never acknowledged, also those
 //! whose clients were told that they never would be. All checks begin anew with the last entry that both histories have. Nodes from before
@@ -143,7 +143,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// What `ringraft repair --unsafe-reset-members` does.
+    /// Resets the members of a stopped node, as `ringraft repair --unsafe-reset-members` does.
     fn reset_while_stopped(&mut self, at: Replica) -> CheckResult {
         self.end_host(at.host, ProcessEnd::Killed)?;
         let node = &self.nodes[at];

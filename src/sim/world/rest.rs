@@ -1,15 +1,15 @@
-//! Groups that rest: nothing polls them, and no follower waits for a leader that is gone.
+//! Checks quiescent groups: nothing polls them, and no follower waits for a leader that is gone.
 
 use crate::raft::Role;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::nodes::Replica;
 use crate::sim::world::World;
 
-/// For how many election timeouts a follower may rest although its leader is gone.
+/// For how many election timeouts a follower may stay quiescent although its leader is gone.
 const ORPHAN_TIMEOUTS: u64 = 12;
 
 impl World<'_> {
-    /// Counts how often groups rest, and checks that a node has no timer then.
+    /// Counts how often groups quiesce, and checks that a node has no timer then.
     pub(crate) fn check_rest(&mut self, at: Replica) -> CheckResult {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
         let process = self.nodes[at].process.as_mut().expect("it runs");
@@ -39,7 +39,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that followers notice when the leader with which they rest leads no more. Called now and then.
+    /// Checks that quiescent followers notice when their leader leads no more. Called now and then.
     pub(crate) fn check_resting_followers(&mut self) -> CheckResult {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
         let conditions = &self.plan.conditions;
@@ -72,7 +72,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The leader and the term with which a follower rests, if that node does not lead that term any more.
+    /// The leader and the term with which a follower is quiescent, if that node does not lead that term any more.
     fn orphaned_with(&self, at: Replica) -> Option<(u64, u64)> {
         let process = self.nodes[at].process.as_ref()?;
         let core = process.stages.consensus.core();

@@ -35,7 +35,7 @@ use crate::types::NodeId;
 pub(crate) enum ProcessEnd {
     /// The process dies. What it wrote stays in the page cache.
     Killed,
-    /// The same after the journal was closed, if no node runs any more.
+    /// The process ends as with `Killed`, but after the journal was closed, if no node runs any more.
     Closed,
     /// The machine loses power.
     PowerCut(Loss),
@@ -196,8 +196,8 @@ impl World<'_> {
         )
     }
 
-    /// What the log must still hold, given what was durable when the last process ended. Nothing, if recovery reports data
-    /// loss; but that needs a cause.
+    /// Returns the state that the log must still hold, given what was durable when the last process ended. Nothing, if recovery reports
+    /// data loss; but that needs a cause.
     fn expect_after_restart(
         &mut self,
         at: Replica,
@@ -544,7 +544,7 @@ impl World<'_> {
         }
     }
 
-    /// What the end of a process leaves of a node.
+    /// Removes a node's process, and applies the effects of its end to the node's disks and faults.
     fn remove_process(&mut self, at: Replica, how: ProcessEnd, restart_us: u64) {
         self.operator_loses_node(at);
         let node = &mut self.nodes[at];
@@ -599,17 +599,17 @@ impl World<'_> {
 }
 
 impl SimNode {
-    /// It does not know who founded the group.
+    /// Whether the node starts as one that joins: it does not know the founders.
     pub(super) fn joins(&self) -> bool {
         self.config.group.members.is_empty()
     }
 
-    /// It has run, or would found the group when it starts.
+    /// Whether the node has run, or would found the group when it starts.
     pub(super) fn has_been_member(&self) -> bool {
         self.starts > 0 || !self.joins()
     }
 
-    /// Its term and leader, while it runs and has one.
+    /// The node's term and leader, while it runs and has one.
     pub(super) fn known_leader(&self) -> Option<(u64, u64)> {
         let core = self.process.as_ref()?.stages.consensus.core();
         core.leader().map(|leader| (core.term(), leader))

@@ -1,4 +1,4 @@
-//! Who takes part in the group: which peers this node hears (`peers.rs`), and whether it may take part itself (`statuses.rs`).
+//! Admission: decides which peers this node hears (`peers.rs`), and whether it may take part in the group itself (`statuses.rs`).
 //!
 //! A node that a peer outranks stops at once. Only the consensus stage knows whether its log is empty, and stays so:
 //!

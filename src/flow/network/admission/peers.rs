@@ -1,5 +1,5 @@
-//! Which peers the consensus stage hears, by `life_cycle::admit`. The log names the directories of the voters. Until it does, and for
-//! other nodes, the directory counts with which the peer has connected first.
+//! Peer admission: decides which peers the consensus stage hears, by `life_cycle::admit`. The log names the directories of the voters.
+//! Until it does, and for other nodes, the directory counts with which the peer has connected first.
 //!
 //! ```text
 //!            ┌─ admitted, and met before ───────▶ up
@@ -38,10 +38,10 @@ enum State {
 #[derive(Debug)]
 struct Peer {
     id: u64,
-    /// Of the directory by which this node knows it; 0 if it has only refused it.
+    /// The incarnation by which this node knows the peer; 0 if it has only refused the peer.
     incarnation: u64,
     is_recorded: bool,
-    /// The one with which it has connected last.
+    /// The directory with which the peer has connected last.
     directory: Directory,
     state: State,
 }
@@ -81,17 +81,17 @@ pub(crate) enum Admission {
     Up,
     /// When [`Peers::take_recorded`] reports it.
     Later,
-    /// It is heard, and does not count.
+    /// The peer is heard, but its promises do not count.
     Heard,
     /// This node knows the peer with the directory `known`.
     Refused {
         known: u64,
     },
-    /// It is not heard: there are too many others.
+    /// The peer is not heard: there are too many others.
     TooMany,
 }
 
-/// What has become durable.
+/// The updates that have become durable.
 #[derive(Debug, Default)]
 pub(crate) struct Recorded {
     /// Peers that are up from now on.
@@ -106,7 +106,7 @@ pub(crate) struct Peers {
     peers: Vec<Peer>,
     /// An exclusion of this node that is not on disk yet.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
-    /// The one that this directory belongs to.
+    /// The history that this directory belongs to.
     history: History,
     /// Another one that is not on disk yet.
     new_group: Option<NewGroup>,
@@ -206,7 +206,7 @@ impl Peers {
         self.history.is_tentative && std::mem::replace(&mut self.history, history) != history
     }
 
-    /// This node's history has this number for good.
+    /// Gives this node's history its permanent number.
     fn settle(&mut self, number: u64) {
         self.history = History {
             number,
@@ -330,7 +330,7 @@ impl Peers {
         self.request.is_answered()
     }
 
-    /// What has become durable since the last call. An error means that this node cannot remember its peers.
+    /// Takes the updates that have become durable since the last call. An error means that this node cannot remember its peers.
     pub(crate) fn take_recorded(&mut self) -> Result<Recorded, StorageError> {
         let mut recorded = Recorded::default();
         let Some(answer) = self.request.take_answer() else {
@@ -586,7 +586,7 @@ mod tests {
         }
     }
 
-    /// It met the peer before that lost its directory, and was down while the peer came back with another one.
+    /// The node met the peer before the peer lost its directory, and was down while the peer came back with another one.
     #[test]
     fn a_node_without_a_log_refuses_no_directory() {
         let memory = Memory::new(1);

@@ -1,4 +1,4 @@
-//! The network stage's part in the life cycle of a group: it tells the peers this node's member status, takes theirs, and finds out what
+//! Exchanges member statuses with the peers. A member status describes a node's history, members and list. The network stage finds out what
 //! each meeting means for this node (`src/life_cycle.rs`).
 //!
 //! A member status goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, or if
@@ -32,13 +32,13 @@ const CAUSES: [(Cause, ExclusionCause); 5] = [
 pub(crate) struct Outranked {
     /// If its log is empty, it waits to join a group of this cluster. `None`: it is excluded in any case.
     pub(crate) joins: Option<u64>,
-    /// The generation that it takes then.
+    /// The generation that the node takes when it joins.
     pub(crate) generation: Option<u16>,
     pub(crate) exclusion: Exclusion,
     pub(crate) cause: ExclusionCause,
 }
 
-/// What the other members are told of an exclusion.
+/// Converts an exclusion into the cause and the node that are reported to the other members.
 pub(crate) fn stop_of(exclusion: &Exclusion, cause: ExclusionCause) -> Option<(Cause, u32)> {
     let found = CAUSES[1..].iter().find(|pair| pair.1 == cause);
     found.map(|pair| (pair.0, exclusion.by as u32))
@@ -49,20 +49,20 @@ pub(crate) fn stop_of(exclusion: &Exclusion, cause: ExclusionCause) -> Option<(C
 struct Contact {
     id: u64,
     state: ContactState,
-    /// It has announced a level without member statuses.
+    /// The peer has announced a level without member statuses.
     is_earlier_version: bool,
-    /// It did not found the group.
+    /// The peer did not found the group.
     has_joined: bool,
     is_untold: bool,
-    /// It refuses this node's directory, and expects this one.
+    /// The peer refuses this node's directory, and expects this incarnation.
     expects: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ContactState {
-    /// It has not shown whether it has history: it is still starting, or of an earlier version and another cluster.
+    /// The peer has not shown whether it has history: it is still starting, or of an earlier version and another cluster.
     Undecided,
-    /// It is of another cluster, and has shown a note.
+    /// The peer is of another cluster, and has shown a note.
     Foreign,
     Up,
     Refused,

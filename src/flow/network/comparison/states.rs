@@ -2,8 +2,8 @@
 //! memory, disk or code has failed.
 //!
 //! A node that has a new digest sends it to every member. One that has reached the same index before answers with its own, so the later
-//! one of each pair causes the comparison on both sides. Each node decides for itself, with no leader and no entry: the group stays at
-//! rest. A lost message is not repeated, but a peer that connects gets the latest digest.
+//! one of each pair causes the comparison on both sides. Each node decides for itself, with no leader and no entry: the group stays
+//! quiescent. A lost message is not repeated, but a peer that connects gets the latest digest.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +13,7 @@ use crate::flow::shared::digests::KEPT;
 use crate::types::{Index, StateDigest};
 use crate::wire::digest::DigestMessage;
 
-/// What is known about the states after one entry.
+/// The known digests of the nodes' states after one entry.
 #[derive(Debug)]
 struct Round {
     index: Index,
@@ -23,7 +23,7 @@ struct Round {
     values: BTreeMap<u64, u64>,
 }
 
-/// What a digest has shown.
+/// The result of comparing a digest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) index: Index,
@@ -37,7 +37,7 @@ pub(crate) struct Finding {
 pub(crate) struct Comparison {
     /// The latest ones, oldest first.
     rounds: VecDeque<Round>,
-    /// What is to be sent, and to which peer.
+    /// The messages to send, each with its peer.
     pub(crate) outgoing: Vec<(u64, DigestMessage)>,
 }
 
@@ -103,7 +103,7 @@ impl Round {
         }
     }
 
-    /// What follows from the digest of `node`.
+    /// Compares the digest of `node` with this node's and with those of the voters.
     fn finding(&self, node: u64, members: &Membership) -> Finding {
         let value = self.values[&node];
         let has_majority_of = |votes: fn(&Member) -> bool| {

@@ -31,9 +31,9 @@ use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
 pub(crate) struct TermCheck {
     /// The highest term of an append that has fitted.
     term: u64,
-    /// Its sender; 0 if that one has connected anew since.
+    /// The sender of that append; 0 if it has reconnected since.
     leader: u64,
-    /// What is to be sent, and to which peer.
+    /// The messages to send, each with its peer.
     outgoing: Vec<(u64, MarkMessage)>,
 }
 

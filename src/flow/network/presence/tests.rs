@@ -1,4 +1,4 @@
-//! Two hosts that open and close groups, over connections that break at any time.
+//! Tests of presence: two hosts open and close groups, over connections that break at any time.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Wrong answers of sessions are found: short scenarios with a hand-written log.
+//! Tests that the checks find wrong answers of sessions: short scenarios with a hand-written log.
 
 use super::*;
 use crate::sim::machine::reference::Applied;
