@@ -3,6 +3,8 @@
 
 mod earlier;
 mod options;
+#[cfg(test)]
+mod tests;
 
 use std::marker::PhantomData;
 use std::net::TcpListener;
