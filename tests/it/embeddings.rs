@@ -1,18 +1,18 @@
-//! The examples `store` and `auction`: as processes that are killed, and their state machines in simulated clusters.
+//! The examples `store`, `auction`, `kv` and `jobs` as processes that are killed, and some of their state machines in simulated clusters.
 
 use std::collections::HashSet;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Command;
-use std::sync::Once;
+use std::time::Duration;
 
 use ringraft::sim::{Cluster, File};
 use test_support::ports::Ports;
 use test_support::processes::Processes;
+use test_support::programs::example;
 
-use crate::DEADLINE;
-use crate::cluster::built;
+use crate::{DEADLINE, until};
 
 #[allow(dead_code)] // Its `main`.
 #[path = "../../examples/auction.rs"]
@@ -50,16 +50,16 @@ impl Example {
 
     fn start(&mut self, id: usize) {
         let (name, processes) = (self.command[0], &mut self.processes);
-        let mut command = Command::new(built(
-            &Once::new(),
-            &format!("examples/{name}"),
-            &["--example", name],
-        ));
+        let [peers, listen, dir] = match name {
+            "kv" | "jobs" => ["--members", "--http", "--data"],
+            _ => ["--peers", "--listen", "--dir"],
+        };
+        let mut command = Command::new(example(name));
         command
             .args(&self.command[1..])
-            .args(["--id", &id.to_string(), "--peers", &self.peers]);
+            .args(["--id", &id.to_string(), peers, &self.peers]);
         command
-            .args(["--listen", &self.clients[id - 1], "--dir"])
+            .args([listen, &self.clients[id - 1], dir])
             .arg(processes.path(id));
         command.stdout(fs::File::create(processes.path(format!("out-{id}"))).expect("created"));
         processes.start(id, &mut command);
@@ -120,11 +120,7 @@ fn the_store_loses_nothing_to_kills_and_copies_its_state_only_for_a_follower() {
 /// The clients of the auction. They have the places from 4 on.
 impl Example {
     fn client(&self, args: &str) -> Command {
-        let mut command = Command::new(built(
-            &Once::new(),
-            "examples/auction",
-            &["--example", "auction"],
-        ));
+        let mut command = Command::new(example("auction"));
         command
             .args(args.split(' '))
             .current_dir(self.processes.path("."));
@@ -309,4 +305,116 @@ fn simulated_store(syncs: bool) -> Cluster<store::Shard> {
 fn the_store_passes_the_simulator_and_fails_it_without_flushes() {
     simulated_store(true).check(0..2);
     assert!((0..20).any(|seed| simulated_store(false).run(seed).failure.is_some()));
+}
+
+/// The examples that serve HTTP.
+impl Example {
+    /// Starts a client of `jobs`.
+    fn start_job_client(&mut self, at: usize, args: &str) {
+        let mut command = Command::new(example("jobs"));
+        command.args(args.split(' '));
+        command.args(["--servers", &self.clients.join(",")]);
+        self.processes.start_with_own_log(at, &mut command);
+    }
+
+    /// The answer of a server; `None` if it gives none, or an error.
+    fn get(&self, at: usize, path: &str) -> Option<String> {
+        let url = format!("http://{}/{path}", self.clients[at]);
+        let mut response = agent().get(url).call().ok()?;
+        response.body_mut().read_to_string().ok()
+    }
+}
+
+fn agent() -> ureq::Agent {
+    let config = ureq::Agent::config_builder().timeout_global(Some(Duration::from_secs(12)));
+    config.build().into()
+}
+
+#[test]
+fn the_key_value_service_keeps_its_values_when_servers_are_killed() {
+    let mut service = Example::new(&["kv", "--snapshot-every", "20"]);
+    let put = |service: &Example, at: usize, key: usize| {
+        let url = format!("http://{}/keys/{key}", service.clients[at]);
+        // To put a value twice is no harm.
+        until(format_args!("server {at} stores {key}"), || {
+            agent().put(&url).send(format!("value {key}")).is_ok()
+        });
+    };
+    (0..60).for_each(|key| put(&service, key % 3, key));
+    service.processes.kill(1);
+    (60..120).for_each(|key| put(&service, 1 + key % 2, key));
+    service.kill_and_start_all();
+    for key in 0..120 {
+        until(format_args!("server 0 has {key}"), || {
+            service.get(0, &format!("keys/{key}")) == Some(format!("value {key}"))
+        });
+    }
+    let [_, here, there] = service
+        .clients
+        .each_ref()
+        .map(|http| format!("http://{http}/keys/7"));
+    until("the key is deleted", || {
+        agent().delete(&here).call().is_ok()
+    });
+    until("the key is gone", || {
+        matches!(
+            agent().get(&there).call(),
+            Err(ureq::Error::StatusCode(404))
+        )
+    });
+    for at in 0..3 {
+        let data = service.processes.path(at + 1);
+        assert!(has_snapshot(&data), "server {at} has taken no snapshot");
+    }
+}
+
+fn has_snapshot(dir: &std::path::Path) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| {
+        let path = entry.path();
+        path.extension().is_some_and(|is| is == "snap") || path.is_dir() && has_snapshot(&path)
+    })
+}
+
+#[test]
+fn each_job_is_done_once_although_workers_and_servers_are_killed() {
+    let mut service = Example::new(&["jobs", "serve", "--silence", "6"]);
+    let status = |service: &Example| -> Option<serde_json::Value> {
+        let text = (0..3).find_map(|at| service.get(at, "status"))?;
+        serde_json::from_str(&text).ok()
+    };
+    let until_status = |service: &Example, name: &str, count: u64| {
+        until(format_args!("{name} is {count}"), || {
+            status(service).is_some_and(|status| status[name] == count)
+        });
+    };
+    service.start_job_client(4, "submit --count 30");
+    // This worker takes a job and dies with it.
+    service.start_job_client(5, "work --seconds 3600");
+    until_status(&service, "taken", 1);
+    service.processes.kill(5);
+    service.start_job_client(6, "submit --count 30");
+    until_status(&service, "submitted", 60);
+    for worker in [7, 8] {
+        service.start_job_client(worker, "work --seconds 0");
+    }
+    for at in 0..3 {
+        service.processes.kill(at + 1);
+        service.start(at + 1);
+    }
+    until_status(&service, "finished", 60);
+    let status = status(&service).expect("a leader");
+    assert_eq!(status["waiting"], 0, "{status}");
+    assert_eq!(status["taken"], 0, "{status}");
+    // A worker whose session has expired meanwhile may not know that it has finished a job. But no two finish the same.
+    let logs = service.processes.log_of(7) + &service.processes.log_of(8);
+    let mut finished: Vec<&str> = logs
+        .lines()
+        .filter(|line| line.ends_with("is finished"))
+        .collect();
+    finished.sort_unstable();
+    assert!(
+        finished.windows(2).all(|two| two[0] != two[1]),
+        "{finished:?}"
+    );
 }

@@ -1,4 +1,4 @@
-//! What log lines name, and whether the operator finds them in the document.
+//! Checks the fields of log lines, and that the operator finds the lines in the manual.
 
 use std::fs;
 use std::path::{Path, PathBuf};

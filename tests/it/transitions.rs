@@ -46,7 +46,7 @@ fn number(value: &Value, key: &str) -> u64 {
     value[key].as_u64().expect(key)
 }
 
-/// What a node knows between its start and its end, by the lines so far.
+/// The state of a node between its start and its end, by the lines so far.
 #[derive(Default)]
 struct Node {
     term: u64,

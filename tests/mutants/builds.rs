@@ -17,7 +17,7 @@ use crate::sandbox::Sandbox;
 /// Thousands of seeds repay an optimised build. They need nothing of the counter server.
 const SIMULATE: &str = "build --workspace --example simulate --config .ci/optimised.toml \
     --config profile.dev.package.ringraft-counter.opt-level=0 --config profile.dev.package.ringraft-common.opt-level=0";
-/// As the gate builds it.
+/// The gate's build of the loom tests.
 const LOOM: &str = "test --no-run --package ringraft-ringbuf --lib --release \
     --config profile.release.debug=false --config profile.release.opt-level=0 \
     --config profile.release.package.ringraft-ringbuf.opt-level=3 --config profile.release.package.disruptor.opt-level=3 \
@@ -73,7 +73,7 @@ impl<'a> Builds<'a> {
                 Catcher::Test(_) => None,
             });
         }
-        commands.extend(self.for_tests(mutants).into_iter().map(|it| ("tests", it)));
+        commands.extend(self.for_tests(mutants).map(|it| ("tests", it)));
         // The tests build a program that is missing, and take any that exists.
         let programs = self.sandbox.dir.join("tests/debug");
         let _ = fs::remove_dir_all(programs.join("examples"));
@@ -109,19 +109,15 @@ impl<'a> Builds<'a> {
         mutants.iter().map(find).collect::<Result<_, _>>().map(Some)
     }
 
-    /// The arguments of each command of Cargo.
-    fn for_tests(&self, mutants: &[Mutant]) -> Vec<String> {
+    /// Cargo's arguments for the tests. With the integration tests of a package, Cargo builds its programs too.
+    fn for_tests(&self, mutants: &[Mutant]) -> Option<String> {
         let option = |tests: &Tests| match &tests.target {
             Some(name) => format!(" --test {name}"),
             None => " --lib".to_owned(),
         };
         let targets: BTreeSet<_> = tests_of(mutants).map(option).collect();
         let (packages, targets) = (&self.packages, String::from_iter(targets));
-        let tests = (!targets.is_empty()).then(|| format!("test --no-run {packages}{targets}"));
-        let starts_programs = |tests: &Tests| tests.package == "ringraft" && tests.target.is_some();
-        let programs = tests_of(mutants).any(starts_programs);
-        let programs = programs.then(|| format!("build {packages} --bins --example counter"));
-        tests.into_iter().chain(programs).collect()
+        (!targets.is_empty()).then(|| format!("test --no-run {packages}{targets}"))
     }
 
     fn cargo(&self, dir: &str, arguments: &str) -> io::Result<Command> {

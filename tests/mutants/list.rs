@@ -1,7 +1,7 @@
 //! Planted bugs: texts in source files and their replacements. Each bug is a file in `list`.
 //!
 //! ```text
-//! What the bug is and why it matters.
+//! A description of the bug, and why it matters.
 //!
 //! lesson: the known bug of another project, or `own`
 //! catcher: simulate
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, fs};
 
-/// What must find a bug.
+/// The program that must find a bug.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Catcher {
     Simulate(Vec<String>),
@@ -43,7 +43,7 @@ pub struct Tests {
 }
 
 impl Tests {
-    /// From arguments of `cargo test`.
+    /// Parses arguments of `cargo test`.
     fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Option<Self> {
         let (mut package, mut target, mut arguments) = ("ringraft", None, Vec::new());
         while let Some(word) = words.next() {

@@ -25,7 +25,7 @@ const NEVER_REACHED: &str = "never reached in ";
 
 /// The result of a catcher.
 pub enum Outcome {
-    /// It failed: the check that found the bug, and the number of seeds.
+    /// The catcher failed: the check that found the bug, and the number of seeds.
     Caught {
         by: String,
         seeds: Option<u64>,
@@ -33,9 +33,9 @@ pub enum Outcome {
     Passed,
     TimedOut,
     BuildFailed,
-    /// Its filter matches no test.
+    /// The catcher's filter matches no test.
     NoTest,
-    /// It fails without the bug too, in this way.
+    /// The catcher fails without the bug too, in this way.
     FailsAnyway(String),
 }
 
@@ -111,7 +111,7 @@ impl Trial<'_> {
         let output = read(&log)?;
         let outcome = match passed {
             None => Outcome::TimedOut,
-            Some(true) if has_checked_nothing(catcher, &output) => Outcome::NoTest,
+            Some(true) if has_checked_nothing(&output) => Outcome::NoTest,
             Some(true) => Outcome::Passed,
             // A path that was not reached says nothing about the bug.
             Some(false) if output.contains(NEVER_REACHED) && !output.contains(REPLAY) => {
@@ -130,7 +130,7 @@ impl Trial<'_> {
         let passed = wait(&mut command, &log, self.limit)?;
         let output = read(&log)?;
         Ok(match passed {
-            Some(true) if has_checked_nothing(&bug.catcher, &output) => Some(Outcome::NoTest),
+            Some(true) if has_checked_nothing(&output) => Some(Outcome::NoTest),
             Some(true) => None,
             None => Some(Outcome::FailsAnyway("it timed out".to_owned())),
             Some(false) => Some(Outcome::FailsAnyway(finding(&output, &bug.catcher))),
@@ -185,11 +185,12 @@ fn wait(command: &mut Command, log: &Path, limit: Duration) -> Result<Option<boo
     }
 }
 
-/// Whether it is a program of tests that ran none.
-fn has_checked_nothing(catcher: &Catcher, output: &str) -> bool {
-    let lines = output.lines();
-    let mut counts = lines.filter_map(|line| line.strip_prefix("running "));
-    !matches!(catcher, Catcher::Simulate(_)) && counts.all(|count| count.starts_with("0 "))
+/// Whether the filter has matched no test. A program with `harness = false` has no filter, and prints no count.
+fn has_checked_nothing(output: &str) -> bool {
+    let count = output
+        .lines()
+        .find_map(|line| line.strip_prefix("running "));
+    count == Some("0 tests")
 }
 
 /// The name of the first test that has failed.

@@ -1,4 +1,4 @@
-//! `backup --data` and `restore`. `tests/it/runbook.rs` in the root runs them with a cluster.
+//! `backup --data` and `restore`. `services/counter/tests/it/runbook.rs` runs them with a cluster.
 
 use super::*;
 

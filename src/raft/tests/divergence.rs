@@ -102,7 +102,7 @@ fn a_snapshot_can_conflict_too() {
     assert!(core.is_excluded());
 }
 
-/// Its sender may be deposed without knowing it.
+/// The sender of the entry may be deposed without knowing it.
 #[test]
 fn an_uncommitted_entry_that_conflicts_is_only_ignored() {
     let mut core = with_log(5, 5);
@@ -164,7 +164,7 @@ fn a_leader_reports_a_follower_that_lacks_what_it_has_acknowledged() {
     assert_eq!(matched, Some(0), "nothing that it had acknowledged counts");
 }
 
-/// Its state machine is ahead of its log after a power failure.
+/// The node's state machine is ahead of its log after a power failure.
 #[test]
 fn a_voter_that_lacks_committed_entries_learns_that_it_was_removed() {
     let mut core = with_log(5, 7);

@@ -18,8 +18,7 @@ struct Fixture {
 impl Fixture {
     fn start(change: impl FnOnce(&mut HostConfig)) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = listener.local_addr().expect("bound").to_string();
+        let (listener, addr) = listen();
         let mut config = HostConfig::new(NodeId(7), dir.path(), &addr);
         config.cluster = "admin".into();
         change(&mut config);
@@ -29,10 +28,7 @@ impl Fixture {
             let mut config = GroupConfig::new(group, members);
             config.segment_bytes = 1 << 20;
             config.max_entry_bytes = MAX_ENTRY;
-            let machine = Machine {
-                journal: Journal::default(),
-                count: 0,
-            };
+            let machine = Machine::default();
             host.open(config, machine).expect("the group opens")
         };
         let groups: Vec<Node> = [1, 2].map(open).into();

@@ -51,11 +51,9 @@ impl Planned {
 
 /// Nodes with these ids that found a cluster.
 fn plan(dir: &TempDir, cluster: &str, ids: &[u32]) -> Vec<Planned> {
-    let listen = |_: &u32| TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let listeners: Vec<TcpListener> = ids.iter().map(listen).collect();
-    let addr = |listener: &TcpListener| listener.local_addr().expect("it is bound").to_string();
-    let members = ids.iter().zip(&listeners);
-    let members = members.map(|(id, listener)| Member::voter(NodeId(*id), addr(listener)));
+    let (listeners, addrs): (Vec<_>, Vec<_>) = ids.iter().map(|_| listen()).unzip();
+    let members = ids.iter().zip(addrs);
+    let members = members.map(|(id, addr)| Member::voter(NodeId(*id), addr));
     let members: Vec<Member> = members.collect();
     let planned = ids.iter().zip(listeners).map(|(id, listener)| {
         let path = dir.path().join(format!("{cluster}-{id}"));
@@ -265,8 +263,7 @@ fn each_group_of_a_host_begins_with_its_backup() {
         files.push(dir.path().join(format!("backup-{}", files.len())));
         back_up(&node, files.last().expect("pushed"));
     }
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
+    let (listener, addr) = listen();
     let mut host = HostConfig::new(NodeId(9), dir.path().join("new"), &addr);
     host.cluster = "new".into();
     let config = |group| {

@@ -110,27 +110,20 @@ impl StateMachine for Blocking {
 }
 
 struct Group {
-    nodes: Vec<Node>,
+    three: Three,
     leader: usize,
     term: Term,
-    _dir: TempDir,
 }
 
 impl Group {
     fn start(threads: &Threads, barrier: &Barrier) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let (listeners, members) = three_members();
-        let start = |(id, listener)| {
-            let path = dir.path().join(format!("node-{id}"));
-            let mut config = small(Config::new(NodeId(id), path, members.clone()));
-            // Long, so that no leader is deposed on a loaded machine; the counted heartbeats are as frequent as usual.
-            config.group.election_timeout = Duration::from_secs(1);
+        let machine = |_: &Journal| Blocking(barrier.clone());
+        let three = Three::start_with(machine, |config| {
             config.group.heartbeat = Some(Duration::from_millis(10));
             config.host.threads = threads.clone();
             config.group.forward = false;
-            Node::start_on(listener, config, Blocking(barrier.clone())).expect("the node starts")
-        };
-        let nodes: Vec<Node> = (1..).zip(listeners).map(start).collect();
+        });
+        let nodes = &three.nodes;
         let (leader, term) = until_some("a leader on which all agree", || {
             let leader = nodes.iter().position(|n| n.status().role == Role::Leader)?;
             let id = Some(NodeId(leader as u32 + 1));
@@ -139,19 +132,18 @@ impl Group {
             nodes.iter().all(agreed).then_some((leader, term))
         });
         Self {
-            nodes,
+            three,
             leader,
             term,
-            _dir: dir,
         }
     }
 
     fn leader(&self) -> &Node {
-        &self.nodes[self.leader]
+        &self.three.nodes[self.leader]
     }
 
     fn follower(&self) -> &Node {
-        &self.nodes[(self.leader + 1) % 3]
+        &self.three.nodes[(self.leader + 1) % 3]
     }
 
     /// The leader's heartbeats reach the follower, and its answers the leader, repeatedly, and no other leader is elected.
@@ -162,7 +154,7 @@ impl Group {
             let attached = self.follower().set_ack_metadata(&mark);
             attached.expect("it is short");
             until(format!("{what}: heartbeat {round} is answered"), || {
-                for node in &self.nodes {
+                for node in &self.three.nodes {
                     assert_eq!(node.status().term, self.term, "{what}: an election");
                 }
                 let peers = self.leader().status().peers;

@@ -1,4 +1,4 @@
-//! What a node counts for its status: requests without a reply, events, flushes, calls of the state machine.
+//! The counts in a node's status: requests without a reply, events, flushes, calls of the state machine.
 
 use std::time::Instant;
 

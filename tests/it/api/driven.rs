@@ -14,8 +14,8 @@ use ringraft::{
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tempfile::TempDir;
 
-use super::hosts::{group_config, host_config, machine};
-use super::{DEADLINE, number, three_members, until};
+use super::hosts::{group_config, host_config};
+use super::{DEADLINE, Machine, number, three_members, until};
 
 /// Whether the descriptor of one of the drivers becomes readable in time.
 fn is_readable(drivers: &[Driver], limit: Duration) -> bool {
@@ -85,7 +85,9 @@ impl Alone {
         // No timer ends a sleep for which a wake-up is missing.
         config.election_timeout = Duration::from_secs(600);
         config.proposal_timeout = Duration::from_secs(2400);
-        self.host.open(config, machine()).expect("the group opens")
+        self.host
+            .open(config, Machine::default())
+            .expect("the group opens")
     }
 
     fn assert_free(&self) {
@@ -105,7 +107,7 @@ fn one_event_loop_drives_the_groups_of_three_hosts() {
         Host::start_driven_on(listener, config).expect("it starts")
     });
     let (hosts, mut drivers): (Vec<Host>, Vec<Driver>) = started.unzip();
-    let open = |host: &Host, id| host.open(group_config(id, &members), machine());
+    let open = |host: &Host, id| host.open(group_config(id, &members), Machine::default());
     let open_all = |id| {
         hosts
             .iter()
@@ -138,7 +140,7 @@ fn a_leader_that_shuts_down_waits_for_its_follower() {
     let open = |host: &Host| {
         let mut config = group_config(0, &members);
         config.proposal_timeout = DEADLINE;
-        host.open(config, machine()).expect("it opens")
+        host.open(config, Machine::default()).expect("it opens")
     };
     let nodes: Vec<Node> = hosts.iter().map(open).collect();
     commit(&mut drivers, &nodes[0]);
@@ -230,7 +232,7 @@ fn dropping_the_driver_answers_every_request_and_ends_the_host() {
     let config = group_config(1, std::slice::from_ref(&alone.member));
     let refused = alone
         .host
-        .open(config, machine())
+        .open(config, Machine::default())
         .expect_err("it has ended");
     assert!(refused.to_string().contains("shut down"), "{refused}");
     alone.host.shutdown().expect("it has ended");
@@ -281,7 +283,7 @@ fn no_call_blocks_the_driving_thread() {
     );
 }
 
-/// Its snapshot says when the writing has begun, and then waits for a signal.
+/// A state machine whose snapshot says when the writing has begun, and then waits for a signal.
 struct HeldSnapshot(Option<(Sender<()>, Receiver<()>)>);
 
 impl StateMachine for HeldSnapshot {

@@ -84,8 +84,7 @@ fn each_leader_has_a_term_of_its_own_and_is_told_when_it_ends() {
 #[test]
 fn the_log_is_compacted_after_many_elections() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
+    let (listener, addr) = listen();
     let mut config = HostConfig::new(NodeId(1), dir.path(), &addr);
     config.cluster = "tests".into();
     config.flush = Flush::Never;

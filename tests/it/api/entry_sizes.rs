@@ -25,7 +25,7 @@ fn a_follower_takes_entries_and_appends_that_are_longer_than_its_own_limits() {
         let mut config = places.config(at);
         unequal(&mut config);
         let journal = Journal::default();
-        Node::start(config, Machine { journal, count: 0 }).expect("the node starts")
+        Node::start(config, Machine::new(&journal)).expect("the node starts")
     };
     let nodes = [0, 1, 2].map(start);
     lead(&nodes, 1);

@@ -4,7 +4,6 @@ use std::sync::mpsc;
 
 use ringraft::{Event, EventKind, Events, Fault, WaitError};
 
-use super::members::Nodes;
 use super::*;
 
 /// Takes events until `is_last` holds for one.
@@ -287,8 +286,7 @@ impl StateMachine for Waits {
 #[test]
 fn a_thread_of_the_node_does_not_wait_for_its_events() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
+    let (listener, addr) = listen();
     let config = small(Config::new(
         NodeId(1),
         dir.path(),

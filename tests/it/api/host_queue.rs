@@ -4,13 +4,16 @@ use std::sync::mpsc;
 
 use ringraft::{Node, ProposeError};
 
-use super::DEADLINE;
-use super::hosts::{Hosts, commit, machine};
+use super::hosts::{Hosts, commit};
+use super::{DEADLINE, Machine};
 
 /// A group with one member, and one command.
 fn open(hosts: &Hosts, at: usize, id: u32) -> Node {
     let group = hosts.hosts[at].group(id, vec![hosts.members[at].clone()]);
-    let node = group.one_of_many().start(machine()).expect("it opens");
+    let node = group
+        .one_of_many()
+        .start(Machine::default())
+        .expect("it opens");
     commit(&node, b"x");
     node
 }

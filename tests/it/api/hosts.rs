@@ -1,7 +1,6 @@
 //! Many groups in one process: they share a host, and nothing that happens to one of them affects another.
 
 use std::io;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -13,7 +12,9 @@ use ringraft::{
 };
 use tempfile::TempDir;
 
-use super::{DEADLINE, Journal, Machine, PLANS, answer, number, small, three_members, until};
+use super::{
+    DEADLINE, Journal, Machine, PLANS, answer, listen, number, small, three_members, until,
+};
 
 /// Three hosts, and the address of each.
 pub(super) struct Hosts {
@@ -55,20 +56,13 @@ impl Hosts {
     }
 
     fn open(&self, at: usize, id: u32) -> Node {
-        let opened = self.hosts[at].open(group_config(id, &self.members), machine());
+        let opened = self.hosts[at].open(group_config(id, &self.members), Machine::default());
         opened.expect("the group opens")
     }
 
     /// Opens a group on all hosts.
     fn open_all(&self, id: u32) -> Vec<Node> {
         (0..3).map(|at| self.open(at, id)).collect()
-    }
-}
-
-pub(super) fn machine() -> Machine {
-    Machine {
-        journal: Journal::default(),
-        count: 0,
     }
 }
 
@@ -113,7 +107,7 @@ fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
     let mut config = host_config(&members[0], dir.path().into());
     (config.threads, config.flush) = (PLANS[2].clone(), Flush::IoUring);
     let host = Host::start_on(listeners.remove(0), config).expect("the host starts");
-    let open = |id| host.open(group_config(id, &members[..1]), machine());
+    let open = |id| host.open(group_config(id, &members[..1]), Machine::default());
     let groups: Vec<Node> = (0..16).map(|id| open(id).expect("it opens")).collect();
     groups.iter().for_each(|node| _ = commit(node, b"first"));
     // A single group gets a journal only at a certain rate of flushes. Groups that flush together get one at any speed.
@@ -215,7 +209,7 @@ fn a_group_opens_and_closes_while_the_others_run() {
     for host in &hosts.hosts {
         host.shutdown().expect("an orderly shutdown");
     }
-    let late = hosts.hosts[0].open(group_config(8, &hosts.members), machine());
+    let late = hosts.hosts[0].open(group_config(8, &hosts.members), Machine::default());
     let late = late.expect_err("the host has ended").to_string();
     assert!(late.contains("has been shut down"), "{late}");
     // Directory and address are free.
@@ -303,10 +297,7 @@ fn a_blocked_state_machine_with_its_own_thread_delays_no_other_group() {
     let open = |at: usize| {
         let mut config = group_config(2, &hosts.members);
         config.own_apply_thread = true;
-        let machine = Machine {
-            journal: journal.clone(),
-            count: 0,
-        };
+        let machine = Machine::new(&journal);
         hosts.hosts[at].open(config, machine).expect("it opens")
     };
     let blocked: Vec<Node> = (0..3).map(open).collect();
@@ -344,8 +335,7 @@ fn user_code_cannot_wait_for_another_group_of_its_host() {
 #[test]
 fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
+    let (listener, addr) = listen();
     let member = Member::voter(NodeId(1), addr);
     let config = host_config(&member, dir.path().to_path_buf());
     let host = Host::start_on(listener, config.clone()).expect("the host starts");
@@ -355,10 +345,7 @@ fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
             let mut config = group_config(id, std::slice::from_ref(&member));
             config.election_timeout = Duration::from_millis(300);
             config.proposal_timeout = Duration::from_millis(600);
-            let machine = Machine {
-                journal: journal.clone(),
-                count: 0,
-            };
+            let machine = Machine::new(&journal);
             host.open(config, machine).expect("it opens")
         })
         .collect();
@@ -380,7 +367,7 @@ fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
     Host::start(config).expect("directory and address are free");
 }
 
-/// Its state is on a disk that does not answer for a while.
+/// A state machine whose state is on a disk that does not answer for a while.
 struct Unreachable(Receiver<()>);
 
 impl StateMachine for Unreachable {
@@ -439,7 +426,7 @@ fn a_host_shuts_down_while_groups_are_being_opened() {
             .map(|opener| {
                 let members = &hosts.members;
                 scope.spawn(move || {
-                    let open = |id| host.open(group_config(id, members), machine());
+                    let open = |id| host.open(group_config(id, members), Machine::default());
                     let mut nodes = Vec::new(); // A group closes with its last handle.
                     loop {
                         match open(2 * nodes.len() as u32 + opener) {
@@ -469,11 +456,15 @@ fn a_host_refuses_what_would_mix_groups_or_clusters() {
             .expect_err("it is refused")
             .to_string()
     };
-    let twice = refused(&hosts.hosts[0], group_config(5, &hosts.members), machine());
+    let twice = refused(
+        &hosts.hosts[0],
+        group_config(5, &hosts.members),
+        Machine::default(),
+    );
     assert!(twice.contains("group 5 is open on this host"), "{twice}");
 
     let other = hosts.members[1..].to_vec();
-    let not_a_member = refused(&hosts.hosts[0], group_config(6, &other), machine());
+    let not_a_member = refused(&hosts.hosts[0], group_config(6, &other), Machine::default());
     assert!(not_a_member.contains("not in the list"), "{not_a_member}");
     assert_eq!(hosts.hosts[0].groups(), [5], "the number is free again");
 
@@ -509,7 +500,7 @@ fn a_host_refuses_the_directory_of_another_group_or_node() {
     let path = |id: u32, group: &str| hosts.dir.path().join(format!("host-{id}/{group}"));
     let rename = |from: &PathBuf, to: &PathBuf| std::fs::rename(from, to).expect("renamed");
     let refused = |group: u32| {
-        let opened = hosts.hosts[0].open(group_config(group, &hosts.members), machine());
+        let opened = hosts.hosts[0].open(group_config(group, &hosts.members), Machine::default());
         opened.expect_err("it belongs to another").to_string()
     };
 
@@ -541,7 +532,7 @@ fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
     let steady = hosts.open_all(1);
     let mut members = hosts.members.clone();
     members[2] = Member::voter(NodeId(3), "no-such-host.invalid:7100");
-    let open = |at: usize| hosts.hosts[at].open(group_config(9, &members), machine());
+    let open = |at: usize| hosts.hosts[at].open(group_config(9, &members), Machine::default());
     let two = [0, 1].map(|at| open(at).expect("the name may resolve later"));
     assert_eq!(commit(&two[0], b"x"), 1);
 
@@ -563,7 +554,7 @@ fn a_group_that_was_founded_twice_does_not_mix() {
     let three: Vec<Node> = (0..2).map(|at| hosts.open(at, 1)).collect();
     assert_eq!(commit(&three[0], b"x"), 1);
     let other = [hosts.members[0].clone(), hosts.members[2].clone()];
-    let stray = hosts.hosts[2].open(group_config(1, &other), machine());
+    let stray = hosts.hosts[2].open(group_config(1, &other), Machine::default());
     let stray = stray.expect("its directory is empty");
     // It has no entries, and the other side has: it gives up its own founding.
     until("it has dropped its own members", || {

@@ -1,6 +1,5 @@
 //! The life of a node: start, faults of the state machine, leadership, restart, shutdown, and an embedder's own loop.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
@@ -14,7 +13,7 @@ use test_support::ports::Ports;
 
 use crate::api::{
     Call, Journal, Machine, PLANS, Three, alone, answer, commit, hasty, number, read, small,
-    start_alone,
+    sole_member, start_alone,
 };
 use crate::{DEADLINE, until, until_some};
 
@@ -119,10 +118,7 @@ impl StateMachine for Touchy {
 fn errors_are_sentences_with_the_message_of_the_panic() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let start = |machine: Touchy| {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = listener.local_addr().expect("it is bound").to_string();
-        let members = vec![Member::voter(NodeId(1), addr)];
-        let config = small(Config::new(NodeId(1), dir.path(), members));
+        let (listener, config) = sole_member(dir.path());
         Node::start_on(listener, config, machine)
     };
     let node = start(Touchy::Writing).expect("the node starts");
@@ -161,10 +157,7 @@ fn errors_are_sentences_with_the_message_of_the_panic() {
 fn a_peer_with_an_unknown_host_name_counts_as_down() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut ports = Ports::claim();
-    let machine = || Machine {
-        journal: Journal::default(),
-        count: 0,
-    };
+    let machine = || Machine::default();
     let unknown = format!("{}:7103", "x".repeat(64)); // A label of a host name has at most 63 bytes.
     let addrs = [ports.next(), ports.next()].map(|port| format!("127.0.0.1:{port}"));
     let members: Vec<Member> = (1..)
@@ -407,10 +400,7 @@ fn an_embedder_can_drive_a_node_from_its_own_loop() {
     let members = vec![Member::voter(NodeId(1), addr)];
     let config = small(Config::new(NodeId(1), dir.path(), members));
     let journal = Journal::default();
-    let machine = Machine {
-        journal: journal.clone(),
-        count: 0,
-    };
+    let machine = Machine::new(&journal);
     let (node, mut driver) = Node::start_driven(config, machine).expect("the node starts");
 
     let turn = |driver: &mut ringraft::Driver| {

@@ -1,6 +1,5 @@
-//! What operators do to lists and directories: founding, growing and shrinking by restarts, lost and earlier directories.
+//! Operators' changes of lists and directories: founding, growing and shrinking by restarts, lost and earlier directories.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,35 +8,27 @@ use ringraft::{
     Config, Consistency, ExclusionCause, Guard, Member, MemberChange, Node, NodeId, Role,
     StartOptions, Status,
 };
-use tempfile::TempDir;
-use test_support::ports::Ports;
 
-use super::{DEADLINE, Journal, Machine, answer, commit, copy_dir, read, small};
+use super::{DEADLINE, Journal, Machine, Nodes, answer, commit, copy_dir, read, small};
 use crate::{until, until_some};
 
 /// Machines with fixed addresses, on which nodes are started with lists such as `1 2 3`.
 struct Site {
-    nodes: BTreeMap<u32, Node>,
-    addrs: BTreeMap<u32, String>,
+    nodes: Nodes,
     follows: bool,
     founds_with_all: bool,
     tune: fn(&mut Config),
-    dir: TempDir,
-    ports: Ports,
 }
 
 impl Site {
     fn new(follows: bool) -> Self {
         let mut site = Self {
-            nodes: BTreeMap::new(),
-            addrs: BTreeMap::new(),
+            nodes: Nodes::new(),
             follows,
             founds_with_all: false,
             tune: |_| (),
-            dir: tempfile::tempdir().expect("a temporary directory"),
-            ports: Ports::claim(),
         };
-        (1..=5).for_each(|id| site.new_address(id));
+        (4..=5).for_each(|id| site.new_address(id));
         site
     }
 
@@ -51,16 +42,16 @@ impl Site {
     }
 
     fn new_address(&mut self, id: u32) {
-        let addr = format!("127.0.0.1:{}", self.ports.next());
-        self.addrs.insert(id, addr);
+        self.nodes.addrs.remove(&id);
+        self.nodes.addr(id);
     }
 
     fn path(&self, id: u32) -> PathBuf {
-        self.dir.path().join(id.to_string())
+        self.nodes.path(id)
     }
 
     fn list(&self, list: &str) -> Vec<Member> {
-        let member = |id| Member::voter(NodeId(id), &self.addrs[&id]);
+        let member = |id| Member::voter(NodeId(id), &self.nodes.addrs[&id]);
         ids(list).map(member).collect()
     }
 
@@ -68,14 +59,12 @@ impl Site {
         self.stop(id);
         config = small(config);
         (self.tune)(&mut config);
-        let machine = Machine {
-            journal: Journal::default(),
-            count: 0,
-        };
+        let journal = Journal::default();
+        let machine = Machine::new(&journal);
         let options = StartOptions::new().follow_list(self.follows);
         let options = options.found_with_all(self.founds_with_all);
         let node = options.start(config, machine).expect("the node starts");
-        self.nodes.insert(id, node);
+        self.nodes.running.insert(id, (node, journal));
     }
 
     /// Starts a node, or restarts it.
@@ -88,14 +77,14 @@ impl Site {
     }
 
     fn stop(&mut self, id: u32) {
-        if let Some(node) = self.nodes.remove(&id) {
-            node.shutdown().expect("it ends in order");
+        if self.nodes.running.contains_key(&id) {
+            self.nodes.stop(id);
         }
     }
 
     fn wipe(&mut self, id: u32) {
         self.stop(id);
-        std::fs::remove_dir_all(self.path(id)).expect("it has a directory");
+        self.nodes.wipe(id);
     }
 
     /// Stops the leader last, so that it hands nothing over. Returns its term.
@@ -111,7 +100,7 @@ impl Site {
 
     /// Gives a stopped node the directory at `other`, and moves its own there.
     fn swap(&self, id: u32, other: &Path) {
-        let (own, between) = (self.path(id), self.dir.path().join("between"));
+        let (own, between) = (self.path(id), self.nodes.places.dir.path().join("between"));
         for (from, to) in [(&*own, &*between), (other, &*own), (&*between, other)] {
             std::fs::rename(from, to).expect("both exist");
         }
@@ -120,14 +109,14 @@ impl Site {
     /// Copies the directory of a node, and starts it again.
     fn copy(&mut self, id: u32, list: &str) -> PathBuf {
         self.stop(id);
-        let copy = self.dir.path().join("copy");
+        let copy = self.nodes.places.dir.path().join("copy");
         copy_dir(&self.path(id), &copy);
         self.start(id, list);
         copy
     }
 
     fn node(&self, id: u32) -> &Node {
-        &self.nodes[&id]
+        self.nodes.node(id)
     }
 
     fn status(&self, id: u32) -> Status {
@@ -135,17 +124,14 @@ impl Site {
     }
 
     fn leader(&self) -> u32 {
-        until_some("a node leads", || {
-            let mut ids = self.nodes.keys().copied();
-            ids.find(|id| self.status(*id).role == Role::Leader)
-        })
+        self.nodes.leader().status().id.0
     }
 
     /// Waits until these are the members on each of them, with their present directories.
     fn until_members(&self, list: &str) {
         until(format!("the members are {list}"), || {
             ids(list)
-                .filter(|id| self.nodes.contains_key(id))
+                .filter(|id| self.nodes.running.contains_key(id))
                 .all(|id| {
                     let status = self.status(id);
                     let is_settled = status.change.is_none() && status.is_member;
@@ -157,7 +143,7 @@ impl Site {
     }
 
     fn until_all_have(&self, commands: u64) {
-        for node in self.nodes.values() {
+        for (node, _) in self.nodes.running.values() {
             assert_eq!(read(node, Consistency::Linearizable), commands);
         }
     }
@@ -299,7 +285,7 @@ fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
         site.start(1, "1");
         commit(site.node(1), b"older");
         site.stop(1);
-        let older = site.dir.path().join("older");
+        let older = site.nodes.places.dir.path().join("older");
         std::fs::create_dir(&older).expect("a new name");
         site.swap(1, &older);
         site.start_all(founders, founders);
@@ -324,7 +310,7 @@ fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
 
 /// Stops all nodes, and returns the path of a backup of node 1.
 fn stop_and_back_up(site: &mut Site) -> PathBuf {
-    let (backup, mut bytes) = (site.dir.path().join("backup"), Vec::new());
+    let (backup, mut bytes) = (site.nodes.places.dir.path().join("backup"), Vec::new());
     site.stop_all();
     storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
     std::fs::write(&backup, bytes).expect("written");
@@ -570,7 +556,7 @@ fn a_member_that_starts_alone_with_an_empty_directory_stops() {
 fn a_second_machine_with_a_members_id_displaces_nobody() {
     let mut site = Site::three(true);
     let before = site.status(1).members;
-    let original = site.nodes.remove(&3).expect("it runs");
+    let (original, _) = site.nodes.running.remove(&3).expect("it runs");
     site.new_address(3);
     site.start_with(3, Config::new(NodeId(3), site.path(4), site.list("1 2 3")));
     site.until_waits(3);
@@ -657,10 +643,12 @@ fn an_unchanged_list_undoes_no_change_of_an_administrator() {
 #[test]
 fn a_line_that_leads_to_another_cluster_changes_no_member_of_either() {
     let (mut site, other) = (Site::three(true), Site::three(true));
-    let right = site.addrs.insert(3, other.addrs[&3].clone());
+    let right = site.nodes.addrs.insert(3, other.nodes.addrs[&3].clone());
     site.start_all("1 2", "1 2 3");
-    site.until_problem(1, &format!("node 3 at {}", other.addrs[&3]));
-    site.addrs.insert(3, right.expect("it had an address"));
+    site.until_problem(1, &format!("node 3 at {}", other.nodes.addrs[&3]));
+    site.nodes
+        .addrs
+        .insert(3, right.expect("it had an address"));
     for site in [&site, &other] {
         commit(site.node(1), b"second");
         site.until_all_have(2);
@@ -671,7 +659,7 @@ fn a_line_that_leads_to_another_cluster_changes_no_member_of_either() {
 #[test]
 fn an_empty_node_founds_its_group_once_its_list_is_corrected() {
     let (mut site, other) = (Site::new(true), Site::three(true));
-    let right = site.addrs.insert(3, other.addrs[&3].clone());
+    let right = site.nodes.addrs.insert(3, other.nodes.addrs[&3].clone());
     site.start(1, "1 2 3");
     site.until_waits(1);
     assert_ne!(
@@ -679,7 +667,9 @@ fn an_empty_node_founds_its_group_once_its_list_is_corrected() {
         other.status(1).cluster,
         "it has a node 1"
     );
-    site.addrs.insert(3, right.expect("it had an address"));
+    site.nodes
+        .addrs
+        .insert(3, right.expect("it had an address"));
     site.start_all("1 2 3", "1 2 3");
     commit(site.node(1), b"first");
     site.start(1, "1 2 3");
@@ -776,12 +766,12 @@ fn a_move_that_has_succeeded_is_in_the_log() {
     site.start_all("3 1 2", "1 2 3");
     site.until_all_have(1);
     assert_eq!(site.status(1).members.list, logged);
-    let (node, addr) = (NodeId(3), site.addrs[&3].clone());
+    let (node, addr) = (NodeId(3), site.nodes.addrs[&3].clone());
     site.change(&MemberChange::Move { node, addr });
     site.until_members("1 2 3");
     site.start_with(
         1,
-        Config::joining(NodeId(1), site.path(1), &site.addrs[&1], ""),
+        Config::joining(NodeId(1), site.path(1), &site.nodes.addrs[&1], ""),
     );
     assert_eq!(site.status(1).members.list, site.list("1 2 3"));
 }
@@ -819,11 +809,11 @@ fn a_node_stops_whose_committed_entries_a_majority_has_lost() {
     // Only node 1 has them now, and it is cut off: it has the others at addresses where nobody answers, and they have it so, too.
     site.wipe(2);
     copy_dir(&copy, &site.path(2));
-    let real = site.addrs.clone();
+    let real = site.nodes.addrs.clone();
     (1..=3).for_each(|id| site.new_address(id));
     site.start_all("2 3", "1 2 3");
     (0..9).for_each(|_| drop(commit(site.node(2), b"other")));
-    site.addrs.insert(1, real[&1].clone());
+    site.nodes.addrs.insert(1, real[&1].clone());
     site.start_all("2 3", "1 2 3");
     let cause = site.until_excluded(1);
     assert!(

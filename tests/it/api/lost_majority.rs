@@ -7,7 +7,7 @@ use ringraft::{ExclusionCause, Member, NodeId, ResetError, Role};
 use storage::inspect::inspect;
 use storage::{Disk, Log, Options};
 
-use crate::api::members::Nodes;
+use crate::api::Nodes;
 use crate::api::{answer, commit};
 use crate::{until, until_some};
 
@@ -28,7 +28,7 @@ fn two_of_three_lost() -> Nodes {
     nodes
 }
 
-/// What `ringraft repair --unsafe-reset-members` does.
+/// Resets the members as `ringraft repair --unsafe-reset-members` does.
 fn repair(group: &Path) {
     let inspection = inspect(group).expect("it can be read");
     let id = inspection.identity.value().expect("it is intact").identity;

@@ -1,160 +1,15 @@
 //! Members that change while the group runs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ringraft::{
-    ChangeError, ChangePhase, Config, Consistency, Member, Node, NodeId, ProposeError, ReadError,
-    Role,
+    ChangeError, ChangePhase, Consistency, Member, Node, NodeId, ProposeError, ReadError, Role,
 };
-use tempfile::TempDir;
-use test_support::ports::Ports;
 
-use crate::api::{Journal, Machine, answer, commit, small};
-use crate::{DEADLINE, until, until_some};
-
-const CLUSTER: &str = "members";
-
-/// Nodes that come and go. Each is reached at the same address after a restart.
-pub(super) struct Nodes {
-    pub(super) running: BTreeMap<u32, (Node, Journal)>,
-    addrs: BTreeMap<u32, String>,
-    ports: Ports,
-    dir: TempDir,
-    /// The name that new nodes are given.
-    cluster: &'static str,
-    pub(super) election_timeout: Duration,
-}
-
-impl Nodes {
-    pub(super) fn new() -> Self {
-        Self {
-            running: BTreeMap::new(),
-            addrs: BTreeMap::new(),
-            ports: Ports::claim(),
-            dir: tempfile::tempdir().expect("a temporary directory"),
-            cluster: CLUSTER,
-            election_timeout: Duration::from_millis(500),
-        }
-    }
-
-    pub(super) fn path(&self, id: u32) -> PathBuf {
-        self.dir.path().join(format!("node-{id}"))
-    }
-
-    /// Removes the directory of a node that is stopped.
-    pub(super) fn wipe(&self, id: u32) {
-        std::fs::remove_dir_all(self.path(id)).expect("removed");
-    }
-
-    pub(super) fn addr(&mut self, id: u32) -> String {
-        let ports = &mut self.ports;
-        let addr = || format!("127.0.0.1:{}", ports.next());
-        self.addrs.entry(id).or_insert_with(addr).clone()
-    }
-
-    /// Starts a node: a founder with the list of members, another one without.
-    pub(super) fn start(&mut self, id: u32, founders: &[u32]) {
-        let path = self.path(id);
-        let addr = self.addr(id);
-        // A directory records the cluster.
-        let cluster = if path.exists() { "" } else { self.cluster };
-        let mut config = Config::joining(NodeId(id), path, addr, cluster);
-        for founder in founders {
-            let member = Member::voter(NodeId(*founder), self.addr(*founder));
-            config.group.members.push(member);
-        }
-        config = small(config);
-        config.group.election_timeout = self.election_timeout;
-        config.group.heartbeat = Some(Duration::from_millis(50));
-        config.group.proposal_timeout = config.group.proposal_timeout.max(self.election_timeout);
-        let journal = Journal::default();
-        let machine = Machine {
-            journal: journal.clone(),
-            count: 0,
-        };
-        let node = Node::start(config, machine).expect("the node starts");
-        self.running.insert(id, (node, journal));
-    }
-
-    pub(super) fn stop(&mut self, id: u32) {
-        let (node, _) = self.running.remove(&id).expect("it runs");
-        node.shutdown().expect("an orderly shutdown");
-    }
-
-    pub(super) fn node(&self, id: u32) -> &Node {
-        &self.running[&id].0
-    }
-
-    pub(super) fn leader(&self) -> &Node {
-        let nodes = || self.running.values().map(|(node, _)| node);
-        until_some("a leader", || {
-            nodes().find(|node| node.status().role == Role::Leader)
-        })
-    }
-
-    /// Changes the list of members on the leader, until that has succeeded.
-    pub(super) fn change(&self, edit: impl Fn(&mut Vec<Member>)) {
-        until_some("the members are changed", || {
-            let leader = self.leader();
-            let mut members = leader.members();
-            let before = members.list.clone();
-            edit(&mut members.list);
-            if members.list == before && !members.changing {
-                return Some(()); // An earlier attempt whose outcome was unknown.
-            }
-            match leader.change_members(&members.list, members.index) {
-                Ok(pending) => match answer(pending) {
-                    Ok(_) => Some(()),
-                    Err(ChangeError::Invalid(problem)) => panic!("{problem}"),
-                    Err(_) => None,
-                },
-                Err(ChangeError::Busy | ChangeError::Stopped) => None,
-                Err(error) => panic!("{error}"),
-            }
-        });
-    }
-
-    pub(super) fn add(&mut self, id: u32) {
-        let (id, addr) = (NodeId(id), self.addr(id));
-        self.change(|list| {
-            if !list.iter().any(|member| member.id == id) {
-                list.push(Member::learner(id, addr.clone()));
-            }
-        });
-        self.change(|list| {
-            for member in list.iter_mut().filter(|member| member.id == id) {
-                member.votes = true;
-            }
-        });
-    }
-
-    pub(super) fn remove(&self, id: u32) {
-        self.change(|list| list.retain(|member| member.id != NodeId(id)));
-    }
-
-    /// Waits until these are the members, for each of them, and all have applied the same.
-    pub(super) fn until_agreed(&self, ids: &[u32]) {
-        self.until_agreed_of(ids, ids);
-    }
-
-    /// The same for those that run.
-    fn until_agreed_of(&self, ids: &[u32], members: &[u32]) {
-        let expected: Vec<NodeId> = members.iter().copied().map(NodeId).collect();
-        until(format!("{ids:?} are the members"), || {
-            let committed = ids.iter().map(|id| self.node(*id).status().committed);
-            let last = committed.max().unwrap_or(0);
-            ids.iter().all(|id| {
-                let status = self.node(*id).status();
-                let members = status.members;
-                let known: Vec<NodeId> = members.list.iter().map(|member| member.id).collect();
-                known == expected && !members.changing && status.applied >= last
-            })
-        });
-    }
-}
+use crate::api::{Nodes, answer, commit};
+use crate::{DEADLINE, until};
 
 /// Proposes numbered commands until it is told to stop. Returns those that were acknowledged, and those whose outcome is unknown.
 fn load(nodes: &[Node], is_over: &AtomicBool) -> (Vec<u64>, Vec<u64>) {
@@ -495,7 +350,7 @@ fn an_operator_takes_back_a_change_that_waits_for_a_dead_voter() {
     assert!(!node.members().list[1].votes);
 }
 
-/// It hears no more of what becomes of a command.
+/// A removed node no longer learns the outcome of a command.
 #[test]
 fn a_removed_node_refuses_requests_at_once() {
     let mut nodes = Nodes::new();

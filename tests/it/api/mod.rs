@@ -1,4 +1,4 @@
-//! Tests of the public API, with nodes in this process. This file has the tests' state machine and starts nodes.
+//! Tests of the public API, with nodes in this process. This file has the tests' state machine, and `harness` starts nodes.
 
 mod admin;
 mod answers;
@@ -13,6 +13,7 @@ mod entry_sizes;
 mod events;
 mod feed;
 mod group;
+mod harness;
 mod history;
 mod host_queue;
 mod hosts;
@@ -59,8 +60,11 @@ use ringraft::{
     StartError, StateMachine, Term, Threads,
 };
 use tempfile::TempDir;
-use test_support::ports::Ports;
 
+use self::harness::{
+    Nodes, PLANS, Places, Three, alone, copy_dir, hasty, lead, listen, small, sole_member,
+    start_alone, three_members,
+};
 use crate::{DEADLINE, until, until_some};
 
 const MAX_ENTRY: usize = 64 << 10;
@@ -146,9 +150,19 @@ impl Drop for Gate {
     }
 }
 
+#[derive(Default)]
 struct Machine {
     journal: Journal,
     count: u64,
+}
+
+impl Machine {
+    fn new(journal: &Journal) -> Self {
+        Self {
+            journal: journal.clone(),
+            count: 0,
+        }
+    }
 }
 
 impl StateMachine for Machine {
@@ -197,192 +211,6 @@ impl StateMachine for Machine {
 
 fn number(reply: &Reply) -> u64 {
     u64::from_le_bytes(reply.bytes.as_slice().try_into().expect("eight bytes"))
-}
-
-fn small(mut config: Config) -> Config {
-    config.host.connection_timeout = Duration::from_millis(900);
-    config.group.election_timeout = Duration::from_millis(300);
-    config.group.segment_bytes = 1 << 20;
-    config.group.max_entry_bytes = MAX_ENTRY;
-    config.group.max_pending = 1024;
-    config.group.propose_ring = 1024;
-    config
-}
-
-/// Short time limits.
-fn hasty(config: &mut Config) {
-    config.group.election_timeout = Duration::from_millis(300);
-    config.group.proposal_timeout = Duration::from_millis(600);
-}
-
-const PLANS: [Threads; 3] = [
-    Threads::Shared,
-    Threads::SeparateApply,
-    Threads::PerStage { cores: Vec::new() },
-];
-
-fn start_alone(
-    dir: &Path,
-    change: impl FnOnce(&mut Config),
-) -> Result<(Node, Journal), StartError> {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
-    let members = vec![Member::voter(NodeId(1), addr)];
-    let mut config = small(Config::new(NodeId(1), dir, members));
-    change(&mut config);
-    let journal = Journal::default();
-    let machine = Machine {
-        journal: journal.clone(),
-        count: 0,
-    };
-    Ok((Node::start_on(listener, config, machine)?, journal))
-}
-
-/// A node without peers that leads.
-fn alone(dir: &Path, change: impl FnOnce(&mut Config)) -> (Node, Journal) {
-    let (node, journal) = start_alone(dir, change).expect("the node starts");
-    until("the only node leads", || node.status().role == Role::Leader);
-    (node, journal)
-}
-
-/// Three free ports, and the members that are reached there.
-fn three_members() -> (Vec<TcpListener>, Vec<Member>) {
-    let bind = |id| {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = listener.local_addr().expect("it is bound").to_string();
-        (listener, Member::voter(NodeId(id), addr))
-    };
-    (1..=3).map(bind).unzip()
-}
-
-/// A cluster of three nodes.
-struct Three {
-    nodes: Vec<Node>,
-    journals: Vec<Journal>,
-    _dir: TempDir,
-}
-
-impl Three {
-    fn start(change: impl Fn(&mut Config)) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let (listeners, members) = three_members();
-        let (mut nodes, mut journals) = (Vec::new(), Vec::new());
-        for (id, listener) in (1..).zip(listeners) {
-            let path = dir.path().join(format!("node-{id}"));
-            let mut config = small(Config::new(NodeId(id), path, members.clone()));
-            // Long, so that a slow machine with many tests does not cause elections.
-            config.group.election_timeout = Duration::from_secs(1);
-            change(&mut config);
-            let journal = Journal::default();
-            let machine = Machine {
-                journal: journal.clone(),
-                count: 0,
-            };
-            nodes.push(Node::start_on(listener, config, machine).expect("the node starts"));
-            journals.push(journal);
-        }
-        let three = Self {
-            nodes,
-            journals,
-            _dir: dir,
-        };
-        three.until_leader(&[0, 1, 2]);
-        three
-    }
-
-    /// Waits until these nodes agree on a leader among them, and returns it.
-    fn until_leader(&self, among: &[usize]) -> usize {
-        until_some("a leader on which all agree", || {
-            let leader = self.nodes[among[0]].status().leader?;
-            let at = leader.0 as usize - 1;
-            let agreed = among
-                .iter()
-                .all(|&at| self.nodes[at].status().leader == Some(leader));
-            let leads = among.contains(&at) && self.nodes[at].status().role == Role::Leader;
-            (agreed && leads).then_some(at)
-        })
-    }
-
-    fn follower_of(&self, leader: usize) -> usize {
-        (leader + 1) % self.nodes.len()
-    }
-}
-
-/// Transfers the leadership until all nodes follow node `id`.
-fn lead(nodes: &[Node], id: u32) {
-    until("the chosen node leads", || {
-        let leads = |node: &&Node| node.status().role == Role::Leader;
-        if let Some(other) = nodes
-            .iter()
-            .find(leads)
-            .filter(|node| node.status().id.0 != id)
-        {
-            drop(other.transfer_leadership(Some(NodeId(id))).map(answer));
-        }
-        nodes.iter().all(|node| node.leader() == Some(NodeId(id)))
-    });
-}
-
-/// Three members that a test starts and stops one by one, with any state machine.
-struct Places {
-    dir: TempDir,
-    members: Vec<Member>,
-    ports: Ports,
-}
-
-impl Places {
-    fn new() -> Self {
-        let mut ports = Ports::claim();
-        let member = |id| Member::voter(NodeId(id), format!("127.0.0.1:{}", ports.next()));
-        Self {
-            dir: tempfile::tempdir().expect("a temporary directory"),
-            members: (1..=3).map(member).collect(),
-            ports,
-        }
-    }
-
-    fn config(&self, at: usize) -> Config {
-        let id = self.members[at].id;
-        let path = self.dir.path().join(format!("node-{id}"));
-        let mut config = small(Config::new(id, path, self.members.clone()));
-        config.host.cluster = "places".into();
-        config.group.election_timeout = Duration::from_secs(1);
-        config
-    }
-
-    fn start(&self, at: usize, machine: impl StateMachine) -> Node {
-        Node::start(self.config(at), machine).expect("the node starts")
-    }
-
-    /// Removes the data directory.
-    fn wipe(&self, at: usize) {
-        std::fs::remove_dir_all(self.config(at).host.data_dir).expect("it is removed");
-    }
-
-    /// Copies the data directory of a node that is stopped.
-    fn copy(&self, at: usize) {
-        copy_dir(
-            &self.config(at).host.data_dir,
-            &self.dir.path().join("copy"),
-        );
-    }
-
-    /// Replaces the data directory by that copy.
-    fn roll_back(&self, at: usize) {
-        self.wipe(at);
-        copy_dir(
-            &self.dir.path().join("copy"),
-            &self.config(at).host.data_dir,
-        );
-    }
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    let copied = std::process::Command::new("cp")
-        .arg("-a")
-        .args([from, to])
-        .status();
-    assert!(copied.expect("cp runs").success());
 }
 
 /// Proposes a command until it is applied; a refused one is proposed again.

@@ -16,13 +16,13 @@ use super::history::{add_learner, compact_and_stop};
 use super::hosts::{group_config, host_config};
 use super::{DEADLINE, Journal, Places, alone, answer, commit, lead, read, until};
 
-/// What outlasts the processes of a [`Tally`].
+/// The state that outlasts the processes of a [`Tally`].
 #[derive(Default)]
 pub(super) struct Disk {
     saved: Mutex<Option<(u64, Vec<u8>)>>,
     snapshots: AtomicU64,
     restores: AtomicU64,
-    /// What `open` claims.
+    /// The position that `open` claims.
     claims: AtomicU64,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Tally {
     disk: Option<Arc<Disk>>,
     /// Zeros at the end of each snapshot.
     padding: usize,
-    /// Its snapshots are written only while this is open.
+    /// Snapshots are written only while this gate is open.
     gate: Journal,
 }
 

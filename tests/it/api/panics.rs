@@ -1,7 +1,6 @@
 //! Panics on a node's threads: those in callbacks and wakers are contained, all others stop the node with a fault.
 
 use std::fmt;
-use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::pin::pin;
@@ -16,7 +15,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::api::{Journal, Machine, PLANS, alone, answer, commit, number, small};
+use crate::api::{Machine, PLANS, alone, answer, commit, listen, number, small};
 use crate::until;
 
 /// A waker that panics, as that of a runtime during its shutdown may.
@@ -103,13 +102,6 @@ fn config(dir: &Path, addr: String) -> Config {
     small(Config::new(NodeId(NODE), dir, members))
 }
 
-fn machine() -> Machine {
-    Machine {
-        journal: Journal::default(),
-        count: 0,
-    }
-}
-
 /// Checks a node after a panic in a stage: all requests are answered, it has no leader, and the status has the fault.
 fn check_end(node: &Node, stage: &str) {
     let fault = node.status().error.expect("it says why");
@@ -142,11 +134,11 @@ fn a_panic_in_a_stage_stops_the_node_and_answers_all_requests() {
     for threads in PLANS {
         armed.store(false, Ordering::SeqCst);
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = listener.local_addr().expect("it is bound").to_string();
+        let (listener, addr) = listen();
         let mut config = config(dir.path(), addr);
         config.host.threads = threads;
-        let node = Node::start_on(listener, config, Counting(machine())).expect("the node starts");
+        let node = Node::start_on(listener, config, Counting(Machine::default()))
+            .expect("the node starts");
         until("it leads", || node.status().role == Role::Leader);
         commit(&node, b"1");
         armed.store(true, Ordering::SeqCst);
@@ -176,11 +168,10 @@ impl ringraft::StateMachine for Counting {
 #[test]
 fn a_panic_in_a_stage_stops_a_driven_node_too() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
+    let (listener, addr) = listen();
     drop(listener);
     let (node, mut driver) =
-        Node::start_driven(config(dir.path(), addr), machine()).expect("the node starts");
+        Node::start_driven(config(dir.path(), addr), Machine::default()).expect("the node starts");
     let pending = node.propose(b"1").expect("it is taken");
     let trap = Trap {
         text: "",

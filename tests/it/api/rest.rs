@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use ringraft::{Consistency, Node, Role};
 
-use super::hosts::{Hosts, commit, group_config, machine};
-use super::{DEADLINE, answer, until};
+use super::hosts::{Hosts, commit, group_config};
+use super::{DEADLINE, Machine, answer, until};
 
 /// Opens groups that rest soon, on all hosts, and waits until they do. Each has applied a command.
 fn open_resting(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
     let open = |id| {
         let mut config = group_config(id, &hosts.members);
         config.rest_after = Some(Duration::from_millis(200));
-        let open = |host: &ringraft::Host| host.open(config.clone(), machine());
+        let open = |host: &ringraft::Host| host.open(config.clone(), Machine::default());
         let nodes = hosts.hosts.iter().map(open);
         let nodes: Result<Vec<Node>, _> = nodes.collect();
         nodes.expect("the group opens")
@@ -44,7 +44,10 @@ fn a_group_at_rest_exchanges_no_messages_and_answers_as_usual() {
     let groups = open_resting(&hosts, 0..8);
     let mut config = group_config(100, &hosts.members);
     config.rest_after = None;
-    let open = |host: &ringraft::Host| host.open(config.clone(), machine()).expect("it opens");
+    let open = |host: &ringraft::Host| {
+        host.open(config.clone(), Machine::default())
+            .expect("it opens")
+    };
     let awake: Vec<Node> = hosts.hosts.iter().map(open).collect();
     assert_eq!(commit(&awake[0], b"x"), 1);
     until_rest(&groups);

@@ -1,7 +1,7 @@
 //! Sessions on real nodes: leaders stop and restart, clients send each command to all nodes and retry, and each command is applied once.
 
 use std::collections::HashSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -14,50 +14,36 @@ use ringraft::session::{
 use ringraft::{Config, Consistency, Member, Node, NodeId, Pending, ProposeError, Role};
 use tempfile::TempDir;
 
-use crate::api::{Journal, Machine, answer, block_on, commit, small};
+use crate::api::{Journal, Machine, Places, answer, block_on, commit, small, sole_member};
 use crate::{DEADLINE, until, until_some};
 
 /// Three nodes, one of which may be down at any time. Each start of a node begins a new journal.
 struct Restless {
-    dir: TempDir,
-    addrs: Vec<SocketAddr>,
+    places: Places,
     running: Arc<RwLock<Vec<Option<Node>>>>,
     journals: Vec<Journal>,
 }
 
 impl Restless {
     fn start(limits: impl Fn() -> SessionLimits) -> Self {
-        let listeners: Vec<TcpListener> = (0..3)
-            .map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"))
-            .collect();
-        let addr = |listener: &TcpListener| listener.local_addr().expect("it is bound");
         let mut group = Self {
-            dir: tempfile::tempdir().expect("a temporary directory"),
-            addrs: listeners.iter().map(addr).collect(),
+            places: Places::new(),
             running: Arc::default(),
             journals: vec![Journal::default(); 3],
         };
-        let nodes = listeners
-            .into_iter()
-            .enumerate()
-            .map(|(at, listener)| Some(group.node(at, listener, limits())))
-            .collect();
+        let nodes = (0..3).map(|at| Some(group.node(at, limits()))).collect();
         *group.running.write().expect("no panic with the lock") = nodes;
         group
     }
 
-    fn node(&mut self, at: usize, listener: TcpListener, limits: SessionLimits) -> Node {
-        let id = |at: usize| NodeId(at as u32 + 1);
-        let members = self
-            .addrs
-            .iter()
-            .enumerate()
-            .map(|(at, addr)| Member::voter(id(at), addr.to_string()));
-        let path = self.dir.path().join(format!("node-{at}"));
-        let config = small(Config::new(id(at), path, members.collect()));
+    fn node(&mut self, at: usize, limits: SessionLimits) -> Node {
+        let listener = until_some("its port is free again", || {
+            TcpListener::bind(&self.places.members[at].addr).ok()
+        });
+        let config = small(self.places.config(at));
         let journal = Journal::default();
         self.journals[at] = journal.clone();
-        let machine = Sessions::new(Machine { journal, count: 0 }, limits);
+        let machine = Sessions::new(Machine::new(&journal), limits);
         Node::start_on(listener, config, machine).expect("the node starts")
     }
 
@@ -80,10 +66,7 @@ impl Restless {
     }
 
     fn start_again(&mut self, at: usize) {
-        let listener = until_some("its port is free again", || {
-            TcpListener::bind(self.addrs[at]).ok()
-        });
-        let node = self.node(at, listener, SessionLimits::default());
+        let node = self.node(at, SessionLimits::default());
         self.running.write().expect("no panic with the lock")[at] = Some(node);
     }
 }
@@ -303,16 +286,10 @@ fn an_answer_that_a_task_does_not_wait_for_leaves_the_session_in_order() {
 
 #[test]
 fn wrapping_or_unwrapping_an_existing_state_machine_is_refused() {
-    let machine = || Machine {
-        journal: Journal::default(),
-        count: 0,
-    };
+    let machine = || Machine::default();
     let wrapped = || Sessions::new(machine(), SessionLimits::default());
     let start = |dir: &TempDir, is_wrapped: bool| {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let addr = listener.local_addr().expect("it is bound").to_string();
-        let members = vec![Member::voter(NodeId(1), addr)];
-        let config = small(Config::new(NodeId(1), dir.path(), members));
+        let (listener, config) = sole_member(dir.path());
         match is_wrapped {
             true => Node::start_on(listener, config, wrapped()),
             false => Node::start_on(listener, config, machine()),
@@ -360,10 +337,7 @@ fn nodes_with_different_kinds_of_state_machine_refuse_each_other() {
     let nodes = (1..).zip(listeners).map(|(id, listener)| {
         let path = dir.path().join(id.to_string());
         let config = small(Config::new(NodeId(id), path, members.clone()));
-        let machine = Machine {
-            journal: Journal::default(),
-            count: 0,
-        };
+        let machine = Machine::default();
         let started = match id {
             1 => Node::start_on(listener, config, machine),
             _ => Node::start_on(

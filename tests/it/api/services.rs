@@ -67,15 +67,8 @@ impl StateMachine for Lengths {
     }
 }
 
-fn config(dir: &Path) -> (TcpListener, Config) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
-    let members = vec![Member::voter(NodeId(1), addr)];
-    (listener, small(Config::new(NodeId(1), dir, members)))
-}
-
 fn start(dir: &Path, machine: impl StateMachine) -> Result<Node, StartError> {
-    let (listener, config) = config(dir);
+    let (listener, config) = sole_member(dir);
     Node::start_on(listener, config, machine)
 }
 
@@ -129,7 +122,7 @@ fn a_directory_is_read_by_its_service_and_no_earlier_version() {
     // A backup remembers its service, too.
     let (file, new) = (dir.path().join("backup"), dir.path().join("new"));
     std::fs::write(&file, backup).expect("written");
-    restore(&file, &config(&new).1).expect("restored");
+    restore(&file, &sole_member(&new).1).expect("restored");
     assert!(refused(&new, bills).contains("the service \"orders\""));
     let new = start(&new, Lengths::new("orders", 2)).expect("its own service");
     assert_eq!(read(&new, Consistency::Linearizable), 5);
@@ -173,22 +166,14 @@ fn a_service_gets_a_name_later_and_its_snapshots_are_migrated() {
 
 /// A cluster whose nodes are upgraded one by one.
 struct Rolling {
-    dir: TempDir,
-    members: Vec<Member>,
     nodes: Vec<Node>,
+    places: Places,
 }
 
 impl Rolling {
     fn start(machines: [Lengths; 3]) -> Self {
-        let (listeners, members) = three_members();
-        drop(listeners);
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let nodes = Vec::new();
-        let mut rolling = Self {
-            dir,
-            members,
-            nodes,
-        };
+        let (nodes, places) = (Vec::new(), Places::new());
+        let mut rolling = Self { nodes, places };
         for (at, machine) in machines.into_iter().enumerate() {
             let node = rolling.open(at, machine);
             rolling.nodes.push(node);
@@ -197,15 +182,11 @@ impl Rolling {
     }
 
     fn open(&self, at: usize, machine: Lengths) -> Node {
-        let id = NodeId(at as u32 + 1);
-        let path = self.dir.path().join(id.to_string());
-        let mut config = small(Config::new(id, path, self.members.clone()));
-        config.group.election_timeout = Duration::from_secs(1);
+        let mut config = self.places.config(at);
         config.group.segment_bytes = 256 << 10;
         config.group.snapshot_every_bytes = Some(400 << 10);
         config.group.trailing_entries = 0;
-        let listener = TcpListener::bind(&self.members[at].addr).expect("its own port");
-        Node::start_on(listener, config, machine).expect("the node starts")
+        Node::start(config, machine).expect("the node starts")
     }
 
     fn restart(&mut self, at: usize, machine: Lengths) {

@@ -74,7 +74,7 @@ impl Group {
         (self.nodes[at], self.metrics[at]) = start(&self.places, at, setting);
     }
 
-    /// What is in force on each node, once it has caught up.
+    /// The setting in force on each node, once the node has caught up.
     fn in_force(&self) -> [Setting; 3] {
         [0, 1, 2].map(|at| {
             let query = encoded(Request::Plain);
@@ -202,10 +202,7 @@ impl StateMachine for Configured {
 /// Starts the only member with these settings.
 fn start_configured(places: &Places, settings: &[&str]) -> (Node, Journal) {
     let journal = Journal::default();
-    let machine = Machine {
-        journal: journal.clone(),
-        count: 0,
-    };
+    let machine = Machine::new(&journal);
     let settings = settings.iter().map(|one| one.as_bytes().into()).collect();
     (places.start(0, Configured(machine, settings)), journal)
 }

@@ -33,13 +33,6 @@ fn lone(port: u16, dir: &Path) -> Config {
     small(Config::new(NodeId(1), dir, members))
 }
 
-fn machine(journal: &Journal) -> Machine {
-    Machine {
-        journal: journal.clone(),
-        count: 0,
-    }
-}
-
 fn until_it_leads(node: &Node) {
     until("it leads", || node.status().role == Role::Leader);
 }
@@ -112,8 +105,8 @@ fn directory_and_address_are_free_when_shutdown_returns() {
             let mut config = lone(port, dir.path());
             config.host.threads = threads;
             let journal = Journal::default();
-            let node =
-                Node::start(config, machine(&journal)).expect("directory and address are free");
+            let node = Node::start(config, Machine::new(&journal))
+                .expect("directory and address are free");
             until_it_leads(&node);
             let pending = node.propose(b"x").expect("it is taken");
             match round % 2 {
@@ -123,7 +116,7 @@ fn directory_and_address_are_free_when_shutdown_returns() {
             done += u64::from(answer(pending).is_ok());
         }
         let (node, driver) =
-            Node::start_driven(lone(port, dir.path()), machine(&Journal::default()))
+            Node::start_driven(lone(port, dir.path()), Machine::new(&Journal::default()))
                 .expect("directory and address are free");
         drivers.push(drive(driver));
         until_it_leads(&node);
@@ -133,7 +126,7 @@ fn directory_and_address_are_free_when_shutdown_returns() {
         driver.join().expect("no panic");
     }
     let journal = Journal::default();
-    let node = Node::start(lone(port, dir.path()), machine(&journal))
+    let node = Node::start(lone(port, dir.path()), Machine::new(&journal))
         .expect("directory and address are free");
     until("all that was acknowledged is there", || {
         journal.count() >= done
@@ -150,7 +143,7 @@ fn a_driven_node_finishes_requests_during_shutdown() {
         config.group.proposal_timeout = NEVER;
         let journal = Journal::default();
         let (node, mut driver) =
-            Node::start_driven(config, machine(&journal)).expect("the node starts");
+            Node::start_driven(config, Machine::new(&journal)).expect("the node starts");
         until("it leads", || {
             if !driver.poll() {
                 driver.wait(Duration::from_millis(5));
@@ -206,7 +199,7 @@ fn shutdown_on_a_thread_of_the_node_does_not_deadlock() {
         let (slot, heard) = (Arc::new(OnceLock::new()), Arc::new(Mutex::new(Vec::new())));
         let journal = Journal::default();
         let meddles = Meddles {
-            inner: machine(&journal),
+            inner: Machine::new(&journal),
             node: slot.clone(),
             heard: heard.clone(),
         };
@@ -266,7 +259,7 @@ fn dropping_a_driver_answers_every_request() {
     let mut config = lone(ports.next(), dir.path());
     config.group.proposal_timeout = NEVER;
     let (node, mut driver) =
-        Node::start_driven(config, machine(&Journal::default())).expect("the node starts");
+        Node::start_driven(config, Machine::new(&Journal::default())).expect("the node starts");
     driver.poll();
     let pending = node.propose(b"x").expect("it is taken");
     drop(driver);
@@ -281,7 +274,7 @@ fn shutdown_on_the_driving_thread_does_not_deadlock() {
     let mut config = lone(ports.next(), dir.path());
     config.group.proposal_timeout = NEVER;
     let (node, mut driver) =
-        Node::start_driven(config, machine(&Journal::default())).expect("the node starts");
+        Node::start_driven(config, Machine::new(&Journal::default())).expect("the node starts");
     driver.poll();
     let left = node.shutdown();
     assert!(
@@ -349,7 +342,7 @@ fn a_node_dropped_in_its_own_callback_frees_its_directory() {
         let mut ports = Ports::claim();
         let mut config = lone(ports.next(), dir.path());
         config.host.threads = threads.clone();
-        let start = || Node::start(config.clone(), machine(&Journal::default()));
+        let start = || Node::start(config.clone(), Machine::new(&Journal::default()));
         let node = start().expect("the node starts");
         until_it_leads(&node);
         let pending = node.propose(b"x").expect("it is taken");

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use ringraft::{Batch, Consistency, Fault, NodeId, ProposeError, StateMachine};
+use test_support::programs::ringraft;
 
-use crate::api::members::Nodes;
+use crate::api::Nodes;
 use crate::api::on_disk::start_single;
 use crate::api::{Places, answer, commit, read};
-use crate::cluster::ringraft;
 use crate::{until, until_some};
 
 /// Runs the document's command on the directory of a node that is stopped, and returns its output.

@@ -13,7 +13,7 @@ use ringraft::{
     Role, SnapshotError, StartError, StateMachine,
 };
 
-use crate::api::{PLANS, alone, answer, commit, copy_dir, number, read, small};
+use crate::api::{PLANS, Places, alone, answer, commit, number, read, small, sole_member};
 use crate::{until, until_some};
 
 /// The test's handle on a [`Tally`].
@@ -99,10 +99,7 @@ fn try_start(
     own_disk: bool,
     change: impl FnOnce(&mut Config),
 ) -> Result<Node, StartError> {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("it is bound").to_string();
-    let members = vec![Member::voter(NodeId(1), addr)];
-    let mut config = small(Config::new(NodeId(1), dir, members));
+    let (listener, mut config) = sole_member(dir);
     config.group.trailing_entries = 0;
     change(&mut config);
     let machine = Tally {
@@ -237,10 +234,7 @@ fn a_state_machine_without_snapshots_is_warned_about_once() {
     let members = vec![Member::voter(NodeId(1), addr)];
     let mut config = small(Config::new(NodeId(1), dir.path().join("node"), members));
     config.group.snapshot_every_entries = Some(2);
-    let machine = crate::api::Machine {
-        journal: Default::default(),
-        count: 0,
-    };
+    let machine = crate::api::Machine::default();
     let log = dir.path().join("log");
     let file = Mutex::new(File::create(&log).expect("a new file"));
     let lines = tracing_subscriber::fmt()
@@ -361,37 +355,18 @@ fn a_durable_state_continues_where_it_ended() {
     );
 }
 
-/// One of three nodes whose state machines have disks of their own.
-fn one_of_three(dir: &Path, members: &[Member], at: usize, hold: &Hold) -> Node {
-    let id = members[at].id;
-    let path = dir.join(id.0.to_string());
-    let mut config = small(Config::new(id, path, members.to_vec()));
-    config.group.election_timeout = Duration::from_secs(1);
-    let machine = Tally {
-        hold: hold.clone(),
-        count: 0,
-        own_disk: true,
-    };
-    let listener = TcpListener::bind(&members[at].addr).expect("its own port");
-    Node::start_on(listener, config, machine).expect("the node starts")
-}
-
 #[test]
 fn a_durable_state_ahead_of_the_log_waits_for_the_peers() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
     let holds = [Hold::default(), Hold::default(), Hold::default()];
-    let reserved = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let members: Vec<Member> = (1..)
-        .zip(&reserved)
-        .map(|(id, listener)| {
-            Member::voter(
-                NodeId(id),
-                listener.local_addr().expect("it is bound").to_string(),
-            )
-        })
-        .collect();
-    drop(reserved);
-    let start = |at: usize| one_of_three(dir.path(), &members, at, &holds[at]);
+    let places = Places::new();
+    let start = |at: usize| {
+        let machine = Tally {
+            hold: holds[at].clone(),
+            count: 0,
+            own_disk: true,
+        };
+        places.start(at, machine)
+    };
     let mut nodes: Vec<Node> = (0..3).map(start).collect();
     let mut last = 0;
     for _ in 0..30 {
@@ -403,16 +378,14 @@ fn a_durable_state_ahead_of_the_log_waits_for_the_peers() {
     has_all(&nodes[2], last);
     nodes[2].shutdown().expect("an orderly shutdown");
     // The log as a power failure before the next flush would leave it.
-    let (log, flushed) = (dir.path().join("3"), dir.path().join("flushed"));
-    copy_dir(&log, &flushed);
+    places.copy(2);
     nodes[2] = start(2);
     for _ in 0..30 {
         last = commit(&nodes[0], b"+").index;
     }
     has_all(&nodes[2], last);
     nodes[2].shutdown().expect("an orderly shutdown");
-    std::fs::remove_dir_all(&log).expect("removed");
-    copy_dir(&flushed, &log);
+    places.roll_back(2);
     // The peers are down, so the node cannot refetch anything.
     for node in &nodes[..2] {
         node.shutdown().expect("an orderly shutdown");

@@ -6,10 +6,10 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use ringraft::{Batch, CapturedState, Node, NodeId, StateMachine};
+use test_support::programs::ringraft;
 
 use super::hosts::{Hosts, commit};
 use super::{answer, until};
-use crate::cluster::ringraft;
 
 /// Neither applies nor restores while the test holds the lock.
 #[derive(Clone, Default)]

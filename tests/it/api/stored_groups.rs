@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use ringraft::{Consistency, DeleteError, Election, Node, NodeId, Role, StartError, StartOptions};
+use test_support::programs::ringraft;
 
 use super::hosts::{Hosts, commit, group_config};
 use super::on_disk::Tally;
 use super::{answer, lead, read, until};
-use crate::cluster::ringraft;
 
 fn open(hosts: &Hosts, at: usize, id: u32, options: &StartOptions) -> Result<Node, StartError> {
     hosts.hosts[at].open_with(group_config(id, &hosts.members), options, Tally::default())

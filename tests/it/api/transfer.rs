@@ -1,34 +1,26 @@
 //! Another node leads: because a caller asks for it, or because the leader shuts down. No request fails meanwhile.
 
-use std::path::PathBuf;
 use std::sync::RwLock;
 
 use ringraft::{ChangeError, NewLeader, TransferError};
-use test_support::ports::Ports;
 
 use super::*;
 
 /// Clients, each with one request at a time.
 const CLIENTS: u64 = 4;
 
-/// Three nodes, each at the same address after a restart.
-struct Nodes {
-    members: Vec<Member>,
-    dir: TempDir,
-    /// Those that take requests.
+/// Three nodes for clients.
+struct Loaded {
+    /// The nodes that take requests.
     serving: RwLock<Vec<Node>>,
-    _ports: Ports,
+    places: Places,
 }
 
-impl Nodes {
+impl Loaded {
     fn start() -> (Self, Vec<Journal>) {
-        let mut ports = Ports::claim();
-        let mut member = |id| Member::voter(NodeId(id), format!("127.0.0.1:{}", ports.next()));
         let nodes = Self {
-            members: (1..=3).map(&mut member).collect(),
-            dir: tempfile::tempdir().expect("a temporary directory"),
             serving: RwLock::default(),
-            _ports: ports,
+            places: Places::new(),
         };
         let (started, journals): (Vec<_>, _) = (1..=3).map(|id| nodes.launch(id)).unzip();
         *nodes.serving.write().expect("no panic") = started;
@@ -39,21 +31,18 @@ impl Nodes {
         (nodes, journals)
     }
 
-    fn path(&self, id: u32) -> PathBuf {
-        self.dir.path().join(format!("node-{id}"))
-    }
-
     fn launch(&self, id: u32) -> (Node, Journal) {
-        let mut config = Config::new(NodeId(id), self.path(id), self.members.clone());
+        let mut config = Config::new(
+            NodeId(id),
+            self.places.path(id),
+            self.places.members.clone(),
+        );
         config.group.segment_bytes = 1 << 20;
         config.group.max_entry_bytes = MAX_ENTRY;
         // Long, so that a slow machine causes no elections.
         config.group.election_timeout = Duration::from_secs(3);
         let journal = Journal::default();
-        let machine = Machine {
-            journal: journal.clone(),
-            count: 0,
-        };
+        let machine = Machine::new(&journal);
         let node = Node::start(config, machine).expect("the node starts");
         (node, journal)
     }
@@ -131,7 +120,7 @@ fn check(journal: &Journal, counts: &[u64]) {
 
 #[test]
 fn another_node_leads_and_no_request_fails() {
-    let (nodes, journals) = Nodes::start();
+    let (nodes, journals) = Loaded::start();
     let counts = nodes.under_load(|| {
         for round in 0..6 {
             let leader = nodes.leader();
@@ -157,7 +146,7 @@ fn another_node_leads_and_no_request_fails() {
 /// Each node leaves the rotation, is shut down, starts again, and returns once it has caught up.
 #[test]
 fn a_rolling_restart_costs_no_client_an_error() {
-    let (nodes, mut journals) = Nodes::start();
+    let (nodes, mut journals) = Loaded::start();
     let counts = nodes.under_load(|| {
         for round in 0..4 {
             // Mostly the leader.
@@ -187,7 +176,7 @@ fn a_rolling_restart_costs_no_client_an_error() {
 /// The leader leaves the rotation and removes itself, until one node is left.
 #[test]
 fn a_leader_that_is_removed_costs_clients_of_the_others_no_error() {
-    let (nodes, journals) = Nodes::start();
+    let (nodes, journals) = Loaded::start();
     let mut last = 0;
     let counts = nodes.under_load(|| {
         for _ in 0..2 {

@@ -103,10 +103,7 @@ fn waiting_for_a_leader_ends_with_the_time_limit() {
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("127.0.0.1:{id}")));
     let config = small(Config::new(NodeId(1), dir.path(), members.collect()));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let machine = Machine {
-        journal: Journal::default(),
-        count: 0,
-    };
+    let machine = Machine::default();
     let node = Node::start_on(listener, config, machine).expect("the node starts");
     let begin = Instant::now();
     let limit = Duration::from_millis(100);

@@ -1,7 +1,7 @@
-//! What the tests of several crates share. It is never published.
+//! Code that the tests of several crates share. This crate is never published.
 //!
-//! - For any test: certificates (`authority`), `ports`, servers as `processes`, the corpus of a fuzz target (`replay`), a client for
-//!   `zookeeper`, a counting `allocator`, and a way to `skip` a test.
+//! - For any test: certificates (`authority`), `ports`, the workspace's `programs`, servers as `processes`, a `wait` for a
+//!   condition, the corpus of a fuzz target (`replay`), a client for `zookeeper`, a counting `allocator`, and a way to `skip` a test.
 //! - For faults on real processes: a `sandbox` of namespaces with a `network` in it, and their `tools`, `error` and `rng`.
 //! - With the feature `histories`: a `trial` of three `servers` under faults, and the check of the clients' `history`.
 //! - With the feature `suite`: the `suite` of tests that the executable of each server passes.
@@ -22,6 +22,7 @@ pub mod history;
 pub mod network;
 pub mod ports;
 pub mod processes;
+pub mod programs;
 pub mod replay;
 pub mod rng;
 pub mod sandbox;
@@ -33,4 +34,5 @@ pub mod suite;
 pub mod tools;
 #[cfg(feature = "histories")]
 pub mod trial;
+pub mod wait;
 pub mod zookeeper;

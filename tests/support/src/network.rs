@@ -16,7 +16,7 @@ pub const RAFT_PORT: u16 = 7000;
 /// Port for client traffic, on every host.
 pub const CLIENT_PORT: u16 = 6379;
 
-/// What happens to packets from one host to another.
+/// The fault that affects packets from one host to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Cut,

@@ -1,10 +1,15 @@
-//! Servers as processes, with one directory and one log. The tests of both services use them.
+//! The harness for processes: numbered servers and clients, with one directory for their data and logs.
+//!
+//! Invariant: dropping [`Processes`] kills them. If the test has failed, the end of each log is printed.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
+
+pub use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
 
 /// Limit for every wait; far longer than any of them takes.
 pub const DEADLINE: Duration = Duration::from_secs(60);
@@ -18,6 +23,19 @@ impl Drop for Processes {
     fn drop(&mut self) {
         while let Some(at) = self.running.keys().next().copied() {
             self.kill(at);
+        }
+        if !std::thread::panicking() {
+            return;
+        }
+        for file in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let name = file.file_name().display().to_string();
+            if name.starts_with("log")
+                && let Ok(log) = fs::read_to_string(file.path())
+            {
+                let lines: Vec<&str> = log.lines().collect();
+                let tail = &lines[lines.len().saturating_sub(60)..];
+                println!("--- the end of {name}\n{}", tail.join("\n"));
+            }
         }
     }
 }
@@ -35,19 +53,49 @@ impl Processes {
         self.dir.path().join(name.to_string())
     }
 
+    /// Starts a process whose standard error goes to the shared [`log`](Self::log).
     pub fn start(&mut self, at: usize, server: &mut Command) {
-        let log = fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.path("log"));
-        let server = server
-            .stdin(Stdio::null())
-            .stderr(log.expect("a writable directory"));
-        let process = server.spawn().expect("the server starts");
-        self.running.insert(at, process);
+        self.spawn(at, server.stderr(self.append_to("log")));
     }
 
-    /// With SIGKILL.
+    /// Starts a process whose standard output and error go to its own log.
+    pub fn start_with_own_log(&mut self, at: usize, server: &mut Command) {
+        self.spawn(at, server.stdout(self.own_log(at)).stderr(self.own_log(at)));
+    }
+
+    /// Starts a process whose output the caller has redirected.
+    pub fn spawn(&mut self, at: usize, server: &mut Command) {
+        let process = server.stdin(Stdio::null()).spawn();
+        self.running.insert(at, process.expect("the server starts"));
+    }
+
+    /// Opens the file that [`log_of`](Self::log_of) reads.
+    pub fn own_log(&self, at: usize) -> File {
+        self.append_to(&format!("log-{at}"))
+    }
+
+    fn append_to(&self, name: &str) -> File {
+        let path = self.path(name);
+        let file = File::options().create(true).append(true).open(path);
+        file.expect("a writable directory")
+    }
+
+    pub fn signal(&self, at: usize, signal: Signal) {
+        // The child was not reaped yet, so its pid cannot have been reused.
+        kill_process(Pid::from_child(&self.running[&at]), signal).expect("the process runs");
+    }
+
+    /// Waits until a process exits by itself.
+    pub fn until_exit(&mut self, at: usize) -> ExitStatus {
+        let process = self.running.get_mut(&at).expect("the process was started");
+        let status = crate::wait::until_some(format_args!("process {at} exits"), || {
+            process.try_wait().expect("the exit status")
+        });
+        self.running.remove(&at);
+        status
+    }
+
+    /// Sends SIGKILL and reaps the process.
     pub fn kill(&mut self, at: usize) {
         if let Some(mut process) = self.running.remove(&at) {
             let _ = process.kill(); // It may have ended by itself.
@@ -57,6 +105,11 @@ impl Processes {
 
     pub fn log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap_or_default()
+    }
+
+    /// The own log of a process, across restarts.
+    pub fn log_of(&self, at: usize) -> String {
+        fs::read_to_string(self.path(format!("log-{at}"))).unwrap_or_default()
     }
 
     /// Waits until there is a value.

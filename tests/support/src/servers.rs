@@ -1,39 +1,33 @@
 //! Three servers, each on a host of its own, and their faults.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::path::Path;
 use std::thread;
-
-use tempfile::TempDir;
 
 use crate::error::{Error, Fallible};
 use crate::network::{self, Fault, Network, between};
+use crate::processes::Processes;
 use crate::rng::Rng;
 use crate::{sandbox, tools};
 
 pub const SERVERS: usize = 3;
 
-#[derive(Debug)]
 pub struct Servers {
-    dir: TempDir,
-    /// Of each server, the arguments of its command line.
+    processes: Processes,
+    /// The command-line arguments of each server.
     arguments: Vec<Vec<OsString>>,
-    processes: Vec<Option<Child>>,
 }
 
 impl Servers {
     /// Starts all servers. `prepare` gets a directory and the id of a server, and returns the arguments of its command line.
     pub fn start(prepare: impl Fn(&Path, usize) -> io::Result<Vec<OsString>>) -> Fallible<Self> {
-        let dir = tempfile::tempdir()?;
-        let arguments = (1..=SERVERS).map(|id| prepare(dir.path(), id));
+        let processes = Processes::new();
+        let arguments = (1..=SERVERS).map(|id| prepare(&processes.path(""), id));
         let arguments = arguments.collect::<io::Result<_>>()?;
         let mut servers = Self {
-            dir,
+            processes,
             arguments,
-            processes: (0..SERVERS).map(|_| None).collect(),
         };
         for id in 1..=SERVERS {
             servers.start_one(id)?;
@@ -41,33 +35,21 @@ impl Servers {
         Ok(servers)
     }
 
-    fn log(&self, id: usize) -> PathBuf {
-        self.dir.path().join(format!("{id}.log"))
-    }
-
     pub fn start_one(&mut self, id: usize) -> Fallible<()> {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log(id))?;
         let mut command = network::on(id);
         command.arg(sandbox::server()).args(&self.arguments[id - 1]);
-        command.stdin(Stdio::null()).stderr(log);
-        self.processes[id - 1] = Some(command.spawn()?);
+        self.processes.start_with_own_log(id, &mut command);
         Ok(())
     }
 
-    /// With SIGKILL.
+    /// Sends SIGKILL and reaps the process.
     pub fn kill(&mut self, id: usize) -> Fallible<()> {
-        if let Some(mut process) = self.processes[id - 1].take() {
-            process.kill()?;
-            process.wait()?;
-        }
+        self.processes.kill(id);
         Ok(())
     }
 
     pub fn signal(&self, id: usize, signal: &str) -> Fallible<()> {
-        let Some(process) = &self.processes[id - 1] else {
+        let Some(process) = self.processes.running.get(&id) else {
             return Ok(());
         };
         tools::run(&["kill", signal, &process.id().to_string()]).map(drop)
@@ -111,12 +93,12 @@ impl Servers {
     /// No server ends by itself.
     pub fn check(&mut self) -> Fallible<()> {
         for id in 1..=SERVERS {
-            let ended = match &mut self.processes[id - 1] {
+            let ended = match self.processes.running.get_mut(&id) {
                 Some(process) => process.try_wait()?,
                 None => None,
             };
             if let Some(status) = ended {
-                let log = fs::read_to_string(self.log(id)).unwrap_or_default();
+                let log = self.processes.log_of(id);
                 let last = log.lines().last().unwrap_or_default();
                 return Err(Error::Violation(format!(
                     "server {id} ended, {status}: {last}"
@@ -124,13 +106,5 @@ impl Servers {
             }
         }
         Ok(())
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for id in 1..=SERVERS {
-            let _ = self.kill(id); // It may have ended by itself.
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! What the executable of every server does in the same way: its log, signals, secrets, metrics and probes.
+//! Tests of the behaviour that all servers share: the log, signals, secrets, metrics and probes.
 //!
 //! A server's tests describe it as a [`Program`], and pass that to [`server_suite!`](crate::server_suite).
 
@@ -9,10 +9,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::symlink;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram, UnixStream};
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::authority::Authority;
@@ -148,19 +148,12 @@ impl Server {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.processes.running[&0]), signal).expect("it runs");
-    }
-
-    fn until_ended(&mut self) -> ExitStatus {
-        // The process stays in the list meanwhile, so that a failed test kills it.
-        let others = Processes::new();
-        let process = self.processes.running.get_mut(&0).expect("it was started");
-        others.until("the server ends", || process.try_wait().expect("a child"))
+        self.processes.signal(0, signal);
     }
 
     fn stop(&mut self, signal: Signal) {
         self.signal(signal);
-        let status = self.until_ended();
+        let status = self.processes.until_exit(0);
         assert!(status.success(), "{status}\n{}", self.processes.log());
     }
 
@@ -183,12 +176,8 @@ pub fn a_closed_or_stuck_log_stops_nothing(program: &Program) {
     for log in [OwnedFd::from(closed), stuck.into()] {
         let mut server = Server::prepare(1);
         let mut command = server.command(program);
-        command.stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a copy")).stderr(log);
-        server
-            .processes
-            .running
-            .insert(0, command.spawn().expect("it starts"));
+        server.processes.spawn(0, &mut command);
         server.until_ready();
         server.offend(program.bad_request.0);
         server.signal(Signal::HUP);

@@ -1,4 +1,4 @@
-//! What the histories of every service have in common: the command line, the sandbox, and the faults while clients work.
+//! A trial records the history of a service's clients. This file has the shared parts: the command line, the sandbox, and the faults while clients work.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -1,9 +1,32 @@
-//! The tests that every server passes. Those of the counters themselves are in `tests/it` of the repository.
+//! Tests of the counter server as real processes, and through it of the library beneath.
+//!
+//! The servers answer commands (`counter`, `handshake`, `reads`), are killed, paused and starved of disk (`faults`), lose their
+//! directories (`rejoin`) or single bits (`corruption`), meet garbage and foreign nodes (`intruders`), compact their logs (`snapshots`),
+//! join and leave (`members`), and are administered (`admin`, `monitoring`, `runbook`). `cluster` and `load` are the tools for that.
+//! This file runs the suite that every server passes.
+
+mod admin;
+mod cluster;
+mod corruption;
+mod counter;
+mod faults;
+mod handshake;
+mod intruders;
+mod load;
+mod members;
+mod monitoring;
+mod reads;
+mod rejoin;
+mod runbook;
+mod snapshots;
 
 use test_support::suite::{Places, Program};
+use test_support::wait::{DEADLINE, until, until_some};
+
+const COUNTER: &str = env!("CARGO_BIN_EXE_ringraft-counter");
 
 test_support::server_suite!(Program {
-    executable: env!("CARGO_BIN_EXE_ringraft-counter"),
+    executable: COUNTER,
     arguments,
     bad_request: (b"*x\r\n", "client disconnected: protocol error"),
 });

@@ -10,8 +10,8 @@ use ringraft_client::{Client, Consistency, Error, Options};
 use ringraft_session::wire::{self, Call, Commands, Outcome, Response};
 
 use super::raw::{Raw, frame, hello};
-use super::{Service, count, echo, gated, outcome};
-use crate::api::Journal;
+use super::{Service, count, echo, outcome};
+use crate::api::{Journal, Machine};
 use crate::until;
 
 fn empty_commands(count: usize, first: u64, acked_below: u64) -> Vec<u8> {
@@ -179,7 +179,7 @@ fn commands_beyond_the_limit_of_a_connection_are_busy_and_its_answers_reach_no_o
     let service = Service::start(
         1,
         &ServeOptions::new().max_in_flight(10),
-        || gated(&journal),
+        || Machine::new(&journal),
         |it| it,
     );
     let (gate, mut raw) = (journal.shut(), Raw::greeted(service.addresses[0]));

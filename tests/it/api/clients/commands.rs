@@ -7,8 +7,8 @@ use ringraft::session::{Request, SessionLimits, Sessions};
 use ringraft::{NodeId, ServeOptions};
 use ringraft_client::{Client, Consistency, Error, Options, Pipeline};
 
-use super::{Echo, Service, count, echo, gated, outcome, total};
-use crate::api::{Journal, MAX_ENTRY, answer, block_on, commit, lead};
+use super::{Echo, Service, count, echo, outcome, total};
+use crate::api::{Journal, MAX_ENTRY, Machine, answer, block_on, commit, lead};
 use crate::{DEADLINE, until};
 
 const SHORT: Duration = Duration::from_millis(500);
@@ -126,10 +126,10 @@ fn a_command_whose_reply_is_lost_is_retried_only_in_a_session() {
             true => Service::start(
                 1,
                 &options,
-                || Sessions::new(gated(&journal), SessionLimits::default()),
+                || Sessions::new(Machine::new(&journal), SessionLimits::default()),
                 |it| it,
             ),
-            false => Service::start(1, &options, || gated(&journal), |it| it),
+            false => Service::start(1, &options, || Machine::new(&journal), |it| it),
         };
         let client = service.client();
         assert_eq!(count(client.propose(b"first")), 1);
@@ -151,7 +151,7 @@ fn a_command_whose_reply_is_lost_is_retried_only_in_a_session() {
 #[test]
 fn busy_is_passed_on_but_never_for_a_command_in_doubt() {
     let journal = Journal::default();
-    let machine = || Sessions::new(gated(&journal), SessionLimits::default());
+    let machine = || Sessions::new(Machine::new(&journal), SessionLimits::default());
     let mut service = Service::start(1, &ServeOptions::new(), machine, |builder| {
         builder.max_pending(64)
     });
@@ -192,7 +192,7 @@ fn a_timeout_says_whether_the_command_may_have_been_applied() {
     let mut service = Service::start(
         1,
         &ServeOptions::new().max_in_flight(1),
-        || gated(&journal),
+        || Machine::new(&journal),
         |it| it,
     );
     let mut pipeline =

@@ -13,7 +13,7 @@ use ringraft::session::{SessionLimits, Sessions};
 use ringraft::{Batch, Builder, CapturedState, Node, ServeOptions, Server, StateMachine};
 use ringraft_client::{Client, Consistency, Error, Options, Pending, Reply};
 
-use crate::api::{Journal, Machine, Places, lead};
+use crate::api::{Places, lead};
 use crate::{DEADLINE, until};
 
 /// Counts the commands, and emits each. A reply is the count; for a command or a query that is a number, padded to that length.
@@ -51,14 +51,6 @@ impl StateMachine for Echo {
 
 fn echo() -> Sessions<Echo> {
     Sessions::new(Echo::default(), SessionLimits::default())
-}
-
-/// A machine without sessions, whose `apply` the test can block.
-fn gated(journal: &Journal) -> Machine {
-    Machine {
-        journal: journal.clone(),
-        count: 0,
-    }
 }
 
 /// Nodes that serve clients. The last one leads.

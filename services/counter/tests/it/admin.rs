@@ -6,8 +6,9 @@ use std::process::Command;
 
 use serde_json::Value;
 use test_support::authority::Authority;
+use test_support::programs::ringraft;
 
-use crate::cluster::{Cluster, ask_line, ringraft};
+use crate::cluster::{Cluster, ask_line};
 use crate::load::Load;
 use crate::until;
 

@@ -11,7 +11,7 @@ use crate::until;
 
 /// A client's pause after a refusal, and between its increments while the test waits for something else.
 const PAUSE: Duration = Duration::from_millis(25);
-/// So many increments at full speed follow the start and each [`Load::until_more`]. So the next fault meets requests in flight.
+/// The number of increments at full speed after the start and each [`Load::until_more`], so that the next fault meets requests in flight.
 const BURST: usize = 150;
 
 /// Clients that increment one counter; each switches servers when its own fails.

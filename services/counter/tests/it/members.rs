@@ -184,7 +184,7 @@ fn a_change_that_cannot_be_made_says_what_to_do() {
     assert!(listed.iter().any(has_it), "{listed:?}");
 }
 
-/// It must not let an operator wait for a leader of which it will never hear.
+/// The server must not let an operator wait for a leader of which it will never hear.
 #[test]
 fn a_removed_server_says_at_once_where_the_others_are() {
     let mut cluster = Cluster::start(3);

@@ -1,4 +1,4 @@
-//! What Redis clients send when they connect, and what tools ask for. Each reply is byte for byte that of Redis 7,
+//! The commands that Redis clients send when they connect, and those of tools. Each reply is byte for byte that of Redis 7,
 //! unless its comment says otherwise. `tests/clients` runs the clients themselves.
 
 use crate::cluster::Cluster;

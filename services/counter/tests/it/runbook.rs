@@ -1,15 +1,15 @@
 //! Runs the commands of docs/operating.md, from top to bottom, with a directory and two ports for each machine.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
 use test_support::ports::Ports;
+use test_support::processes::{Processes, Signal};
+use test_support::programs::ringraft;
 
-use crate::cluster::{counter, ringraft};
-use crate::{until, until_some};
+use crate::{COUNTER, until};
 
 /// A command of the document, and the machine that it is for; 0 for any.
 #[derive(Clone, Debug)]
@@ -54,7 +54,6 @@ struct Machine {
     clients: u16,
     /// The command line of the service.
     service: Vec<String>,
-    process: Option<Child>,
 }
 
 /// The machines 10.0.0.1 and so on.
@@ -62,32 +61,20 @@ struct Machines {
     by_number: BTreeMap<usize, Machine>,
     /// The port for metrics; only one of them serves any.
     metrics: u16,
-    dir: tempfile::TempDir,
+    processes: Processes,
     _ports: Ports,
-}
-
-impl Drop for Machines {
-    fn drop(&mut self) {
-        for machine in self.by_number.values_mut() {
-            if let Some(process) = &mut machine.process {
-                let _ = process.kill(); // It may have ended by itself.
-                let _ = process.wait();
-            }
-        }
-    }
 }
 
 impl Machines {
     fn new(count: usize) -> Self {
-        let (dir, mut ports) = (tempfile::tempdir().expect("a directory"), Ports::claim());
-        fs::create_dir(dir.path().join("backup")).expect("a new directory");
+        let (processes, mut ports) = (Processes::new(), Ports::claim());
+        fs::create_dir(processes.path("backup")).expect("a new directory");
         let machine = |number: usize| {
             let machine = Machine {
-                dir: dir.path().join(number.to_string()),
+                dir: processes.path(number),
                 raft: ports.next(),
                 clients: ports.next(),
                 service: Vec::new(),
-                process: None,
             };
             fs::create_dir_all(machine.etc()).expect("a new directory");
             (number, machine)
@@ -96,7 +83,7 @@ impl Machines {
         Self {
             by_number,
             metrics: ports.next(),
-            dir,
+            processes,
             _ports: ports,
         }
     }
@@ -126,7 +113,7 @@ impl Machines {
         }
         text.replace(
             " /backup",
-            &format!(" {}/backup", self.dir.path().display()),
+            &format!(" {}", self.processes.path("backup").display()),
         )
     }
 
@@ -137,19 +124,18 @@ impl Machines {
         let words_of: Vec<&str> = words.iter().map(String::as_str).collect();
         match words_of[..] {
             ["counter", "serve", ..] => {
-                let machine = self.get(step.machine);
-                machine.service = words[1..].to_vec();
-                machine.start();
+                self.get(step.machine).service = words[1..].to_vec();
+                self.start(step.machine);
             }
-            ["systemctl", "start", "counter"] => self.get(step.machine).start(),
-            ["systemctl", "stop", "counter"] => self.get(step.machine).end(Signal::TERM),
+            ["systemctl", "start", "counter"] => self.start(step.machine),
+            ["systemctl", "stop", "counter"] => self.end(step.machine, Signal::TERM),
             ["systemctl", "restart", "counter"] => {
-                self.get(step.machine).end(Signal::TERM);
-                self.get(step.machine).start();
+                self.end(step.machine, Signal::TERM);
+                self.start(step.machine);
             }
-            ["systemctl", "reload", "counter"] => self.get(step.machine).reload(),
+            ["systemctl", "reload", "counter"] => self.reload(step.machine),
             ["systemctl", "kill", "--signal", "KILL", "counter"] => {
-                self.get(step.machine).end(Signal::KILL);
+                self.end(step.machine, Signal::KILL);
             }
             ["rsync", "-a", "--delete", from, to] => {
                 fs::create_dir_all(to).expect("a directory");
@@ -163,7 +149,7 @@ impl Machines {
                 let output = output.expect("it runs");
                 let said = [output.stdout, output.stderr].concat();
                 let said = String::from_utf8_lossy(&said);
-                assert!(output.status.success(), "{text}\n{said}\n{}", self.logs());
+                assert!(output.status.success(), "{text}\n{said}");
             }
             ["openssl" | "sed" | "df" | "curl", ..] => {
                 let etc = self.get(step.machine.max(1)).etc();
@@ -180,14 +166,26 @@ impl Machines {
         true
     }
 
-    fn logs(&self) -> String {
-        let machines = self.by_number.iter();
-        let logs = machines.map(|(number, machine)| {
-            let log = fs::read_to_string(machine.dir.join("journal")).unwrap_or_default();
-            let last: Vec<&str> = log.lines().rev().take(8).collect();
-            format!("machine {number}: {last:#?}\n")
-        });
-        logs.collect()
+    fn reload(&self, number: usize) {
+        let log = || self.processes.log_of(number);
+        let reloads = || log().matches("secrets read again").count();
+        let before = reloads();
+        self.processes.signal(number, Signal::HUP);
+        until("the service has read its secrets", || reloads() > before);
+    }
+
+    fn start(&mut self, number: usize) {
+        let mut command = Command::new(COUNTER);
+        command.args(["--log", "info"]);
+        command.args(&self.get(number).service);
+        command.args(["--segment-mib", "4"]);
+        self.processes.start_with_own_log(number, &mut command);
+    }
+
+    /// Sends a signal to the service, and waits until it has ended.
+    fn end(&mut self, number: usize, signal: Signal) {
+        self.processes.signal(number, signal);
+        self.processes.until_exit(number);
     }
 }
 
@@ -196,51 +194,11 @@ impl Machine {
     fn etc(&self) -> PathBuf {
         self.dir.join("etc")
     }
-
-    /// How often the service has read its secrets again.
-    fn reloads(&self) -> usize {
-        let log = fs::read_to_string(self.dir.join("journal")).unwrap_or_default();
-        log.matches("secrets read again").count()
-    }
-
-    fn reload(&self) {
-        let before = self.reloads();
-        let process = self.process.as_ref().expect("the service runs");
-        let pid = Pid::from_raw(process.id() as i32).expect("a valid pid");
-        kill_process(pid, Signal::HUP).expect("the process runs");
-        until("the service has read its secrets", || {
-            self.reloads() > before
-        });
-    }
-
-    fn start(&mut self) {
-        let journal = File::options();
-        let journal = journal
-            .clone()
-            .append(true)
-            .create(true)
-            .open(self.dir.join("journal"));
-        let mut command = Command::new(counter());
-        command.args(["--log", "info"]).args(&self.service);
-        command.args(["--segment-mib", "4"]).stdin(Stdio::null());
-        command.stderr(journal.expect("a writable directory"));
-        self.process = Some(command.spawn().expect("it starts"));
-    }
-
-    /// Sends a signal to the process, and waits until it has ended.
-    fn end(&mut self, signal: Signal) {
-        let mut process = self.process.take().expect("the service runs");
-        let pid = Pid::from_raw(process.id() as i32).expect("a valid pid");
-        kill_process(pid, signal).expect("the process runs");
-        until_some("the service has ended", || {
-            process.try_wait().expect("its status")
-        });
-    }
 }
 
 #[test]
 fn the_commands_of_the_operating_manual_work_from_top_to_bottom() {
-    let document = include_str!("../../docs/operating.md");
+    let document = include_str!("../../../../docs/operating.md");
     let steps = steps(document);
     assert!(steps.len() > 30, "{} commands found", steps.len());
     let mut machines = Machines::new(6);

@@ -1,21 +1,17 @@
-//! Runs clusters of the counter example as real processes, with fault injection.
-//!
-//! Invariant: dropping a [`Cluster`] ends its processes; if the test failed, it first prints their logs.
+//! A cluster of counter servers as processes, and a Redis client for it.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Once;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use redis::{Connection, FromRedisValue, RedisError, Value};
-use rustix::process::{Pid, Signal, kill_process};
-use tempfile::TempDir;
 use test_support::ports::Ports;
+use test_support::processes::{Processes, Signal};
 
-use crate::{DEADLINE, until, until_some};
+use crate::{COUNTER, until, until_some};
 
 /// After this time without a reply, a client gives up.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(12);
@@ -25,20 +21,18 @@ pub(crate) struct Cluster {
     servers: Vec<Server>,
     /// The `--members` argument shared by all servers.
     pub(crate) members: String,
-    dir: TempDir,
+    processes: Processes,
     _ports: Ports,
 }
 
 struct Server {
-    child: Option<Child>,
     raft: u16,
     client: u16,
     data: PathBuf,
-    log: PathBuf,
     more: Vec<String>,
     /// The server joins a cluster that runs: it gets these arguments in place of `--members`.
     join: Option<[String; 4]>,
-    /// Receives standard error instead of `log`.
+    /// Receives standard error instead of the log.
     stderr: Option<File>,
     /// Limit of open files for this process, if it has its own.
     open_files: Option<u64>,
@@ -54,58 +48,10 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
-/// The counter executable, which `cargo test` builds beside the tests.
-pub(crate) fn counter() -> PathBuf {
-    static BUILD: Once = Once::new();
-    built(&BUILD, "examples/counter", &["--example", "counter"])
-}
-
-/// The `ringraft` command-line tool.
-pub(crate) fn ringraft() -> PathBuf {
-    static BUILD: Once = Once::new();
-    let package = ["--package", "ringraft-cli", "--bin", "ringraft"];
-    built(&BUILD, "ringraft", &package)
-}
-
-/// An executable of this workspace; builds it if it does not exist.
-pub(crate) fn built(once: &Once, name: &str, what: &[&str]) -> PathBuf {
-    let own = std::env::current_exe().expect("the path of this executable");
-    let profile = own
-        .parent()
-        .and_then(Path::parent)
-        .expect("target/<profile>/deps/it-*");
-    let path = profile.join(name);
-    once.call_once(|| {
-        if path.exists() {
-            return;
-        }
-        // `cargo test --test it` does not build the examples.
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["build", "--quiet"]).args(what);
-        cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
-        cargo.env(
-            "CARGO_TARGET_DIR",
-            profile.parent().expect("target/<profile>"),
-        );
-        if profile.ends_with("release") {
-            cargo.arg("--release");
-        }
-        let built = cargo.status().expect("cargo runs");
-        assert!(built.success(), "building {name}: {built}");
-    });
-    assert!(path.exists(), "{} was not built", path.display());
-    path
-}
-
 impl Cluster {
     /// Starts `count` servers and waits until they have a leader.
     pub(crate) fn start(count: usize) -> Self {
-        let mut cluster = Self::prepare(count);
-        for id in 1..=count {
-            cluster.start_node(id);
-        }
-        cluster.until_leader();
-        cluster
+        Self::start_with_args(count, &[])
     }
 
     /// Like [`start`](Cluster::start), with extra arguments for each server.
@@ -121,15 +67,13 @@ impl Cluster {
 
     /// Assigns ports and directories without starting any process.
     pub(crate) fn prepare(count: usize) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let processes = Processes::new();
         let mut ports = Ports::claim();
         let servers: Vec<Server> = (1..=count)
             .map(|id| Server {
-                child: None,
                 raft: ports.next(),
                 client: ports.next(),
-                data: dir.path().join(format!("data-{id}")),
-                log: dir.path().join(format!("log-{id}")),
+                data: processes.path(format!("data-{id}")),
                 more: Vec::new(),
                 join: None,
                 stderr: None,
@@ -140,7 +84,7 @@ impl Cluster {
         Self {
             servers,
             members,
-            dir,
+            processes,
             _ports: ports,
         }
     }
@@ -172,9 +116,7 @@ impl Cluster {
 
     /// The servers whose process runs or is paused.
     pub(crate) fn running(&self) -> Vec<usize> {
-        self.ids()
-            .filter(|&id| self.server(id).child.is_some())
-            .collect()
+        self.processes.running.keys().copied().collect()
     }
 
     pub(crate) fn data(&self, id: usize) -> PathBuf {
@@ -202,8 +144,7 @@ impl Cluster {
     }
 
     pub(crate) fn pid(&self, id: usize) -> u32 {
-        let child = self.server(id).child.as_ref().expect("the server runs");
-        child.id()
+        self.processes.running[&id].id()
     }
 
     pub(crate) fn client_port(&self, id: usize) -> u16 {
@@ -229,46 +170,37 @@ impl Cluster {
     /// Starts the process with another member list.
     pub(crate) fn start_with(&mut self, id: usize, members: &str) {
         let founding = ["--members".to_owned(), members.to_owned()];
-        let server = self.server_mut(id);
-        assert!(server.child.is_none(), "server {id} is already running");
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&server.log);
-        let log = log.expect("a log file in the temporary directory");
-        let stdout = log.try_clone().expect("a second handle of the log");
+        assert!(!self.running().contains(&id), "server {id} is running");
+        let server = &mut self.servers[id - 1];
         let cluster = server.join.as_ref().map_or(&founding[..], |join| join);
         let mut command = command(id, &server.data, cluster, &server.more);
         if let Some(limit) = server.open_files {
             command = limited(&command, limit);
         }
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(stdout)
-            .stderr(server.stderr.take().unwrap_or(log))
-            .spawn()
-            .expect("the counter starts");
-        server.child = Some(child);
+        let log = || self.processes.own_log(id);
+        command.stderr(server.stderr.take().unwrap_or_else(log));
+        command.stdout(log());
+        self.processes.spawn(id, &mut command);
     }
 
     /// Starts the process with extra arguments, which stay in effect until they are replaced.
     pub(crate) fn start_with_more(&mut self, id: usize, more: &[&str]) {
-        self.server_mut(id).more = more.iter().map(|arg| (*arg).to_owned()).collect();
+        self.set_args(id, more);
         self.start_node(id);
     }
 
     /// Removes the directory of a stopped server.
     pub(crate) fn remove_data(&self, id: usize) {
         let server = self.server(id);
-        assert!(server.child.is_none(), "server {id} is running");
+        assert!(!self.running().contains(&id), "server {id} is running");
         fs::remove_dir_all(&server.data).expect("the directory is removed");
     }
 
     /// Exchanges the directory of a stopped server with another one.
     pub(crate) fn swap_data(&self, id: usize, with: &Path) {
         let server = self.server(id);
-        assert!(server.child.is_none(), "server {id} is running");
-        let aside = self.dir.path().join("aside");
+        assert!(!self.running().contains(&id), "server {id} is running");
+        let aside = self.processes.path("aside");
         if with.exists() {
             fs::rename(with, &aside).expect("moved");
         }
@@ -280,8 +212,8 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn path(&self) -> &Path {
-        self.dir.path()
+    pub(crate) fn path(&self) -> PathBuf {
+        self.processes.path("")
     }
 
     /// Runs a separate server process that is expected to exit by itself; returns its exit code and output.
@@ -291,75 +223,46 @@ impl Cluster {
         data: &Path,
         members: &str,
     ) -> (Option<i32>, String) {
-        let path = self.dir.path().join(format!("run-{id}"));
-        let log = File::create(&path).expect("a log file in the temporary directory");
         let members = ["--members".to_owned(), members.to_owned()];
-        let child = command(id, data, &members, &[])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a second handle of the log"))
-            .stderr(log)
-            .spawn()
-            .expect("the counter starts");
-        let mut child = Guard(child);
-        let status = until_some("the process exits by itself", || {
-            child.0.try_wait().expect("the exit status")
-        });
-        (
-            status.code(),
-            fs::read_to_string(&path).expect("the output"),
-        )
-    }
-
-    fn signal(&self, id: usize, signal: Signal) {
-        let child = self.server(id).child.as_ref().expect("the server runs");
-        // The child was not reaped yet, so its pid cannot have been reused.
-        let pid = Pid::from_raw(child.id() as i32).expect("a valid pid");
-        kill_process(pid, signal).expect("the signal is sent");
+        let mut separate = Processes::new();
+        separate.start_with_own_log(id, &mut command(id, data, &members, &[]));
+        (separate.until_exit(id).code(), separate.log_of(id))
     }
 
     /// Sends SIGKILL and reaps the process.
     pub(crate) fn kill(&mut self, id: usize) {
-        let mut child = self.server_mut(id).child.take().expect("the server runs");
-        child.kill().expect("the signal is sent");
-        child.wait().expect("the exit status");
+        assert!(self.running().contains(&id), "server {id} is not running");
+        self.processes.kill(id);
     }
 
     /// Sends SIGTERM and waits for the exit.
     pub(crate) fn terminate(&mut self, id: usize) -> ExitStatus {
-        self.signal(id, Signal::TERM);
+        self.processes.signal(id, Signal::TERM);
         self.until_exit(id)
     }
 
     /// Waits until the process exits by itself.
     pub(crate) fn until_exit(&mut self, id: usize) -> ExitStatus {
-        let mut child = self.server_mut(id).child.take().expect("the server runs");
-        let mut ended = None;
-        let deadline = std::time::Instant::now() + DEADLINE;
-        while ended.is_none() && std::time::Instant::now() < deadline {
-            ended = child.try_wait().expect("the exit status");
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        self.server_mut(id).child = ended.is_none().then_some(child);
-        ended.unwrap_or_else(|| panic!("server {id} does not exit"))
+        self.processes.until_exit(id)
     }
 
     /// Sends SIGHUP.
     pub(crate) fn hang_up(&self, id: usize) {
-        self.signal(id, Signal::HUP);
+        self.processes.signal(id, Signal::HUP);
     }
 
     /// Sends SIGSTOP.
     pub(crate) fn pause(&self, id: usize) {
-        self.signal(id, Signal::STOP);
+        self.processes.signal(id, Signal::STOP);
     }
 
     pub(crate) fn resume(&self, id: usize) {
-        self.signal(id, Signal::CONT);
+        self.processes.signal(id, Signal::CONT);
     }
 
     /// Everything the server has logged, across restarts.
     pub(crate) fn log(&self, id: usize) -> String {
-        fs::read_to_string(&self.server(id).log).unwrap_or_default()
+        self.processes.log_of(id)
     }
 
     /// Waits until the server has logged `what` and returns its log. Log lines are written by a separate thread.
@@ -494,7 +397,7 @@ fn members(servers: &[Server]) -> String {
 }
 
 fn command(id: usize, data: &Path, cluster: &[String], more: &[String]) -> Command {
-    let mut command = Command::new(counter());
+    let mut command = Command::new(COUNTER);
     command
         .arg("serve")
         .args(["--id", &id.to_string()])
@@ -558,39 +461,6 @@ pub(crate) fn ask_line(client: &mut Connection, line: &str) -> Result<Value, Str
 /// A string reply.
 pub(crate) fn bulk(text: &str) -> Value {
     Value::BulkString(text.as_bytes().to_vec())
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            if let Some(mut child) = server.child.take() {
-                let _ = child.kill(); // Fails only if it has already exited.
-                let _ = child.wait();
-            }
-        }
-        if std::thread::panicking() {
-            for id in self.ids() {
-                let log = self.log(id);
-                let lines: Vec<&str> = log.lines().collect();
-                let tail = &lines[lines.len().saturating_sub(60)..];
-                println!(
-                    "--- server {id}, last {} log lines\n{}",
-                    tail.len(),
-                    tail.join("\n")
-                );
-            }
-        }
-    }
-}
-
-/// Kills its process on drop.
-struct Guard(Child);
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        let _ = self.0.kill(); // Fails only if it has already exited.
-        let _ = self.0.wait();
-    }
 }
 
 /// The fields of an `INFO` section.

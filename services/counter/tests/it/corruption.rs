@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use redis::Value;
+use test_support::programs::ringraft;
 
-use crate::cluster::{Cluster, ringraft};
+use crate::cluster::Cluster;
 use crate::load::Load;
 use crate::snapshots::{assert_same_state, fill, snapshot_number};
 use crate::until;
@@ -59,9 +60,9 @@ impl Damage {
 /// How the node recovers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recovery {
-    /// It lost acknowledged data and heals from its peers.
+    /// The node lost acknowledged data and heals from its peers.
     Heals,
-    /// It repairs the file from redundant local data.
+    /// The node repairs the file from redundant local data.
     Repairs,
     /// The start does not need the data; the scrubber finds the damage at run time.
     Scrubbed,
