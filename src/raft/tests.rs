@@ -8,13 +8,10 @@
 //! | `priority` | which voters should lead |
 //! | `heal`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
 //! | `hostile` | messages that no correct peer sends |
-//! | `chaos` | random runs of the cluster of `golden` |
-//! | `random` | random runs of a second model, with snapshots and data loss |
+//! | `random` | random runs with faults, snapshots and data loss |
 //!
-//! `cluster` is shared by `golden` and `chaos`: disks that lose unflushed writes, a network that loses, duplicates and
-//! reorders, and checks at every step.
+//! `golden`, `priority` and `random` share the model in `cluster`, which checks the invariants at every step.
 
-mod chaos;
 mod cluster;
 mod divergence;
 mod exact;

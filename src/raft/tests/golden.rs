@@ -195,12 +195,17 @@ impl Script {
                     words.get("count").unwrap_or(1),
                     words.get("bytes").unwrap_or(1),
                 );
-                if !cluster.propose(words.number(0), count, bytes) {
+                if cluster.node(words.number(0)).leads() {
+                    cluster.propose(words.number(0), &vec![bytes; count as usize]);
+                } else {
                     cluster.log_line(format!("{} does not lead", words.number(0)));
                 }
             }
-            "expedite" => cluster.expedite_commit(words.number(0)),
-            "deadline" => cluster.log_deadline(words.number(0)),
+            "expedite" => cluster.input(words.number(0)).0.expedite_commit(),
+            "deadline" => {
+                let wait_us = cluster.until_tick_us(words.number(0));
+                cluster.log_line(format!("in {wait_us} us"));
+            }
             "change" => {
                 let target = Membership {
                     voters: words.list("voters"),
@@ -238,7 +243,7 @@ impl Script {
             }
             "members" => {
                 for id in words.ids(0, &all) {
-                    let core = cluster.node(id).core.as_ref().expect("it is up");
+                    let core = cluster.node(id).core();
                     let (index, members) = core.membership();
                     let line = format!("{id}: {} by entry {index}", Members(members));
                     cluster.log_line(line);
@@ -283,7 +288,7 @@ impl Script {
             "read" => cluster.read(words.number(0), words.number(1)),
             "lease" | "bounded" => {
                 let (id, now_us) = (words.number(0), cluster.now_us);
-                let core = cluster.node(id).core.as_ref().expect("it is up");
+                let core = cluster.node(id).core();
                 let known = match verb {
                     "lease" => core.lease_index(now_us),
                     _ => core.bounded_staleness_index(now_us, 1000 * words.number(1)),
@@ -293,7 +298,7 @@ impl Script {
             }
             "clock" => {
                 let ahead_us = cluster.now_us + 1000 * words.number(1);
-                cluster.observe_clock(words.number(0), ahead_us);
+                cluster.input(words.number(0)).0.observe_clock(ahead_us);
             }
             "stabilize" => stabilize(cluster, &words.ids(0, &all)),
             "status" => words
@@ -411,17 +416,9 @@ fn log(cluster: &mut Cluster, id: u64) {
             .collect::<Vec<_>>()
             .join(" ")
     };
-    let same = node
-        .log
-        .iter()
-        .zip(&node.image.log)
-        .take_while(|(a, b)| a == b)
-        .count();
-    let line = format!(
-        "{id}: {} | {}",
-        terms(&node.log[..same]),
-        terms(&node.log[same..])
-    );
+    let (log, durable) = (&node.log.0, &node.disk.log.0);
+    let same = log.iter().zip(durable).take_while(|(a, b)| a == b).count();
+    let line = format!("{id}: {} | {}", terms(&log[..same]), terms(&log[same..]));
     cluster.log_line(line.trim_end().to_owned());
 }
 

@@ -120,7 +120,7 @@ fn the_highest_priority_leads_and_leads_again_after_its_return() {
 fn a_transfer_by_hand_is_not_undone_at_once() {
     let mut cluster = group(&[40, 100, 60]);
     run_until(&mut cluster, |cluster| cluster.leader() == Some(2));
-    run_until(&mut cluster, |cluster| cluster.committed.len() == 1);
+    run_until(&mut cluster, |cluster| cluster.committed.last() == 1);
     cluster.transfer(2, Some(1)).expect("it leads");
     run_until(&mut cluster, |cluster| cluster.leader() == Some(1));
     let timeouts = run_until(&mut cluster, |cluster| cluster.leader() == Some(2));

@@ -1,23 +1,22 @@
 //! Random runs of groups of cores with faults, each determined by a seed.
 //!
-//! Messages are late, lost, duplicated and reordered. Machines crash and lose unflushed writes, lose durable data, pause, and
-//! are cut off in one or both directions. Disks are slow. Every step checks the [`invariants`]. Then the faults stop, and
-//! within a bounded time there must be a leader, proposals must reach every machine, reads must be answered, and an idle
+//! Messages are late, lost, duplicated and reordered. Nodes crash and lose unflushed writes, lose durable data, pause, and
+//! are cut off in one or both directions. Disks are slow. Every step checks the invariants of `cluster`. Then the faults stop, and
+//! within a bounded time there must be a leader, proposals must reach every node, reads must be answered, and an idle
 //! group must send heartbeats only.
 //!
 //! `RINGRAFT_RAFT_SEEDS=20000` runs more seeds; `RINGRAFT_RAFT_SEED=17` runs only that one and prints every event.
 
 mod faults;
-mod invariants;
-mod machine;
-mod members;
 mod world;
 
-use crate::raft::rng::Rng;
-use crate::raft::{CoreConfig, Membership};
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use self::world::World;
-use super::chaos::number;
+use self::world::{Kind, World};
+use super::cluster::{Cluster, Node, config};
+use crate::raft::rng::Rng;
+use crate::raft::{CoreConfig, Membership, lease_duration_us};
 
 const ELECTION_US: u64 = 100_000;
 const HEARTBEAT_US: u64 = 20_000;
@@ -25,270 +24,179 @@ const DISK_STALL_US: u64 = 300_000;
 const FAULTS_US: u64 = 2_000_000;
 /// Time limit for everything that must happen once the faults have stopped.
 const RECOVERY_US: u64 = 20 * ELECTION_US;
-const MAX_STEPS: u64 = 500_000;
 
-/// The parameters of a run.
-#[derive(Clone, Debug)]
-pub(super) struct Rules {
-    founding: Membership,
-    /// Whether members come and go. Then there are two more machines, which join.
-    has_changes: bool,
-    max_append_bytes: u64,
-    max_inflight_messages: usize,
-    max_inflight_bytes: u64,
-    max_entry_bytes: u64,
-    max_batch_entries: u64,
+/// Events without which the runs would prove little, and the count that each must exceed per 100 seeds.
+const EXPECTED: [(&str, u64); 14] = [
+    ("elections", 200),
+    ("committed entries", 5000),
+    ("commits ahead of the own disk", 10),
+    ("truncations", 20),
+    ("reads", 3000),
+    ("valid leases", 2500),
+    ("crashes with writes", 100),
+    ("snapshots", 10),
+    ("losses", 10),
+    ("wipes", 5),
+    ("healed losses", 5),
+    ("changes", 50),
+    ("changes taken back", 3),
+    ("transfers", 25),
+];
+
+fn world(seed: u64, is_traced: bool) -> World {
+    let mut rng = Rng::new(seed);
+    let (voters, outgoing, learners) = match seed % 10 {
+        0 => (1, vec![], vec![]),
+        1 => (2, vec![], vec![]),
+        2 => (4, vec![], vec![]),
+        3 | 4 => (5, vec![], vec![]),
+        5 => (3, vec![3, 4, 5], vec![]),
+        6 => (3, vec![3, 4, 5], vec![6]),
+        7 => (3, vec![], vec![4]),
+        _ => (3, vec![], vec![]),
+    };
+    let mut founding = Membership::of_voters((1..=voters).collect());
+    (founding.outgoing, founding.learners) = (outgoing, learners);
+    let has_changes = seed / 10 % 2 == 1;
+    let last = founding.members().max().expect("a group has members");
+    let joining = Vec::from_iter((last + 1..=last + 2).filter(|_| has_changes));
+    let config = CoreConfig {
+        election_timeout_us: ELECTION_US,
+        heartbeat_us: HEARTBEAT_US,
+        fail_back_us: 10 * ELECTION_US,
+        disk_stall_us: DISK_STALL_US,
+        max_append_bytes: 1 + rng.below(550),
+        max_inflight_messages: 1 + rng.below(8) as usize,
+        max_inflight_bytes: 1 + rng.below(2100),
+        lease_us: (rng.below(3) == 0).then(|| lease_duration_us(ELECTION_US, 0)),
+        ..config()
+    };
+    let mut cluster = Cluster::new(founding, &joining, config);
+    (cluster.is_traced, cluster.trace) = (is_traced, Vec::new());
+    let mut world = World::new(cluster, has_changes, rng);
+    // The second start gives each node a clock of its own.
+    for id in world.cluster.ids() {
+        world.cluster.crash(id, 0);
+        world.start(id);
+    }
+    world.after(1_000, 0, Kind::Other, World::apply_load);
+    world.after(50_000, 0, Kind::Other, World::inject_fault);
+    if has_changes {
+        world.after(1_000, 0, Kind::Other, World::change_members);
+    }
+    world
 }
 
-impl Rules {
-    fn of(seed: u64, rng: &mut Rng) -> Self {
-        let set = |ids: &[u64]| ids.to_vec();
-        let founding = match seed % 8 {
-            0 => Membership::of_voters(set(&[1])),
-            1 => Membership::of_voters(set(&[1, 2, 3, 4])),
-            2 | 3 => Membership::of_voters(set(&[1, 2, 3, 4, 5])),
-            4 => Membership {
-                voters: set(&[1, 2, 3]),
-                outgoing: set(&[3, 4, 5]),
-                learners: vec![],
-                ..Membership::default()
-            },
-            5 => Membership {
-                voters: set(&[1, 2, 3]),
-                outgoing: vec![],
-                learners: set(&[4]),
-                ..Membership::default()
-            },
-            _ => Membership::of_voters(set(&[1, 2, 3])),
-        };
-        Self {
-            founding,
-            has_changes: seed / 8 % 2 == 1,
-            max_append_bytes: 50 + rng.below(500),
-            max_inflight_messages: 1 + rng.below(8) as usize,
-            max_inflight_bytes: 100 + rng.below(2000),
-            max_entry_bytes: 1 + rng.below(300),
-            max_batch_entries: 1 + rng.below(6),
-        }
-    }
-
-    fn config(&self, id: u64, seed: u64) -> CoreConfig {
-        CoreConfig {
-            id,
-            election_timeout_us: ELECTION_US,
-            heartbeat_us: HEARTBEAT_US,
-            fail_back_us: 10 * ELECTION_US,
-            seed,
-            max_append_bytes: self.max_append_bytes,
-            max_inflight_messages: self.max_inflight_messages,
-            max_inflight_bytes: self.max_inflight_bytes,
-            disk_stall_us: DISK_STALL_US,
-            founding_wait_us: 0,
-            lease_us: None,
-            rest_after_us: u64::MAX,
-            commit_delay_us: seed % 2 * 1000,
-        }
-    }
-
-    fn max_batch_bytes(&self) -> u64 {
-        self.max_entry_bytes * self.max_batch_entries
-    }
-}
-
-/// The current faults of network and disks. Probabilities are in thousandths.
-#[derive(Clone, Debug)]
-struct Conditions {
-    lose: u64,
-    double: u64,
-    /// Messages that arrive long after they were sent.
-    straggle: u64,
-    delay_us: u64,
-    disk_us: u64,
-    tick_late_us: u64,
-    /// Longest time between two faults.
-    pause_us: u64,
-}
-
-impl Conditions {
-    fn bad(rng: &mut Rng) -> Self {
-        Self {
-            lose: [0, 0, 20, 100, 300][rng.below(5) as usize],
-            double: [0, 50, 300][rng.below(3) as usize],
-            straggle: [0, 50, 300][rng.below(3) as usize],
-            delay_us: [500, 5_000, 30_000][rng.below(3) as usize],
-            disk_us: [200, 5_000, 40_000][rng.below(3) as usize],
-            tick_late_us: [1, 1_000, 50_000][rng.below(3) as usize],
-            pause_us: [100_000, 300_000, 900_000][rng.below(3) as usize],
-        }
-    }
-
-    fn good() -> Self {
-        Self {
-            lose: 0,
-            double: 0,
-            straggle: 0,
-            delay_us: 500,
-            disk_us: 500,
-            tick_late_us: 1,
-            pause_us: 0,
-        }
-    }
-}
-
-/// Prints the seed when a check fails.
-struct SeedOnPanic(u64);
-
-impl Drop for SeedOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!(
-                "seed {0} failed; RINGRAFT_RAFT_SEED={0} prints every event",
-                self.0
-            );
-        }
-    }
-}
-
-/// Counts of events in a run. Without them the run would prove little.
-#[derive(Debug, Default)]
-struct Sum {
-    elections: u64,
-    committed: u64,
-    answered: u64,
-    sent: u64,
-    snapshots: u64,
-    losses: u64,
-    wipes: u64,
-    healed: u64,
-    changes: u64,
-    taken_back: u64,
-    transfers: u64,
-}
-
-fn run(seed: u64, verbose: bool) -> Sum {
-    let _seed = SeedOnPanic(seed);
-    let mut world = World::new(seed, verbose);
+fn run(world: &mut World) {
     world.run_for(FAULTS_US);
     world.stop_faults();
-
-    let deadline = world.now_us + RECOVERY_US;
-    assert!(
-        world.run_until(deadline, |world| world.leader().is_some()),
-        "no leader"
-    );
-    assert!(
-        world.run_until(deadline, World::all_have_all),
-        "some machines lack entries"
-    );
+    world.expect("all have all entries", RECOVERY_US, World::all_have_all);
     // Late messages may still cause an election; give them time to arrive.
     world.run_for(12 * ELECTION_US);
-    let deadline = world.now_us + RECOVERY_US;
-    assert!(
-        world.run_until(deadline, World::removed_know),
-        "a change is not finished, or a removed node does not know it"
-    );
+    world.expect("changes are finished", RECOVERY_US, World::removed_know);
 
-    let deadline = world.now_us + RECOVERY_US;
-    assert!(
-        world.run_until(deadline, |world| world.leader().is_some()),
-        "no stable leader"
-    );
-    let leader = world.leader().expect("checked above");
-    let before = world.invariants.committed.last();
+    let leader = world.leader().expect("a part of the last condition");
+    let (committed, reads) = (world.cluster.committed.last(), world.count("reads"));
     for _ in 0..10 {
         world.propose(leader);
-        for id in world.ids() {
+        for id in world.cluster.ids() {
             world.read(id);
         }
         world.run_for(3_000);
     }
-    let answered = world.answered;
-    let deadline = world.now_us + 5 * ELECTION_US;
-    let done = |world: &World| {
-        world.all_have_all() && world.machines.iter().all(|one| one.reads.is_empty())
-    };
-    assert!(
-        world.run_until(deadline, done),
-        "proposals or reads did not finish"
-    );
-    assert!(
-        before + 10 <= world.invariants.committed.last(),
-        "the proposals were not committed"
-    );
-    assert!(answered > 0, "no read was answered");
+    world.expect("proposals and reads finish", 5 * ELECTION_US, |world| {
+        world.all_have_all() && world.cluster.nodes.values().all(|it| it.reads.is_empty())
+    });
+    assert!(committed + 10 <= world.cluster.committed.last());
+    assert!(reads < world.count("reads"), "no read was answered");
+    let is_healed = |node: &Node| node.disk.lost.is_none();
+    assert!(world.cluster.nodes.values().all(is_healed));
 
-    let lacks = |machine: &machine::Machine| machine.disk.lost.is_some();
-    assert!(
-        !world.machines.iter().any(lacks),
-        "a machine is not healed without another election"
-    );
-
-    // An idle group sends one heartbeat and one reply for each follower, and keeps its leader. Messages that were reordered
-    // and repeated have arrived by then.
+    // An idle group keeps its leader. For each follower it sends one heartbeat and one reply, and as much again for a lease. Messages
+    // that were reordered and repeated have arrived by then.
     world.run_for(ELECTION_US);
-    let (sent, elections) = (world.sent, world.invariants.elections);
+    let (before, elections) = (world.count("messages"), world.count("elections"));
     world.run_for(10 * HEARTBEAT_US);
-    let quiet = 2 * 11 * (world.machines.len() as u64 - 1);
-    assert!(
-        world.sent - sent <= quiet,
-        "{} messages in an idle group",
-        world.sent - sent
-    );
-    assert_eq!(
-        (world.leader(), world.invariants.elections),
-        (Some(leader), elections),
-        "the leader changed"
-    );
-    Sum {
-        elections,
-        committed: world.invariants.committed.last(),
-        answered: world.answered,
-        sent: world.sent,
-        snapshots: world.snapshots,
-        losses: world.losses,
-        wipes: world.wipes,
-        healed: world.healed,
-        changes: world.changes,
-        taken_back: world.taken_back,
-        transfers: world.invariants.transfers,
+    let sent = world.count("messages") - before;
+    let each = world.cluster.config.lease_us.map_or(2, |_| 4);
+    let quiet = each * 11 * (world.cluster.nodes.len() as u64 - 1);
+    assert!(sent <= quiet, "{sent} messages in an idle group");
+    assert_eq!(world.leader(), Some(leader));
+    assert_eq!(world.count("elections"), elections);
+}
+
+/// The conditions after the faults.
+impl World {
+    fn expect(&mut self, what: &str, us: u64, holds: impl Fn(&Self) -> bool) {
+        assert!(self.run_until(us, holds), "not within {us} us: {what}");
     }
+
+    fn count(&self, event: &str) -> u64 {
+        self.cluster.counts.get(event).copied().unwrap_or(0)
+    }
+
+    fn members_of(&self, leader: u64) -> impl Iterator<Item = &Node> {
+        let (_, members) = self.cluster.node(leader).core().membership();
+        members.members().map(|id| self.cluster.node(id))
+    }
+
+    /// The leader that every member follows.
+    fn leader(&self) -> Option<u64> {
+        let leader = self.cluster.leader()?;
+        let follows = |node: &Node| node.core().leader() == Some(leader);
+        self.members_of(leader).all(follows).then_some(leader)
+    }
+
+    fn all_have_all(&self) -> bool {
+        self.leader().is_some_and(|leader| {
+            let last = self.cluster.node(leader).log.last();
+            let has = |node: &Node| node.log.last() == last && node.commit == last;
+            self.members_of(leader).all(has)
+        })
+    }
+
+    /// Whether the last change is finished, and every removed node knows of its removal or can ask no member.
+    fn removed_know(&self) -> bool {
+        let Some(leader) = self.leader() else {
+            return false;
+        };
+        let (_, members) = self.cluster.membership_of(leader);
+        let asks_members = |(id, node): (&u64, &Node)| {
+            let (_, known) = self.cluster.membership_after(&node.log);
+            let knows_member = members.members().any(|member| known.is_voter(member));
+            !members.has(*id) && node.core().may_campaign() && knows_member
+        };
+        let is_over = !self.has_changes || !members.is_joint() && members.is_voter(leader);
+        is_over && !self.cluster.nodes.iter().any(asks_members)
+    }
+}
+
+/// The value of an environment variable, if it is set.
+fn number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    let parsed = text.parse();
+    Some(parsed.unwrap_or_else(|_| panic!("{variable} is `{text}`, which is not a number")))
 }
 
 #[test]
 fn random_faults_break_no_invariant() {
-    if let Some(seed) = number("RINGRAFT_RAFT_SEED") {
-        eprintln!("{:?}", run(seed, true));
-        return;
+    let only = number("RINGRAFT_RAFT_SEED");
+    let seeds = number("RINGRAFT_RAFT_SEEDS").unwrap_or(320);
+    let mut sums = BTreeMap::from(EXPECTED.map(|(event, _)| (event, 0)));
+    for seed in only.map_or(0..seeds, |seed| seed..seed + 1) {
+        let mut world = world(seed, only.is_some());
+        let passed = catch_unwind(AssertUnwindSafe(|| run(&mut world))).is_ok();
+        world.print_trace();
+        assert!(passed, "RINGRAFT_RAFT_SEED={seed} repeats this failure");
+        let committed = ("committed entries", world.cluster.committed.last());
+        for (event, count) in world.cluster.counts.into_iter().chain([committed]) {
+            *sums.entry(event).or_default() += count;
+        }
     }
-    let seeds = number("RINGRAFT_RAFT_SEEDS").unwrap_or(300);
-    let mut all = Sum::default();
-    for seed in 0..seeds {
-        let sum = run(seed, false);
-        all.elections += sum.elections;
-        all.committed += sum.committed;
-        all.answered += sum.answered;
-        all.sent += sum.sent;
-        all.snapshots += sum.snapshots;
-        all.losses += sum.losses;
-        all.wipes += sum.wipes;
-        all.healed += sum.healed;
-        all.changes += sum.changes;
-        all.taken_back += sum.taken_back;
-        all.transfers += sum.transfers;
+    println!("{sums:?}");
+    if only.is_none() && seeds >= 100 {
+        for (event, least) in EXPECTED {
+            assert!(100 * sums[event] > least * seeds, "too few {event}");
+        }
     }
-    println!("{seeds} seeds: {all:?}");
-    // Runs without these events would prove little.
-    assert!(all.elections > seeds, "{all:?}");
-    assert!(
-        all.committed > 50 * seeds
-            && all.answered > 30 * seeds
-            && all.snapshots > seeds / 10
-            && all.losses > seeds / 10
-            && all.wipes > seeds / 20
-            && all.healed > seeds / 20
-            && all.changes > seeds / 2
-            && all.taken_back > seeds / 50
-            && all.transfers > seeds / 4,
-        "{all:?}"
-    );
 }
