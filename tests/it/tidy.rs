@@ -266,7 +266,8 @@ fn tests_in_the_table_of_scenarios_exist() {
         let exists = match quoted.rsplit_once("::") {
             Some(("", "")) => continue, // The text about the notation.
             Some((module, name)) => {
-                is_in(&format!("tests/it/{}.rs", module.replace("::", "/")), name)
+                let file = format!("tests/it/{}.rs", module.replace("::", "/"));
+                is_in(&file, name) || is_in(&format!("services/counter/{file}"), name)
             }
             None if quoted.ends_with(".txt") && quoted != ".txt" => {
                 root().join("src/raft/testdata").join(quoted).exists()
