@@ -11,12 +11,14 @@
 //! - [`start`]: opens the port for them, and waits for the server's own names.
 //! - [`pod`]: the id and the list of a server that is a pod of a StatefulSet.
 //! - [`properties`]: reads Java's properties files.
+//! - [`java`]: reads the options of Java's command line from variables.
 
 #![warn(unreachable_pub)]
 
 pub mod budget;
 pub mod clients;
 pub mod event_loop;
+pub mod java;
 pub mod log;
 pub mod monitor;
 pub mod outbox;

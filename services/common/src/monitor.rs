@@ -82,6 +82,18 @@ impl Monitor {
         endpoint.report(registry, move || readiness(&node));
     }
 
+    /// [`report`](Self::report) for a server that is ready only while `check` succeeds, too.
+    pub fn report_if(
+        &self,
+        endpoint: &Endpoint,
+        check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+    ) {
+        let node = self.node.clone();
+        endpoint.report(self.registry(), move || {
+            check().and_then(|()| readiness(&node))
+        });
+    }
+
     /// The metrics as text of the [`CONTENT_TYPE`]. Reads the data directory, so it may block.
     ///
     /// # Errors
