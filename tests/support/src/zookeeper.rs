@@ -107,6 +107,24 @@ impl Client {
         seen: i64,
         timeout_ms: i32,
     ) -> io::Result<Self> {
+        Self::shake_hands(stream, session, seen, timeout_ms, false)
+    }
+
+    /// Connects as a client that accepts a server in read-only mode.
+    pub fn connect_read_only(port: u16, session: Session, timeout_ms: i32) -> io::Result<Self> {
+        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_read_timeout(Some(Duration::from_secs(20)))?;
+        stream.set_nodelay(true)?;
+        Self::shake_hands(Box::new(stream), session, 0, timeout_ms, true)
+    }
+
+    fn shake_hands(
+        stream: Box<dyn Stream>,
+        session: Session,
+        seen: i64,
+        timeout_ms: i32,
+        accepts_read_only: bool,
+    ) -> io::Result<Self> {
         let mut client = Self {
             stream,
             session,
@@ -119,7 +137,7 @@ impl Client {
             .long(session.id)
             .int(16);
         hello.0.extend(session.password);
-        client.send(&hello.bool(false))?;
+        client.send(&hello.bool(accepts_read_only))?;
         let mut answer = client.receive()?;
         answer.next_int();
         answer.next_int();

@@ -55,6 +55,14 @@ impl Context<'_> {
         self.status.is_member && self.status.leader.is_some()
     }
 
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.config.read_only_mode && self.status.is_member && self.status.leader.is_none()
+    }
+
+    pub(crate) fn answers_queries(&self) -> bool {
+        self.is_serving() || self.is_read_only()
+    }
+
     /// ZooKeeper's sentence, and the reason if it is more than the lack of a leader.
     pub(crate) fn not_serving(&self) -> String {
         let text = "This ZooKeeper instance is not currently serving requests";
@@ -74,6 +82,7 @@ impl Context<'_> {
     pub(crate) fn mode(&self) -> &'static str {
         let (lines, members) = (self.config.servers.len(), self.status.members.list.len());
         match self.status.role {
+            _ if self.is_read_only() => "read-only",
             _ if lines == 0 || (lines, members, self.settings.may_stand_alone) == (1, 1, true) => {
                 "standalone"
             }
@@ -98,13 +107,13 @@ impl Context<'_> {
             "crst" => "Connection stats reset.\n".into(),
             "srst" => "Server stats reset.\n".into(),
             "isro" if self.is_serving() => "rw".into(),
-            "isro" if self.config.read_only_mode && self.status.is_member => "ro".into(),
+            "isro" if self.is_read_only() => "ro".into(),
             "isro" => "null".into(),
             "hash" => String::new(),
             "gtmk" => TRACE_MASK.to_string(),
             "envi" => format!("Environment:\nzookeeper.version={VERSION}\n"),
             "conf" => self.conf(),
-            _ if !self.is_serving() => self.not_serving() + "\n",
+            _ if !self.answers_queries() => self.not_serving() + "\n",
             "srvr" | "stat" => self.srvr(word == "stat"),
             "cons" => self.connections(true),
             "mntr" => self.mntr(),
@@ -206,6 +215,9 @@ impl Context<'_> {
 
     fn srvr(&self, with_clients: bool) -> String {
         let mut out = format!("Zookeeper version: {VERSION}\n");
+        if self.is_read_only() {
+            out += "READ-ONLY mode; serving only read-only clients\n";
+        }
         if with_clients {
             out += "Clients:\n";
             out += &self.connections(false);
@@ -229,6 +241,11 @@ impl Context<'_> {
             let [last, min, max] = self.clients.counters.proposals.extremes();
             let _ = writeln!(out, "Proposal sizes last/min/max: {last}/{min}/{max}");
         }
+        if self.is_read_only()
+            && let Some(why) = &self.status.list_problem
+        {
+            let _ = writeln!(out, "{why}");
+        }
         out
     }
 
@@ -248,7 +265,7 @@ impl Context<'_> {
             ("version".into(), VERSION.into()),
             ("server_state".into(), self.mode().into()),
         ];
-        if self.mode() != "standalone" {
+        if self.is_serving() && self.mode() != "standalone" {
             rows.push((
                 "peer_state".into(),
                 format!("{} - broadcast", self.peer_state()).into(),

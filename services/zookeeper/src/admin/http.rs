@@ -6,8 +6,10 @@ use httparse::Status;
 use serde_json::{Map, Value, json};
 
 use crate::admin::four_letter::{Context, Details, TRACE_MASK, VERSION, port};
+use crate::clients::counters::Summary;
 use crate::protocol::jute::Malformed;
-use crate::protocol::server_line::server_id;
+use crate::protocol::reconfiguration::describe;
+use crate::protocol::server_line::{ServerLine, server_id};
 
 /// The header of a request is no longer.
 const MAX_HEADER: usize = 8 << 10;
@@ -98,10 +100,18 @@ impl<'a> Request<'a> {
 
 /// The four-letter word that tells the same as this command.
 pub(crate) fn word(asked: &str) -> Option<&'static str> {
-    let command = COMMANDS
+    find(asked).map(|(_, short)| *short)
+}
+
+fn find(asked: &str) -> Option<&'static (&'static str, &'static str)> {
+    let asked = match asked {
+        "config" => "conf",
+        "env" => "envi",
+        other => other,
+    };
+    COMMANDS
         .iter()
-        .find(|(name, short)| [*name, *short].contains(&asked));
-    command.map(|(_, short)| *short)
+        .find(|(name, short)| [*name, *short].contains(&asked))
 }
 
 pub(crate) fn answer(request: &Request<'_>, context: &Context<'_>) -> String {
@@ -149,20 +159,22 @@ pub(crate) fn header(status: &str, kind: &str, fields: &str, len: u64) -> String
 }
 
 fn run(asked: &str, context: &Context<'_>) -> Value {
-    let command = COMMANDS
-        .iter()
-        .find(|(name, short)| [*name, *short].contains(&asked));
-    let Some((name, short)) = command else {
+    let Some((name, short)) = find(asked) else {
         return json!({ "command": asked, "error": format!("Unknown command: {asked}") });
     };
-    let needs_leader = !["envi", "mntr", "conf", "ruok", "srst", "crst"].contains(short);
-    let mut answer =
-        match needs_leader && !context.is_serving() || *short == "ruok" && context.is_out() {
-            true => return json!({ "command": name, "error": context.not_serving() }),
-            false => context.values(short),
-        };
+    let needs_leader = ![
+        "envi", "mntr", "conf", "ruok", "srst", "crst", "gtmk", "zabstate",
+    ]
+    .contains(short);
+    let mut answer = match needs_leader && !context.answers_queries()
+        || ["snap", "rest"].contains(short)
+        || *short == "ruok" && context.is_out()
+    {
+        true => return json!({ "command": name, "error": context.not_serving() }),
+        false => context.values(short),
+    };
     answer.insert("command".into(), json!(name));
-    answer.insert("error".into(), Value::Null);
+    answer.entry("error").or_insert(Value::Null);
     Value::Object(answer)
 }
 
@@ -173,12 +185,43 @@ fn object(value: Value) -> Map<String, Value> {
     }
 }
 
+fn host(addr: &str) -> &str {
+    addr.rsplit_once(':').map_or(addr, |(host, _)| host)
+}
+
+fn election_addr(line: &ServerLine) -> String {
+    format!("{}:{}", host(&line.addr), line.election_port())
+}
+
+/// One address in the form that ZooKeeper has for the several addresses of a server.
+fn address_set(addr: &str) -> Value {
+    let port = port(Some(addr));
+    json!({
+        "empty": false,
+        "one": addr,
+        "reachable_address": addr,
+        "reachable_or_one": addr,
+        "all_addresses": [addr],
+        "all_reachable_addresses": [addr],
+        "all_reachable_addresses_or_all": [addr],
+        "all_host_strings": [host(addr)],
+        "all_ports": [port],
+        "wildcard_addresses": [format!("0.0.0.0:{port}")],
+    })
+}
+
+fn buffer_sizes(sizes: &Summary) -> Value {
+    let [last, min, max] = sizes.extremes();
+    json!({ "last_buffer_size": last, "min_buffer_size": min, "max_buffer_size": max })
+}
+
 impl Context<'_> {
     fn prefix(&self) -> &str {
         self.settings.admin.prefix.as_deref().unwrap_or("/commands")
     }
 
     fn values(&self, command: &str) -> Map<String, Value> {
+        let is_in_quorum = self.is_serving() && self.mode() != "standalone";
         object(match command {
             "conf" => self.configuration(),
             "cons" => self.connection_lists(true),
@@ -188,7 +231,8 @@ impl Context<'_> {
             }
             "gtmk" => json!({ "tracemask": TRACE_MASK }),
             "envi" => json!({ "zookeeper.version": VERSION }),
-            "isro" => json!({ "read_only": false }),
+            "isro" => json!({ "read_only": self.is_read_only() }),
+            "lead" if !is_in_quorum => json!({ "error": "server is not initialized" }),
             "lead" => {
                 let id = self.status.leader.map(server_id);
                 let members = &self.status.members.list;
@@ -198,17 +242,12 @@ impl Context<'_> {
                 json!({
                     "is_leader": id == Some(self.config.id),
                     "leader_id": id,
-                    "leader_ip": leader.map(|leader| leader.addr.clone()),
+                    "leader_ip": leader.map(|leader| host(&leader.addr).trim_matches(['[', ']'])),
                 })
             }
             "mntr" => return self.rows().into_iter().collect(),
-            "zabstate" => json!({
-                "myid": self.config.id,
-                "is_leader": self.peer_state() == "leading",
-                "voting": self.peer_state() != "observing",
-                "last_zxid": format!("{:#x}", self.figures.zxid.load(Ordering::Relaxed)),
-                "zabstate": "broadcast",
-            }),
+            "zabstate" if is_in_quorum => self.zab_state(),
+            "zabstate" => json!({ "voting": false, "zabstate": "" }),
             "srvr" => self.server_stats(),
             "stat" => {
                 let mut stats = object(self.server_stats());
@@ -216,18 +255,51 @@ impl Context<'_> {
                 return stats;
             }
             "view" => {
-                let servers = self.status.members.list.iter().map(|member| {
-                    let kind = if member.votes {
-                        "participant"
-                    } else {
-                        "observer"
-                    };
-                    let server = json!({ "server_addresses": [member.addr], "learner_type": kind });
-                    (server_id(member.id).to_string(), server)
+                let voters = self
+                    .lines()
+                    .into_iter()
+                    .filter(|line| line.votes && is_in_quorum);
+                let servers = voters.map(|line| {
+                    let [clients, _] = line.client_addrs();
+                    let server = json!({
+                        "server_addresses": [line.addr],
+                        "election_addresses": [election_addr(&line)],
+                        "client_address": clients.unwrap_or_default(),
+                        "learner_type": "participant",
+                    });
+                    (line.id.to_string(), server)
                 });
                 json!({ "current_config": servers.collect::<Map<_, _>>() })
             }
             _ => json!({}),
+        })
+    }
+
+    fn lines(&self) -> Vec<ServerLine> {
+        describe(
+            &self.status.members.list,
+            &self.clients.servers,
+            &self.config.servers,
+        )
+    }
+
+    fn zab_state(&self) -> Value {
+        let zxid = self.figures.zxid.load(Ordering::Relaxed);
+        let own = self
+            .lines()
+            .into_iter()
+            .find(|line| line.id == self.config.id);
+        json!({
+            "myid": self.config.id,
+            "is_leader": self.peer_state() == "leading",
+            "quorum_address": own.as_ref().map(|line| address_set(&line.addr)),
+            "election_address": own.as_ref().map(|line| address_set(&election_addr(line))),
+            "client_address": self.config.client_addr,
+            "voting": self.peer_state() != "observing",
+            "last_zxid": format!("{zxid:#x}"),
+            "zab_epoch": zxid >> 32,
+            "zab_counter": zxid as u32,
+            "zabstate": "broadcast",
         })
     }
 
@@ -237,6 +309,8 @@ impl Context<'_> {
             "client_port": port(config.client_addr.as_deref()),
             "secure_client_port": port(config.tls.as_ref().map(|tls| &*tls.addr)),
             "data_dir": config.data_dir,
+            "data_log_dir": config.data_dir,
+            "client_port_listen_backlog": -1,
             "tick_time": config.tick_time,
             "max_client_cnxns": config.max_connections,
             "min_session_timeout": config.min_session_timeout,
@@ -247,9 +321,10 @@ impl Context<'_> {
 
     fn server_stats(&self) -> Value {
         let (figures, latency) = (self.figures, self.clients.latency());
-        json!({
+        let (counters, bytes) = (&self.clients.counters, self.data_bytes());
+        let mut stats = json!({
             "version": VERSION,
-            "read_only": false,
+            "read_only": self.is_read_only(),
             "server_stats": {
                 "packets_received": self.received,
                 "packets_sent": self.clients.sent(),
@@ -261,9 +336,19 @@ impl Context<'_> {
                 "min_latency": latency.min,
                 "uptime": self.started.elapsed().as_millis() as u64,
                 "num_alive_client_connections": self.clients.len(),
+                "data_dir_size": bytes,
+                "log_dir_size": bytes,
+                "auth_failed_count": counters.failed_logins,
+                "client_response_stats": buffer_sizes(&counters.replies),
+                "provider_null": false,
             },
+            "client_response": buffer_sizes(&counters.replies),
             "node_count": figures.nodes.load(Ordering::Relaxed),
-        })
+        });
+        if self.mode() == "leader" {
+            stats["proposal_stats"] = buffer_sizes(&counters.proposals);
+        }
+        stats
     }
 
     /// The connections without TLS, and those with it.

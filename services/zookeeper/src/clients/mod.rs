@@ -22,6 +22,7 @@ use crate::clients::latency::Latency;
 use crate::clients::session_tracker::Leases;
 use crate::protocol::jute::{Input, Output};
 use crate::protocol::reconfiguration::Configured;
+use crate::store::acl;
 use crate::store::command::Reply;
 use crate::store::notifications::News;
 use crate::store::watches::ConnectionId;
@@ -201,11 +202,16 @@ impl Clients {
     pub(crate) fn hear(&mut self, index: Index, news: News, now: Instant) {
         self.leases.follow(&news, now);
         match news {
-            News::Event { to, frame } => {
-                self.counters.events.add(frame.len() as u64);
-                if let Some((at, connection)) = self.get(to) {
+            News::Event { to, frame, readers } => {
+                if let Some((at, connection)) = self.get(to)
+                    && readers.is_none_or(|list| {
+                        acl::check(&list, acl::READ, connection.ids.get()).is_ok()
+                    })
+                {
+                    let len = frame.len();
                     connection.send_event(index, frame);
                     let is_too_slow = connection.unsent() > MAX_UNSENT;
+                    self.counters.events.add(len as u64);
                     self.slots.mark_ready(at);
                     if is_too_slow {
                         self.cut(to, "it does not read its events");
@@ -408,6 +414,7 @@ mod tests {
         let event = |name: &[u8]| News::Event {
             to: id,
             frame: name.to_vec(),
+            readers: None,
         };
         let ask = |clients: &mut Clients, kind| {
             let connection = clients.slots.get_mut(at).expect("connected");

@@ -1,9 +1,12 @@
 //! How long each session may stay silent. Every server follows the sessions, and the leader ends those whose time is over, by its own
-//! clock. A new leader grants every session its full time.
+//! clock. A new leader grants every session its full time, and the time in which a leader did not run does not count.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
+use subtle::ConstantTimeEq;
+
+use crate::store::command::Password;
 use crate::store::notifications::News;
 
 #[derive(Debug, Default)]
@@ -14,6 +17,7 @@ struct Lease {
     timeout: Duration,
     /// Counts the connections of the session.
     connection: u32,
+    password: Password,
     heard: Instant,
 }
 
@@ -24,10 +28,12 @@ impl Leases {
                 session,
                 timeout,
                 connection,
+                password,
             } => {
                 let lease = Lease {
                     timeout: Duration::from_millis(timeout.max(0) as u64),
                     connection,
+                    password,
                     heard: now,
                 };
                 self.0.insert(session, lease);
@@ -40,6 +46,12 @@ impl Leases {
 
     pub(crate) fn has(&self, session: i64) -> bool {
         self.0.contains_key(&session)
+    }
+
+    pub(crate) fn has_password(&self, session: i64, password: &[u8]) -> bool {
+        self.0
+            .get(&session)
+            .is_some_and(|lease| lease.password.ct_eq(password).into())
     }
 
     /// The sessions in order, each with its timeout.
@@ -62,23 +74,27 @@ impl Leases {
         self.0.values_mut().for_each(|lease| lease.heard = now);
     }
 
+    /// Takes a pause of this server, which has ended `now`, out of the silence of all sessions.
+    pub(crate) fn excuse(&mut self, pause: Duration, now: Instant) {
+        for lease in self.0.values_mut() {
+            lease.heard = now.min(lease.heard + pause);
+        }
+    }
+
     /// All sessions, each with the time when it expires.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (i64, Instant)> {
         let sessions = self.0.iter();
         sessions.map(|(id, lease)| (*id, lease.heard + lease.timeout))
     }
 
-    /// The sessions whose time is over for longer than `grace`, each with the number of its connection. They are not named again for
-    /// another timeout.
-    pub(crate) fn expired(&mut self, now: Instant, grace: Duration) -> Vec<(i64, u32)> {
-        let mut expired = Vec::new();
-        for (session, lease) in &mut self.0 {
-            if now.duration_since(lease.heard) > lease.timeout + grace {
-                expired.push((*session, lease.connection));
-                lease.heard = now;
-            }
-        }
+    /// The sessions whose time is over for longer than `grace`, each with the number of its connection.
+    pub(crate) fn expired(&self, now: Instant, grace: Duration) -> Vec<(i64, u32)> {
+        let all = self.0.iter();
+        let expired =
+            all.filter(|(_, lease)| now.duration_since(lease.heard) > lease.timeout + grace);
         expired
+            .map(|(session, lease)| (*session, lease.connection))
+            .collect()
     }
 }
 
@@ -96,6 +112,7 @@ mod tests {
                 session,
                 timeout,
                 connection,
+                password: [0; 16],
             };
             leases.follow(&news, begin);
         }
@@ -103,8 +120,10 @@ mod tests {
         let grace = Duration::from_millis(10);
         assert_eq!(leases.expired(at(110), grace), []);
         assert_eq!(leases.expired(at(120), grace), [(1, 7)]);
+        leases.excuse(Duration::from_millis(90), at(121));
         assert_eq!(leases.expired(at(121), grace), []);
         leases.follow(&News::Ended { session: 2 }, at(130));
         assert_eq!(leases.expired(at(200), grace), []);
+        assert_eq!(leases.expired(at(201), grace), [(1, 7)]);
     }
 }

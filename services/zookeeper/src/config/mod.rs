@@ -103,6 +103,10 @@ pub(crate) struct Settings {
     pub(crate) prefers_ipv4: bool,
     /// `initLimit` and `syncLimit`, which only the word `conf` shows.
     pub(crate) limits: [i32; 2],
+    /// How long a container stays that never had a child (`znode.container.maxNeverUsedIntervalMs`).
+    pub(crate) max_unused_container_ms: Option<i64>,
+    /// An import needs no snapshot (`snapshot.trust.empty`).
+    pub(crate) trusts_log_alone: bool,
 }
 
 impl Default for Settings {
@@ -116,6 +120,8 @@ impl Default for Settings {
             audits: false,
             prefers_ipv4: false,
             limits: [0; 2],
+            max_unused_container_ms: None,
+            trusts_log_alone: false,
         }
     }
 }

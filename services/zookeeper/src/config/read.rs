@@ -234,6 +234,9 @@ impl Settings {
         if let Some(ms) = options.number("nio.sessionlessCnxnTimeout")? {
             self.silence = Duration::from_millis(ms);
         }
+        let unused_ms = options.number::<u64>("znode.container.maxNeverUsedIntervalMs")?;
+        self.max_unused_container_ms = unused_ms.filter(|ms| *ms > 0).map(|ms| ms as i64);
+        self.trusts_log_alone = options.is_on("snapshot.trust.empty")?;
         self.audits = options.is_on("audit.enable")?;
         self.prefers_ipv4 = options.is_on("java.net.preferIPv4Stack")?;
         self.limits = ["initLimit", "syncLimit"].map(|key| {

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use super::options::Options;
 
 /// The properties that are options although their name does not begin with `zookeeper.`.
-const UNPREFIXED: [&str; 4] = [
+const UNPREFIXED: [&str; 5] = [
+    "znode.container.maxNeverUsedIntervalMs",
     "jute.maxbuffer",
     "readonlymode.enabled",
     "java.security.auth.login.config",

@@ -104,6 +104,17 @@ impl ServerLine {
         }
     }
 
+    /// The same line with other addresses for clients, spelled as after its first `;`.
+    pub(crate) fn with_client_addrs(&self, addrs: &str) -> Self {
+        let own = self.text.split(';').next().unwrap_or_default();
+        let text = format!("{own};{addrs}");
+        Self {
+            text,
+            ..self.clone()
+        }
+        .in_full(self.votes)
+    }
+
     /// The port for the other servers; 0 if the address has none.
     pub(crate) fn port(&self) -> u16 {
         let port = self.addr.rsplit(':').next();

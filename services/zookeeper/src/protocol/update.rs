@@ -61,6 +61,8 @@ pub(crate) enum Update<'a> {
     /// Of a container, or of a node whose time is over. Only servers ask for it.
     DeleteExpired {
         path: &'a str,
+        /// How long a container stays that never had a child. Servers up to f7023cfe neither write nor read this field.
+        max_unused_ms: Option<i64>,
     },
     /// Changes the servers of the ensemble.
     Reconfigure(Reconfigure<'a>),
@@ -154,7 +156,10 @@ impl<'a> Update<'a> {
                 path,
                 version: input.int()?,
             },
-            op::DELETE_CONTAINER => Self::DeleteExpired { path },
+            op::DELETE_CONTAINER => Self::DeleteExpired {
+                path,
+                max_unused_ms: input.long().ok(),
+            },
             op::FOUND => Self::Found { servers: path },
             _ => return Err(Malformed),
         })

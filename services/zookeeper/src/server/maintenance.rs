@@ -4,12 +4,13 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ringraft::Consistency;
+use ringraft::{Consistency, NodeId};
 
 use super::{CHECK, EXPIRED_NODES, IGNORED, NO_LEADER, NO_MEMBER, Server};
 use crate::clients::connection::Phase;
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Edition, Ids, op};
+use crate::protocol::server_line::server_id;
 use crate::store::command::{Command, Policy, Request};
 use crate::store::query::{EXPIRED, FORGET, Query};
 
@@ -21,6 +22,11 @@ const MAX_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const NODE_BYTES: u64 = 300;
 /// What a message to the leader begins with. Earlier versions also send 2, with a digest.
 const ALIVE: u8 = 1;
+pub(super) const LISTENS: u8 = 3;
+/// A longer time between two checks means that the server was paused, and could hear nobody.
+const MAX_CHECK_GAP: Duration = CHECK.saturating_mul(2);
+/// Servers that announce this format level delete a container that never had a child when the log says so.
+const LEVEL_OF_UNUSED_CONTAINERS: u32 = 5;
 /// Servers that announce this format level know [`Edition::Second`].
 const LEVEL_OF_SECOND_EDITION: u32 = 2;
 
@@ -48,8 +54,9 @@ impl Server {
             }
             true => {}
             false if self.alone_since.get_or_insert_with(Instant::now).elapsed() > limit => {
-                self.clients
-                    .cut_all(NO_LEADER, |connection| !connection.is_read_only);
+                self.clients.cut_all(NO_LEADER, |connection| {
+                    !connection.is_read_only && connection.phase != Phase::New
+                });
             }
             false => {}
         }
@@ -106,14 +113,17 @@ impl Server {
     /// Tells the leader which sessions are alive. As the leader, hears that of the others, and ends those that are not.
     pub(super) fn keep_sessions(&mut self, leads_in: Option<u64>) {
         let now = Instant::now();
+        let gap = now.duration_since(std::mem::replace(&mut self.checked, now));
         let messages: Vec<_> = std::iter::from_fn(|| self.node.next_message()).collect();
         if leads_in.is_some() {
             if self.leading != leads_in {
                 self.clients.leases.touch_all(now);
+            } else if gap > MAX_CHECK_GAP {
+                self.clients.leases.excuse(gap - MAX_CHECK_GAP, now);
             }
-            for (_, message) in &messages {
+            for (from, message) in &messages {
                 // A server of another version may send something else.
-                let _ = self.hear(message, now);
+                let _ = self.hear(*from, message, now);
             }
         }
         self.leading = leads_in;
@@ -136,14 +146,22 @@ impl Server {
             return;
         }
         for (session, connection) in self.clients.leases.expired(now, interval) {
-            tracing::info!(session = format_args!("{session:#x}"), "session expired");
-            self.clients.counters.expired_sessions += 1;
-            // If it fails, the session expires once more.
-            self.propose_own(&Command::End {
+            self.encoded.clear();
+            let end = Command::End {
                 session,
                 connection,
                 xid: 0,
-            });
+            };
+            end.write(&mut self.encoded);
+            // Never forwarded: a newer leader may have heard of the session. A busy node gets the rest in the next round.
+            let Ok(pending) = self.node.propose_as_leader(&self.encoded) else {
+                break;
+            };
+            pending.on_complete(drop);
+            // If the command fails, the session expires once more.
+            self.clients.leases.touch(session, now);
+            tracing::info!(session = format_args!("{session:#x}"), "session expired");
+            self.clients.counters.expired_sessions += 1;
         }
     }
 
@@ -156,12 +174,19 @@ impl Server {
     }
 
     /// Takes a message of another server to the leader.
-    fn hear(&mut self, message: &[u8], now: Instant) -> Result<(), Malformed> {
+    fn hear(&mut self, from: NodeId, message: &[u8], now: Instant) -> Result<(), Malformed> {
         let mut input = Input(message);
-        if input.byte()? == ALIVE {
-            while !input.0.is_empty() {
-                self.clients.leases.touch(input.long()?, now);
+        match input.byte()? {
+            ALIVE => {
+                while !input.0.is_empty() {
+                    self.clients.leases.touch(input.long()?, now);
+                }
             }
+            LISTENS => {
+                let addrs = String::from_utf8_lossy(input.0).into();
+                self.members.reported.insert(server_id(from), addrs);
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -177,7 +202,9 @@ impl Server {
     pub(super) fn scan(&self) {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         let now = now.map_or(0, |now| now.as_millis() as i64);
-        let query = Query::own(EXPIRED, 0, &now.to_be_bytes());
+        let mut body = now.to_be_bytes().to_vec();
+        body.extend(self.encoded_unused_limit());
+        let query = Query::own(EXPIRED, 0, &body);
         // If it fails, the next scan finds them.
         let _ = self.node.read_to(
             self.completions.id(),
@@ -191,9 +218,21 @@ impl Server {
         let paths = Input(paths)
             .list(|input| input.string())
             .unwrap_or_default();
-        paths
-            .iter()
-            .for_each(|path| self.update(op::DELETE_CONTAINER, path));
+        let limit = self.encoded_unused_limit();
+        for path in paths {
+            let mut body = Vec::new();
+            body.string(path);
+            body.extend(&limit);
+            self.update_as(Ids::NONE, op::DELETE_CONTAINER, &body);
+        }
+    }
+
+    /// The lifetime of unused containers, as the last field of a request. Empty if there is none, or a member would not read it.
+    fn encoded_unused_limit(&self) -> Vec<u8> {
+        let is_read =
+            |_: &i64| self.node.status().common_format_level >= LEVEL_OF_UNUSED_CONTAINERS;
+        let limit = self.settings.max_unused_container_ms.filter(is_read);
+        limit.into_iter().flat_map(i64::to_be_bytes).collect()
     }
 
     pub(super) fn update(&mut self, operation: i32, text: &str) {

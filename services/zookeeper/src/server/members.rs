@@ -10,6 +10,7 @@
 //!
 //! The leader writes with an ordinary `setData` of the super user, which servers of every version apply alike.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -39,6 +40,8 @@ pub(super) struct Leading {
     asked: Vec<Vec<Member>>,
     /// The version of the node whose `reconfig` was given up.
     given_up: Option<i32>,
+    /// The client addresses that servers have reported as missing from their lines, by server id.
+    pub(super) reported: BTreeMap<u32, String>,
 }
 
 impl Server {
@@ -58,7 +61,12 @@ impl Server {
             return;
         }
         self.members.seen = None;
-        let lines = reconfiguration::describe(&members.list, &node, &self.config.servers);
+        let mut lines = reconfiguration::describe(&members.list, &node, &self.config.servers);
+        for line in &mut lines {
+            if let Some(addrs) = self.members.reported.remove(&line.id) {
+                *line = line.with_client_addrs(&addrs);
+            }
+        }
         if node.text.is_empty() {
             if !self.config.servers.is_empty() {
                 self.update(op::FOUND, &reconfiguration::lines(&lines));

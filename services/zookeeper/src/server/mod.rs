@@ -3,10 +3,12 @@
 //! Each connection sees its own requests in order, and an event before the reply to any later request. Replies and events come from the
 //! state machine in the order of the log.
 
+mod client_addresses;
 mod logins;
 mod maintenance;
 mod members;
 mod operators;
+mod read_only;
 mod reconfig;
 mod requests;
 mod transfers;
@@ -90,6 +92,10 @@ pub(crate) struct Server {
     members: members::Leading,
     /// When this server has last told the leader which sessions are alive, or has ended others as the leader.
     kept_sessions: Instant,
+    /// When the last periodic check has run.
+    checked: Instant,
+    /// The version of `/zookeeper/config` whose line for this server was last logged as wrong.
+    corrected: Option<i32>,
     /// When this server has last looked at its connections, and for nodes to delete.
     scanned: Instant,
     /// Since when no leader is known.
@@ -138,6 +144,8 @@ impl Server {
             leading: None,
             members: members::Leading::default(),
             kept_sessions: Instant::now(),
+            checked: Instant::now(),
+            corrected: None,
             scanned: Instant::now(),
             alone_since: None,
             received: 0,
@@ -347,6 +355,9 @@ impl Service for Server {
             self.scanned = Instant::now();
             self.close_silent();
             self.publish();
+            if state.leader.is_some() {
+                self.report_client_addrs();
+            }
             if leads {
                 self.scan();
             }

@@ -28,7 +28,7 @@ impl Server {
         if !context.allows(word) {
             return Ok(Some(end_with(connection, text)));
         }
-        let operation = report::operation(word).filter(|_| context.is_serving());
+        let operation = report::operation(word).filter(|_| context.answers_queries());
         let last = (word == "dump" && operation.is_some())
             .then(|| dump::connections(context.clients, context.config.tick_time));
         self.reset(word);
@@ -64,7 +64,7 @@ impl Server {
             .filter(|_| request.method == "GET")
             .and_then(http::word);
         let operation = word.and_then(report::operation);
-        let taken = match operation.filter(|_| context.is_serving()) {
+        let taken = match operation.filter(|_| context.answers_queries()) {
             Some(operation) => {
                 self.report(connection, at, operation, true, http::HEADER.to_owned())?
             }

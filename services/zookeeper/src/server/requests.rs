@@ -6,8 +6,7 @@ use common::clients::{cut_off, cut_off_with};
 use ringraft::{Consistency, ReadError};
 
 use super::{NO_LEADER, NO_MEMBER, Server, Taken};
-use crate::clients;
-use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
+use crate::clients::connection::{Asked, Connection, Pending, Phase};
 use crate::protocol::jute::{Input, Malformed};
 use crate::protocol::records::{Code, Edition, Ids, op, reply_header, xid};
 use crate::protocol::update::Update;
@@ -120,9 +119,11 @@ impl Server {
                 self.clients.answered(connection, &asked, self.now, zxid);
                 Ok(Taken::Yes)
             }
-            op::CLOSE_SESSION if connection.is_read_only => {
-                connection.is_closing = true;
-                Ok(Taken::Yes)
+            _ if connection.is_read_only
+                && (Update::is(operation)
+                    || [op::SYNC, op::CLOSE_SESSION].contains(&operation)) =>
+            {
+                Ok(self.answer_read_only(connection, attached.session, number, operation))
             }
             op::CLOSE_SESSION => {
                 let command = Command::End {
@@ -135,11 +136,6 @@ impl Server {
             }
             op::RECONFIG if !self.config.may_reconfigure => {
                 Ok(refuse(connection, number, Code::RECONFIG_DISABLED))
-            }
-            operation
-                if connection.is_read_only && (Update::is(operation) || operation == op::SYNC) =>
-            {
-                Ok(refuse(connection, number, Code::NOT_READ_ONLY))
             }
             op::RECONFIG if self.config.servers.is_empty() => {
                 Ok(refuse(connection, number, Code::UNIMPLEMENTED))
@@ -217,22 +213,15 @@ impl Server {
         self.add_first_ids(connection);
         let (_, seen, timeout) = (input.int()?, input.long()?, input.int()?);
         let (session, password) = (input.long()?, input.buffer()?.unwrap_or_default());
+        let timeout = timeout.clamp(
+            self.config.min_session_timeout,
+            self.config.max_session_timeout,
+        );
         let knows_read_only = !input.0.is_empty();
         let known = self.shared.figures().zxid.load(Ordering::Acquire);
         let is_alone = self.node.leader().is_none();
         if is_alone && seen <= known && self.config.read_only_mode && input.bool() == Ok(true) {
-            connection.is_read_only = true;
-            connection.phase = Phase::Connecting {
-                knows_read_only,
-                password: [0; 16],
-            };
-            let session = self.clients.id(at) as i64 | i64::MIN; // No session in the log has such an id.
-            clients::connected(connection, session, timeout);
-            connection.phase = Phase::Up(Attached {
-                session,
-                connection: 0,
-                updates: 0,
-            });
+            self.connect_read_only(connection, at, session, password, timeout);
             return Ok(Taken::Yes);
         }
         if is_alone || seen > known {
@@ -257,10 +246,6 @@ impl Server {
             self.clients.slots.retry_later(at);
             return Ok(Taken::Later);
         }
-        let timeout = timeout.clamp(
-            self.config.min_session_timeout,
-            self.config.max_session_timeout,
-        );
         let mut bytes = [0; 16];
         let command = if session == 0 {
             if getrandom::fill(&mut bytes).is_err() {

@@ -88,7 +88,13 @@ impl Server {
                 length,
                 body,
             };
-            let run = move |reporter: &Reporter| job.run(Answer { to_loop, reporter });
+            let run = move |reporter: &Reporter| {
+                job.run(Answer {
+                    to_loop,
+                    reporter,
+                    held: Vec::new(),
+                })
+            };
             self.transfers.is_running =
                 self.workers
                     .start(Work::Transfers, self.clients.id(at), run);
@@ -257,12 +263,27 @@ struct Job {
 struct Answer<'a> {
     to_loop: SyncSender<Vec<u8>>,
     reporter: &'a Reporter,
+    /// The latest piece. The last one waits for the end of the turn, because a client that has its answer may ask again at once.
+    held: Vec<u8>,
+}
+
+impl Answer<'_> {
+    fn release(&mut self) -> io::Result<()> {
+        if !self.held.is_empty() {
+            let piece = std::mem::take(&mut self.held);
+            self.to_loop
+                .send(piece)
+                .map_err(|_| io::ErrorKind::BrokenPipe)?;
+            self.reporter.report(Outcome::Bytes);
+        }
+        Ok(())
+    }
 }
 
 impl Write for Answer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        (self.to_loop.send(bytes.into())).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        self.reporter.report(Outcome::Bytes);
+        self.release()?;
+        self.held = bytes.into();
         Ok(bytes.len())
     }
 
@@ -314,7 +335,11 @@ impl Job {
                 }
             }
         };
-        Outcome::Transferred { kind, ending }
+        answer
+            .reporter
+            .report(Outcome::Transferred { kind, ending });
+        let _ = answer.release(); // The client may be gone.
+        Outcome::Bytes
     }
 
     /// The client needs every right on `/`. ZooKeeper asks for no more, so its default lets anybody read and replace protected nodes.
@@ -376,7 +401,8 @@ impl Job {
 
     fn restore(&self, answer: &mut Answer<'_>) -> Result<i64, Refusal> {
         if self.awaits_continue {
-            let _ = answer.write_all(b"HTTP/1.1 100 Continue\r\n\r\n"); // Without a client, the body ends early.
+            answer.held = b"HTTP/1.1 100 Continue\r\n\r\n".into();
+            let _ = answer.release(); // Without a client, the body ends early.
         }
         let mut bytes = Vec::new();
         for piece in &self.body {

@@ -31,7 +31,7 @@ pub(super) enum Outcome {
     Quorum(Option<Vec<NodeId>>),
     /// A transfer has more to send.
     Bytes,
-    /// The last outcome of a transfer.
+    /// The turn of a transfer is over. Its last bytes follow.
     Transferred { kind: Kind, ending: Ending },
 }
 

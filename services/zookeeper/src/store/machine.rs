@@ -67,6 +67,7 @@ impl Machine {
         for (id, session) in &self.state.sessions {
             self.news.push(News::Connected {
                 session: *id,
+                password: session.password,
                 timeout: session.timeout,
                 connection: session.connection,
             });
@@ -104,8 +105,9 @@ impl Machine {
         match Query::read(query) {
             Ok(query) if query.operation == FORGET => watches.forget(query.connection),
             Ok(query) if query.operation == EXPIRED => {
-                let now = Input(query.body).long().unwrap_or(0);
-                let paths = self.state.tree.expired(now);
+                let mut input = Input(query.body);
+                let now = input.long().unwrap_or(0);
+                let paths = self.state.tree.expired(now, input.long().ok());
                 reply.list(paths.iter(), |out, path| out.string(path));
             }
             Ok(query) if query.operation == EXPORT => self.shared.export(self.state.clone()),
@@ -204,6 +206,7 @@ impl Machine {
         reply.int(session.timeout);
         self.news.push(News::Connected {
             session: id,
+            password: session.password,
             timeout: session.timeout,
             connection: session.connection,
         });
@@ -280,8 +283,9 @@ impl Machine {
     fn fire(&mut self, events: Vec<Event>) {
         let (watches, news) = (self.watches.get_mut(), &mut self.news);
         for event in events {
-            watches.fire(&event, self.state.zxid(), |to, frame| {
-                news.push(News::Event { to, frame })
+            watches.fire(&event, self.state.zxid(), |to, frame, readers| {
+                let readers = readers.cloned();
+                news.push(News::Event { to, frame, readers })
             });
         }
     }

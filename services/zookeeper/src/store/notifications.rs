@@ -6,18 +6,25 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use ringraft::Index;
 
 use crate::protocol::reconfiguration::Configured;
+use crate::protocol::records::Acl;
+use crate::store::command::Password;
 use crate::store::state::State;
 use crate::store::watches::ConnectionId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum News {
-    /// For a client: an event of a watch.
-    Event { to: ConnectionId, frame: Vec<u8> },
+    /// For a client: an event of a watch, if the client is among the `readers`. `None`: the event needs no right.
+    Event {
+        to: ConnectionId,
+        frame: Vec<u8>,
+        readers: Option<Arc<[Acl]>>,
+    },
     /// A session was opened, or connected anew. `connection` counts its connections.
     Connected {
         session: i64,
         timeout: i32,
         connection: u32,
+        password: Password,
     },
     /// A session has ended.
     Ended { session: i64 },

@@ -6,6 +6,7 @@ use crate::store::acl;
 use crate::store::state::State;
 use crate::store::tree::shown;
 use crate::store::watches::{Client, ConnectionId, Kind, Watches, missed};
+use crate::store::znode::Node;
 
 /// For the server itself: a connection has ended, and its watches with it.
 pub(crate) const FORGET: i32 = -1000;
@@ -92,11 +93,18 @@ impl<'a> Query<'a> {
         })
     }
 
-    fn client(&self) -> Client<'a> {
+    fn client(&self) -> Client {
         Client {
             connection: self.connection,
             session: self.session,
-            ids: self.ids,
+        }
+    }
+
+    /// The kind of a one-time watch that is set without a check of rights.
+    fn kind_for(&self, node: Option<&Node>) -> Kind {
+        match node.map(|node| acl::check(node.acl(), acl::READ, self.ids)) {
+            Some(Err(_)) => Kind::Existence,
+            _ => Kind::Node,
         }
     }
 
@@ -155,7 +163,7 @@ impl<'a> Query<'a> {
         match operation {
             op::EXISTS => {
                 if input.bool()? {
-                    watches.add(self.client(), path, Kind::Node)?;
+                    watches.add(self.client(), path, self.kind_for(node.ok()))?;
                 }
                 shown(path, node?.stat()).write(out);
             }
@@ -217,9 +225,10 @@ impl<'a> Query<'a> {
             op::CHECK_WATCHES | op::REMOVE_WATCHES => {
                 let kinds: &[Kind] = match input.int()? {
                     1 => &[Kind::Children],
-                    2 => &[Kind::Node],
+                    2 => &[Kind::Node, Kind::Existence],
                     3 => &[
                         Kind::Node,
+                        Kind::Existence,
                         Kind::Children,
                         Kind::Persistent,
                         Kind::Recursive,
@@ -307,7 +316,7 @@ impl<'a> Query<'a> {
                 None => Some(missed::DELETED),
                 Some(stat) => (stat.mzxid > since).then_some(missed::DATA_CHANGED),
             };
-            set(path, event, Kind::Node)?;
+            set(path, event, self.kind_for(state.tree.get(path)))?;
         }
         for path in of_existence {
             set(path, stat(path).map(|_| missed::CREATED), Kind::Node)?;

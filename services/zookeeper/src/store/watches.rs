@@ -1,14 +1,15 @@
 //! The watches of the clients of this server. They are neither replicated nor stored: a client sets its watches again when it
 //! connects to another server.
 //!
-//! A change makes one event at most for each connection and path.
+//! A change makes one event at most for each connection and path. The server checks the right to read when it sends the event, because
+//! only the server knows the present ids of a connection.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 
 use crate::protocol::jute::{Output, frame};
 use crate::protocol::path;
-use crate::protocol::records::{Acl, Code, Ids, OwnedIds, reply_header, xid};
-use crate::store::acl;
+use crate::protocol::records::{Acl, Code, reply_header, xid};
 use crate::store::tree::{Event, Happened};
 
 /// The type of an event.
@@ -32,6 +33,8 @@ pub(crate) type ConnectionId = u64;
 pub(crate) enum Kind {
     /// The node itself, once.
     Node,
+    /// The same, by a client that may not read the node. Its event needs no right, like the `exists` that has set it.
+    Existence,
     /// Its list of children, once.
     Children,
     /// Both, until it is removed.
@@ -40,8 +43,9 @@ pub(crate) enum Kind {
     Recursive,
 }
 
-const KINDS: [Kind; 4] = [
+const KINDS: [Kind; 5] = [
     Kind::Node,
+    Kind::Existence,
     Kind::Children,
     Kind::Persistent,
     Kind::Recursive,
@@ -49,10 +53,9 @@ const KINDS: [Kind; 4] = [
 
 /// Who sets a watch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Client<'a> {
+pub(crate) struct Client {
     pub(crate) connection: ConnectionId,
     pub(crate) session: i64,
-    pub(crate) ids: Ids<'a>,
 }
 
 #[derive(Debug)]
@@ -61,8 +64,6 @@ struct Watcher {
     paths: HashSet<Box<str>>,
     /// What its watches take, about.
     bytes: usize,
-    /// Who the client was when it set its last watch.
-    ids: OwnedIds,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +82,12 @@ impl Watches {
 
     /// The watches for nodes, each with its session. Several kinds of one client for one path count once.
     pub(crate) fn of_nodes(&self) -> impl Iterator<Item = (i64, &str)> {
-        let of_nodes = [Kind::Node, Kind::Persistent, Kind::Recursive];
+        let of_nodes = [
+            Kind::Node,
+            Kind::Existence,
+            Kind::Persistent,
+            Kind::Recursive,
+        ];
         self.by_path.iter().flat_map(move |(path, watches)| {
             let first = watches.iter().filter(move |(kind, id)| {
                 let first = of_nodes
@@ -95,14 +101,13 @@ impl Watches {
 
     /// # Errors
     /// The connection has too many watches already.
-    pub(crate) fn add(&mut self, client: Client<'_>, path: &str, kind: Kind) -> Result<(), Code> {
-        let (connection, ids) = (client.connection, client.ids);
+    pub(crate) fn add(&mut self, client: Client, path: &str, kind: Kind) -> Result<(), Code> {
+        let connection = client.connection;
         let watcher = self.by_connection.entry(connection);
         let watcher = watcher.or_insert_with(|| Watcher {
             session: client.session,
             paths: HashSet::new(),
             bytes: 0,
-            ids: ids.into(),
         });
         let is_new = !watcher.paths.contains(path);
         if is_new && watcher.bytes + path.len() + WATCH_BYTES > MAX_BYTES {
@@ -111,9 +116,6 @@ impl Watches {
         if is_new {
             watcher.paths.insert(path.into());
             watcher.bytes += path.len() + WATCH_BYTES;
-        }
-        if watcher.ids.get() != ids {
-            watcher.ids = ids.into();
         }
         let watches = self.by_path.entry(path.into()).or_default();
         if watches.insert((kind, connection)) {
@@ -169,65 +171,69 @@ impl Watches {
         }
     }
 
-    /// Passes on the events of a change, each with its connection. A client that may not read a node does not hear of it.
+    /// Passes on the events of a change, each with its connection. The access list says who may hear of the event.
     pub(crate) fn fire(
         &mut self,
         event: &Event,
         zxid: i64,
-        mut each: impl FnMut(ConnectionId, Vec<u8>),
+        mut each: impl FnMut(ConnectionId, Vec<u8>, Option<&Arc<[Acl]>>),
     ) {
         if self.count == 0 {
             return;
         }
-        let (path, acl) = (&*event.path, &*event.acl);
+        let path = &*event.path;
         let kind = match event.happened {
             Happened::Created => CREATED,
             Happened::Deleted => DELETED,
             Happened::DataChanged => DATA_CHANGED,
         };
-        let mut heard = self.take(path, kind, acl);
+        let mut heard = self.take(path, kind);
         let mut ancestor = Some(path);
         while let Some(path) = ancestor.filter(|_| self.recursive > 0) {
             let watches = self.by_path.get(path).into_iter().flatten();
-            let recursive =
-                watches.filter(|(kind, id)| *kind == Kind::Recursive && self.may_read(*id, acl));
-            heard.extend(recursive.map(|(_, id)| *id));
+            for (_, id) in watches.filter(|(kind, _)| *kind == Kind::Recursive) {
+                heard.entry(*id).or_insert(true);
+            }
             ancestor = path::parent(path).filter(|_| path != "/");
         }
-        heard
-            .iter()
-            .for_each(|id| each(*id, encode(kind, path, zxid)));
+        for (id, needs_right) in heard {
+            each(
+                id,
+                encode(kind, path, zxid),
+                needs_right.then_some(&event.acl),
+            );
+        }
         if event.happened != Happened::DataChanged
             && let Some(parent) = path::parent(path).filter(|_| path != "/")
         {
-            let heard = self.take(parent, CHILDREN_CHANGED, &event.parent_acl);
-            heard
-                .iter()
-                .for_each(|id| each(*id, encode(CHILDREN_CHANGED, parent, zxid)));
+            for id in self.take(parent, CHILDREN_CHANGED).into_keys() {
+                each(
+                    id,
+                    encode(CHILDREN_CHANGED, parent, zxid),
+                    Some(&event.parent_acl),
+                );
+            }
         }
     }
 
-    fn may_read(&self, connection: ConnectionId, acl: &[Acl]) -> bool {
-        let watcher = self.by_connection.get(&connection);
-        watcher.is_some_and(|watcher| acl::check(acl, acl::READ, watcher.ids.get()).is_ok())
-    }
-
-    /// The connections that watch a node for this event, and may read it. Removes the watches that were for one event.
-    fn take(&mut self, path: &str, event: i32, acl: &[Acl]) -> BTreeSet<ConnectionId> {
+    /// The connections that watch a node for this event, and whether each needs the right to read. Removes the one-time watches.
+    fn take(&mut self, path: &str, event: i32) -> BTreeMap<ConnectionId, bool> {
         let kinds: &[Kind] = match event {
             CHILDREN_CHANGED => &[Kind::Children, Kind::Persistent],
-            DELETED => &[Kind::Node, Kind::Children, Kind::Persistent],
-            _ => &[Kind::Node, Kind::Persistent],
+            DELETED => &[
+                Kind::Node,
+                Kind::Existence,
+                Kind::Children,
+                Kind::Persistent,
+            ],
+            _ => &[Kind::Node, Kind::Existence, Kind::Persistent],
         };
         let watches = self.by_path.get(path).into_iter().flatten();
         let found = watches.filter(|(kind, _)| kinds.contains(kind));
         let found: Vec<_> = found.copied().collect();
-        let may_read = found
-            .iter()
-            .map(|(_, id)| *id)
-            .filter(|id| self.may_read(*id, acl));
-        let heard = may_read.collect();
+        let mut heard = BTreeMap::new();
         for (kind, id) in found {
+            *heard.entry(id).or_insert(true) &= kind != Kind::Existence;
             if kind != Kind::Persistent {
                 self.remove(id, path, &[kind]);
             }
@@ -263,6 +269,7 @@ pub(crate) mod missed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::acl;
 
     fn fired(
         watches: &mut Watches,
@@ -277,7 +284,7 @@ mod tests {
             acl: acl.clone().into(),
             parent_acl: acl.into(),
         };
-        watches.fire(&event, 1, |id, frame| {
+        watches.fire(&event, 1, |id, frame, _| {
             let event = i32::from_be_bytes(frame[20..24].try_into().expect("four bytes"));
             let path = String::from_utf8(frame[32..].to_vec()).expect("text");
             events.push((id, event, path));
@@ -285,11 +292,10 @@ mod tests {
         events
     }
 
-    fn client(connection: ConnectionId) -> Client<'static> {
+    fn client(connection: ConnectionId) -> Client {
         Client {
             connection,
             session: connection as i64 * 10,
-            ids: Ids::NONE,
         }
     }
 

@@ -140,11 +140,15 @@ impl Node {
         }
     }
 
-    pub(crate) fn is_expired(&self, now: i64) -> bool {
+    /// `max_unused_ms`: how long a container stays that never had a child. `None`: for ever.
+    pub(crate) fn is_expired(&self, now: i64, max_unused_ms: Option<i64>) -> bool {
+        let age = now.saturating_sub(self.mtime);
         self.children == 0
             && match self.lifetime() {
-                Lifetime::Container => self.created > 0,
-                Lifetime::Ttl(ttl) => now - self.mtime > ttl,
+                Lifetime::Container => {
+                    self.created > 0 || max_unused_ms.is_some_and(|max| age > max)
+                }
+                Lifetime::Ttl(ttl) => age > ttl,
                 _ => false,
             }
     }

@@ -328,3 +328,19 @@ fn a_changed_list_changes_nothing_if_it_is_not_to_be_followed() {
         "{log}"
     );
 }
+
+#[test]
+fn the_node_with_the_servers_has_the_client_addresses_that_listen() {
+    let mut site = Site::new("reconfigEnabled=true\nskipACL=yes");
+    site.start(&[1, 2], &[1, 2]);
+    assert_eq!(site.client(1).create("/kept", 0).expect("a reply"), 0);
+    let former = site.line(2);
+    site.servers.client_ports.swap(1, 3);
+    site.servers.client_ports.swap(2, 4);
+    site.start(&[1, 2], &[1, 2]);
+    site.until_ensemble(&[1, 2]);
+
+    let back = Packet::default().text(&former).text("").text("").long(-1);
+    assert_eq!(site.client(1).call(16, back).expect("a reply").0, 0);
+    site.until_ensemble(&[1, 2]);
+}

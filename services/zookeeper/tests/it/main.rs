@@ -7,9 +7,11 @@ mod logins;
 mod migration;
 mod operators;
 mod queries;
+mod sessions;
 mod snapshots;
 mod suite;
 mod tls;
+mod watches;
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};

@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::io::Read;
 use std::net::TcpStream;
 
-use test_support::zookeeper::{CLOSE, Packet, Session};
+use serde_json::{Value, json};
+use test_support::zookeeper::{CLOSE, Packet, Session, create};
 
 use crate::{NO_AUTH, Servers, add_auth, create_for, get, http, path};
 
@@ -150,4 +151,55 @@ fn the_audit_log_has_each_change_once_with_its_user() {
         "{log}"
     );
     assert!(!log.contains("secret"));
+}
+
+#[test]
+fn a_container_that_never_had_a_child_expires_only_with_its_option() {
+    let mut servers = Servers::start(1);
+    let mut client = servers.connect(0, Session::default(), 10_000);
+    for node in ["/unused", "/used", "/full"] {
+        assert_eq!(client.call(19, create(node, 4)).expect("a reply").0, 0);
+    }
+    for node in ["/used/child", "/full/child"] {
+        assert_eq!(client.create(node, 0).expect("a reply"), 0);
+    }
+    assert_eq!(
+        client
+            .call(2, path("/used/child").int(-1))
+            .expect("a reply")
+            .0,
+        0
+    );
+    servers.until("the used one expires", || get(&mut client, "/used").err());
+    assert!(client.exists("/unused").expect("a reply"));
+    // The limit is in the log, so a replay without the option has the same result.
+    for ms in [1, 0] {
+        servers.restart_with(0, &format!("znode.container.maxNeverUsedIntervalMs={ms}"));
+        let mut client = servers.connect(0, Session::default(), 10_000);
+        servers.until("the unused one expires", || {
+            get(&mut client, "/unused").err()
+        });
+        assert!(client.exists("/full/child").expect("a reply"));
+    }
+}
+
+#[test]
+fn the_admin_server_names_the_voters_and_the_leader_as_zookeeper_does() {
+    let port = Cell::new(0);
+    let servers = Servers::start_with(1, |free| {
+        port.set(free);
+        format!(
+            "admin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort={free}\nserver.2=127.0.0.2:{free}:1:observer"
+        )
+    });
+    servers.connect(0, Session::default(), 10_000);
+    let ask = |name: &str| -> Value {
+        let answer = http(port.get(), &format!("GET /commands/{name}"), "", b"");
+        serde_json::from_slice(&answer.expect("an answer").1).expect("JSON")
+    };
+    let voters = &ask("voting_view")["current_config"];
+    assert_eq!(voters["1"]["election_addresses"], json!(["127.0.0.1:1"]));
+    assert_eq!(voters.get("2"), None);
+    assert_eq!(ask("leader")["leader_ip"], "127.0.0.1");
+    assert_eq!(ask("config")["command"], "configuration");
 }

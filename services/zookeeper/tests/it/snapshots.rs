@@ -1,6 +1,8 @@
 //! The admin server's `snapshot` and `restore`.
 
 use std::cell::RefCell;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 
 use test_support::zookeeper::{SET, Session};
 
@@ -129,4 +131,26 @@ fn only_a_client_with_every_right_on_the_root_gets_or_replaces_protected_nodes()
         [both(AS_SUPER), both(AS_SUPER)],
         [["200", "503"], ["429", "503"]]
     );
+}
+
+#[test]
+fn a_client_that_has_its_snapshot_may_ask_for_the_next_at_once() {
+    let (servers, admin) = start(1);
+    servers.connect(0, Session::default(), 10_000);
+    let request = format!("GET /commands/snapshot HTTP/1.1\r\n{AS_SUPER}\r\n");
+    for _ in 0..300 {
+        let mut stream = TcpStream::connect(("127.0.0.1", admin[0])).expect("a connection");
+        stream.write_all(request.as_bytes()).expect("sent");
+        let mut stream = BufReader::new(stream);
+        let lines = stream.by_ref().lines().map_while(Result::ok);
+        let header: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        assert_eq!(header[0], "HTTP/1.1 200 OK");
+        // The client does not wait for the end of the connection.
+        let len = header
+            .iter()
+            .find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+        stream
+            .read_exact(&mut vec![0; len.expect("a length")])
+            .expect("a snapshot");
+    }
 }

@@ -181,10 +181,10 @@ impl Tree {
     }
 
     /// The paths of containers that were left by their children, and of nodes whose time is over.
-    pub(crate) fn expired(&self, now: i64) -> Vec<String> {
+    pub(crate) fn expired(&self, now: i64, max_unused_ms: Option<i64>) -> Vec<String> {
         let is_expired = |key: &&Arc<str>| {
             let node = self.get_by_key(key);
-            node.is_some_and(|node| node.is_expired(now))
+            node.is_some_and(|node| node.is_expired(now, max_unused_ms))
         };
         let expired = self.mortals.iter().filter(is_expired);
         expired.map(|key| path::path_of(key)).collect()
@@ -306,9 +306,12 @@ impl Tree {
                 self.remove(path, change.zxid);
                 Ok(Done::Deleted)
             }
-            Update::DeleteExpired { path } => {
+            Update::DeleteExpired {
+                path,
+                max_unused_ms,
+            } => {
                 let node = self.get(path).ok_or(Code::NO_NODE)?;
-                if !node.is_expired(change.time) {
+                if !node.is_expired(change.time, *max_unused_ms) {
                     return Err(Code::NOT_EMPTY);
                 }
                 events.push(self.event(Happened::Deleted, path));
