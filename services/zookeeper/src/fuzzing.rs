@@ -110,7 +110,7 @@ fn check_decoders(data: &[u8]) {
             .is_err()
     );
     let text = String::from_utf8_lossy(data);
-    let _ = jaas::parse(&text, &[("a".into(), "b".into())].into());
+    let _ = jaas::parse(&text, "Server", &[("a".into(), "b".into())].into());
     let (principal, rules) = text.split_once(' ').unwrap_or_default();
     let _ = Names::new(rules, "R".into()).map(|names| names.of(principal));
     // With the checksum that lets it reach the rest.

@@ -103,6 +103,7 @@ fn run(
     let mut secrets = Secrets::new(&guard);
     let ports = Ports::load(&setup, &mut secrets)?;
     let sasl = Sasl::load(&setup.settings.auth, &mut secrets)?;
+    tracing::info!("protection: {}", setup.protection(sasl.as_ref()));
     let _watcher = secrets.watch()?;
     let node = start_guarded(&setup, guard.clone(), machine)?;
     let _scaler = match &setup.pod {

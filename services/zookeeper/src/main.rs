@@ -61,7 +61,7 @@ struct Server {
     /// Where it listens for clients [default: 127.0.0.1:2181]
     #[arg(long, conflicts_with = "config")]
     listen: Option<String>,
-    /// A property of Java, such as -Dzookeeper.skipACL=yes; also read from JVMFLAGS and SERVER_JVMFLAGS
+    /// A property of Java, such as -Dzookeeper.skipACL=yes; also read from JVMFLAGS, java.env and the like
     #[arg(short = 'D', value_name = "NAME=VALUE")]
     defined: Vec<String>,
 }

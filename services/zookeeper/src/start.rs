@@ -48,7 +48,7 @@ pub(crate) fn start_guarded(
     node.map_err(|error| error.to_string())
 }
 
-fn node_config(config: &Config) -> Result<ringraft::Config, String> {
+pub(crate) fn node_config(config: &Config) -> Result<ringraft::Config, String> {
     let id = node_id(config.id);
     let mut members: Vec<Member> = config.servers.iter().map(ServerLine::member).collect();
     if members.is_empty() {

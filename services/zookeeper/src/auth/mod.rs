@@ -62,11 +62,9 @@ impl Options {
         let wrong = |why: String| format!("{}: {why}", file.display());
         let text = properties::read_text(file)
             .map_err(|error| wrong(format!("{error} (java.security.auth.login.config)")))?;
-        let mut sections = jaas::parse(&text, &self.properties).map_err(wrong)?;
-        match (
-            sections.remove(self.section.as_deref().unwrap_or("Server")),
-            &self.section,
-        ) {
+        let name = self.section.as_deref().unwrap_or("Server");
+        let modules = jaas::parse(&text, name, &self.properties).map_err(wrong)?;
+        match (modules, &self.section) {
             (None, Some(name)) => Err(wrong(format!(
                 "it has no section {name}, which sasl.serverconfig names"
             ))),
@@ -171,6 +169,13 @@ impl Sasl {
         let names = Names::new(options.rules.as_deref().unwrap_or("DEFAULT"), realm)?;
         let names = Arc::new(names.removing(options.removes_host, options.removes_realm));
         Ok(Some(Self { mechanism, names }))
+    }
+
+    pub(crate) fn mechanism(&self) -> &'static str {
+        match self.mechanism {
+            Mechanism::Digest(_) => "DIGEST-MD5",
+            Mechanism::Kerberos(_) => "Kerberos",
+        }
     }
 
     /// Whether a [`step`](Self::step) reads or writes files.

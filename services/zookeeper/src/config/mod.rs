@@ -1,12 +1,16 @@
 //! The options of a server. They are ZooKeeper's own, so that an existing configuration can be used.
 
+mod images;
 mod options;
 mod read;
 mod refused;
+mod script;
 mod security;
 mod sources;
+mod summary;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +21,7 @@ use ringraft::Guard;
 pub use self::sources::Sources;
 use crate::auth;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
-use crate::tls::{KeyStore, Protection, Tls, Versions};
+use crate::tls::{KeyStore, Protection, Suites, Tls, Versions};
 
 /// The options of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,6 +137,9 @@ pub(crate) struct TlsSettings {
     pub(crate) is_certificate_optional: bool,
     /// `ssl.enabledProtocols`.
     pub(crate) versions: Versions,
+    /// `ssl.ciphersuites` and `ssl.quorum.ciphersuites`.
+    pub(crate) suites: Suites,
+    pub(crate) peer_suites: Suites,
     /// `clientPort` takes TLS too (`client.portUnification`).
     pub(crate) unified: Option<Protection>,
     /// Those of the key store and of the trust store below `ssl.quorum`.
@@ -182,7 +189,7 @@ pub struct PeerTls {
 /// The longest request unless `jute.maxbuffer` says otherwise.
 const MAX_REQUEST: usize = 0xf_ffff;
 /// The most that `jute.maxbuffer` may say: an entry of the log has up to 16 MiB, and holds more than the request.
-const LONGEST_REQUEST: usize = (16 << 20) - (64 << 10);
+pub(crate) const LONGEST_REQUEST: usize = (16 << 20) - (64 << 10);
 /// The name of an ensemble without that option. The addresses cannot serve as one: each server may spell them in its own way.
 pub(crate) const DEFAULT_NAME: &str = "zookeeper";
 /// The port at which pods reach each other.
@@ -201,8 +208,13 @@ impl Setup {
             trust_store: Some(store(authorities, of_authorities)),
             is_certificate_optional: false,
             versions: Versions::Only13,
+            suites: self.settings.tls.peer_suites.clone(),
         };
         protection.guard(self.settings.tls.peer_mode.unwrap_or(TlsMode::Required))
+    }
+
+    fn has_client_tls(&self) -> bool {
+        self.config.tls.is_some() || self.settings.tls.unified.is_some()
     }
 
     /// What protects `secureClientPort`.
@@ -212,6 +224,7 @@ impl Setup {
             trust_store: tls.trust_store.clone(),
             is_certificate_optional: self.settings.tls.is_certificate_optional,
             versions: self.settings.tls.versions,
+            suites: self.settings.tls.suites.clone(),
         })
     }
 }

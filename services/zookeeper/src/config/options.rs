@@ -48,6 +48,11 @@ impl Options {
         (self.0.get(&key.to_ascii_lowercase())).map(|(_, value)| &**value)
     }
 
+    /// Each name as it was written, with its value.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(String, String)> {
+        self.0.values()
+    }
+
     pub(super) fn take(&mut self, key: &str) -> Option<String> {
         (self.0.remove(&key.to_ascii_lowercase())).map(|(_, value)| value)
     }
@@ -88,11 +93,6 @@ impl Options {
             word.parse()
                 .map_err(|_| format!("{key}: {value:?} is neither true nor false"))
         });
-        let letters = |name: &str| {
-            let name = name.to_ascii_lowercase();
-            let name = name.strip_prefix("zookeeper.").unwrap_or(&name);
-            name.replace(|char: char| !char.is_ascii_alphanumeric(), "")
-        };
         // A space in a name moves the rest of the name into the value.
         let lines = self
             .0
@@ -133,14 +133,25 @@ impl Options {
         host: &str,
         default: Option<i32>,
     ) -> Result<Option<String>, String> {
+        // A host without a port stays, and is reported.
+        let Some(number) = self.number::<i32>(port)?.or(default) else {
+            return Ok(None);
+        };
         let host = self.take_or(host, "0.0.0.0");
-        match self.number::<i32>(port)?.or(default) {
-            None | Some(-1) => Ok(None),
-            Some(number @ 0..=0xffff) if host.contains(':') && !host.starts_with('[') => {
+        match number {
+            -1 => Ok(None),
+            0..=0xffff if host.contains(':') && !host.starts_with('[') => {
                 Ok(Some(format!("[{host}]:{number}")))
             }
-            Some(number @ 0..=0xffff) => Ok(Some(format!("{host}:{number}"))),
-            Some(number) => Err(format!("{port}: {number} is no port; -1 turns it off")),
+            0..=0xffff => Ok(Some(format!("{host}:{number}"))),
+            _ => Err(format!("{port}: {number} is no port; -1 turns it off")),
         }
     }
+}
+
+/// The letters and digits of a name, in lower case and without the prefix `zookeeper.`.
+pub(super) fn letters(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    let name = name.strip_prefix("zookeeper.").unwrap_or(&name);
+    name.replace(|char: char| !char.is_ascii_alphanumeric(), "")
 }

@@ -7,8 +7,10 @@ use common::properties;
 
 use super::options::Options;
 use super::sources::{Base, Sources};
-use super::{Config, DEFAULT_NAME, Settings, Setup, refused, security};
+use super::{Config, DEFAULT_NAME, Settings, Setup, images, refused, security, unread};
+use crate::auth::jaas;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
+use crate::tls::Versions;
 
 const PROMETHEUS: &str = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider";
 
@@ -26,10 +28,15 @@ impl Setup {
     /// # Errors
     /// A text that says what is wrong, and where.
     pub fn load(sources: &Sources) -> Result<Self, String> {
-        let (mut options, base) = sources.options()?;
+        let mut found = sources.find()?;
+        let (mut options, base) = (found.options.clone(), found.base.clone());
         let wrong = |why: String| format!("{base}: {why}");
         let mut setup = Self::from_options(&mut options, &base).map_err(wrong)?;
-        setup.settings.auth.properties = sources.properties();
+        setup.settings.auth.properties = found.properties.clone();
+        setup.locate_jaas(sources.variable("HOME"))?;
+        found.pass_over(&base.to_string(), &options);
+        images::check(sources, &mut found, &mut setup)?;
+        unread::check(&found, &mut setup)?;
         setup.take_id(sources.variable("ZOO_MY_ID"), &wrong)?;
         let config = &setup.config;
         config.check().map_err(wrong)?;
@@ -54,9 +61,29 @@ impl Setup {
         }
         config.servers.sort_by_key(|server| server.id);
         refuse_duplicates(&config.servers)?;
-        let rest = options.take_prefixed("").into_iter();
-        config.ignored.extend(rest.map(|(key, _)| key));
         Ok(setup)
+    }
+
+    /// As in Java, the name of the JAAS file may have properties, and the default is a file in the home directory.
+    fn locate_jaas(&mut self, home: Option<&str>) -> Result<(), String> {
+        let auth = &mut self.settings.auth;
+        let named = auth
+            .jaas
+            .as_ref()
+            .map(|file| jaas::expand(&file.to_string_lossy(), &auth.properties));
+        let named = named
+            .transpose()
+            .map_err(|why| format!("java.security.auth.login.config: {why}"))?;
+        let home = auth
+            .properties
+            .get("user.home")
+            .map(String::as_str)
+            .or(home);
+        let default = home.map(|home| Path::new(home).join(".java.login.config"));
+        auth.jaas = named
+            .map(Into::into)
+            .or(default.filter(|file| file.exists()));
+        Ok(())
     }
 
     /// Finds this server among those of the list. `variable` stands in for a missing `myid`.
@@ -118,6 +145,15 @@ impl Config {
                 "admin.restore.enabled",
             ),
             (settings.audits, "audit.enable"),
+            (
+                settings.tls.versions == Versions::Only13,
+                "ssl.enabledProtocols",
+            ),
+            (!settings.tls.suites.0.is_empty(), "ssl.ciphersuites"),
+            (
+                !settings.tls.peer_suites.0.is_empty(),
+                "ssl.quorum.ciphersuites",
+            ),
         ];
         if let Some((_, what)) = needs_setup.iter().find(|(is_set, _)| *is_set) {
             return Err(format!(
@@ -156,13 +192,12 @@ impl Config {
 
     fn from_options(options: &mut Options, base: &Base) -> Result<Self, String> {
         let mut config = Self::alone("", "");
-        config.client_addr = options.addr("clientPort", "clientPortAddress", None)?;
-        match (options.take("dataDir").filter(|dir| !dir.is_empty()), base) {
-            (_, Base::Flags { data, listen }) => {
-                (config.data_dir, config.client_addr) = (data.clone(), Some(listen.clone()))
-            }
-            (Some(dir), _) => config.data_dir = dir.into(),
-            (None, _) => return Err("dataDir is missing".into()),
+        if let Base::Flags { data, listen } = base {
+            (config.data_dir, config.client_addr) = (data.clone(), Some(listen.clone()));
+        } else {
+            config.client_addr = options.addr("clientPort", "clientPortAddress", None)?;
+            let dir = options.take("dataDir").filter(|dir| !dir.is_empty());
+            config.data_dir = dir.ok_or("dataDir is missing")?.into();
         }
         config.admin_addr = options.addr("admin.serverPort", "admin.serverAddress", Some(8080))?;
         if options.switch("admin.enableServer")? == Some(false) {

@@ -51,7 +51,7 @@ pub(super) const VALUES: [(&str, &[&str], &str); 8] = [
 ];
 
 pub(super) fn check(options: &mut Options, setup: &Setup) -> Result<(), String> {
-    let has_tls = setup.config.tls.is_some() || setup.settings.tls.unified.is_some();
+    let has_tls = setup.has_client_tls();
     let has_peer_tls = setup.config.peer_tls.is_some() || setup.settings.admin.https.is_some();
     let revocation = [
         ("ssl.crl", has_tls),

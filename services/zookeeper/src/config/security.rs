@@ -7,14 +7,19 @@ use net::TlsMode;
 use super::options::Options;
 use super::{PeerTls, Setup};
 use crate::auth;
-use crate::tls::{KeyStore, Protection, Tls, Versions};
+use crate::tls::{KeyStore, Protection, Suites, Tls, Versions};
 
 const PROVIDERS: &str = "org.apache.zookeeper.server.auth.";
+const PEER_KEYS: &str = "ssl.quorum.keyStore.location";
 const SCHEMES: [&str; 4] = ["sasl", "digest", "x509", "ip"];
 
 pub(super) fn take(options: &mut Options, setup: &mut Setup) -> Result<(), String> {
     take_for_clients(options, setup)?;
+    let has_peer_keys = options.get(PEER_KEYS).is_some();
     take_for_peers(options, setup)?;
+    if has_peer_keys && setup.config.peer_tls.is_none() && setup.settings.admin.https.is_none() {
+        setup.config.ignored.push(PEER_KEYS.into());
+    }
     setup.settings.auth = logins(options)?;
     // ZooKeeper takes only `yes` for on, and files with `true` rely on their access lists.
     match options
@@ -91,6 +96,10 @@ fn key_store(options: &mut Options, name: &str) -> Result<Option<KeyStore>, Stri
 
 fn take_for_clients(options: &mut Options, setup: &mut Setup) -> Result<(), String> {
     let addr = options.addr("secureClientPort", "secureClientPortAddress", None)?;
+    let is_unified = options.is_on("client.portUnification")?;
+    if addr.is_none() && !is_unified {
+        return Ok(());
+    }
     let (stores, settings) = (Stores::take(options, "ssl")?, &mut setup.settings.tls);
     let (verifies, is_optional) = match options
         .take_or("ssl.clientAuth", "need")
@@ -106,15 +115,13 @@ fn take_for_clients(options: &mut Options, setup: &mut Setup) -> Result<(), Stri
             ));
         }
     };
-    let is_unified = options.is_on("client.portUnification")?;
-    if addr.is_none() && !is_unified {
-        return Ok(());
-    }
     (settings.is_certificate_optional, settings.versions) = (is_optional, versions(options)?);
+    settings.suites = suites(options, "ssl.ciphersuites", settings.versions)?;
     if is_unified {
         settings.unified = Some(Protection {
             is_certificate_optional: is_optional,
             versions: settings.versions,
+            suites: settings.suites.clone(),
             ..stores.protection("client.portUnification", verifies)?
         });
     }
@@ -138,7 +145,13 @@ fn versions(options: &mut Options) -> Result<Versions, String> {
         .list("ssl.enabledProtocols")
         .filter(|names| !names.is_empty())
     else {
-        return Ok(Versions::Both);
+        let is_only_13 =
+            options.take_if("ssl.protocol", |name| name.eq_ignore_ascii_case("TLSv1.3"));
+        return Ok(if is_only_13 {
+            Versions::Only13
+        } else {
+            Versions::Both
+        });
     };
     let has = |version: &str| names.iter().any(|name| name.eq_ignore_ascii_case(version));
     match (has("TLSv1.2"), has("TLSv1.3")) {
@@ -149,6 +162,20 @@ fn versions(options: &mut Options) -> Result<Versions, String> {
             "ssl.enabledProtocols: this server has only TLSv1.2 and TLSv1.3; name one of them"
                 .into(),
         ),
+    }
+}
+
+fn suites(options: &mut Options, key: &str, versions: Versions) -> Result<Suites, String> {
+    let suites = Suites(options.list(key).unwrap_or_default());
+    let example = match versions {
+        Versions::Only12 => "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+        _ => "TLS_AES_256_GCM_SHA384",
+    };
+    match suites.fit(versions) {
+        true => Ok(suites),
+        false => Err(format!(
+            "{key}: this server can use none of them there. Add one such as {example}"
+        )),
     }
 }
 
@@ -181,6 +208,8 @@ fn take_for_peers(options: &mut Options, setup: &mut Setup) -> Result<(), String
         } else {
             TlsMode::Allowed
         };
+        setup.settings.tls.peer_suites =
+            suites(options, "ssl.quorum.ciphersuites", Versions::Only13)?;
         setup.settings.tls.peer_mode = is_unified.then_some(mode);
         setup.settings.tls.peer_passwords = [keys.password, trusted.password];
     }
@@ -197,6 +226,10 @@ fn take_for_peers(options: &mut Options, setup: &mut Setup) -> Result<(), String
         admin.https = Some(stores.protection("admin.forceHttps", verifies)?);
     } else if is_unified {
         admin.https = Some(stores.protection("admin.portUnification", verifies)?);
+    } else if verifies {
+        return Err(
+            "admin.needClientAuth: without TLS nobody is asked. Set admin.forceHttps=true".into(),
+        );
     }
     Ok(())
 }
@@ -208,7 +241,7 @@ fn logins(options: &mut Options) -> Result<auth::Options, String> {
         let file = file.trim_start_matches('=');
         file.strip_prefix("file://")
             .or(file.strip_prefix("file:"))
-            .unwrap_or(file)
+            .map_or(file.to_owned(), |path| path.replace("%20", " "))
     });
     let mut logins = auth::Options {
         jaas: jaas.filter(|file| !file.is_empty()).map(Into::into),

@@ -1,6 +1,6 @@
 //! Where options come from. A later source replaces an earlier one, as in ZooKeeper:
 //!
-//! 1. `-D` properties in `SERVER_JVMFLAGS`, in `JVMFLAGS`, and on the command line
+//! 1. `-D` properties in the variables for Java's flags, also as the scripts beside the file set them, and on the command line
 //! 2. the configuration file, or else the `ZOO_*` variables of ZooKeeper's official image
 //! 3. the file that `dynamicConfigFile` names
 
@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use common::java;
+
 use super::options::Options;
+use super::script::{Shell, UNKNOWN};
 
 /// The properties that are options although their name does not begin with `zookeeper.`.
 const UNPREFIXED: [&str; 5] = [
@@ -35,8 +38,23 @@ const VARIABLES: [(&str, &str); 11] = [
 /// Its other variables that configure a server.
 const LISTS: [&str; 2] = ["ZOO_SERVERS", "ZOO_CFG_EXTRA"];
 const OTHERS: [&str; 2] = ["ZOO_MY_ID", "ZOO_CONF_DIR"];
-/// Other images have variables that turn on a protection, with one of these in their name.
-const PROTECTIONS: [&str; 3] = ["_AUTH", "_TLS", "_SSL"];
+/// The variables that start scripts put on Java's command line: those of Kafka and Confluent's image, of Debian, and of ZooKeeper.
+const FLAGS: [&str; 9] = [
+    "KAFKA_HEAP_OPTS",
+    "KAFKA_JVM_PERFORMANCE_OPTS",
+    "KAFKA_JMX_OPTS",
+    "KAFKA_LOG4J_OPTS",
+    "KAFKA_OPTS",
+    "EXTRA_ARGS",
+    "JAVA_OPTS",
+    "SERVER_JVMFLAGS",
+    "JVMFLAGS",
+];
+/// The scripts beside the configuration file that set such variables. The first is Debian's.
+const SCRIPTS: [&str; 3] = ["environment", "zookeeper-env.sh", "java.env"];
+const DEBIAN_DIR: &str = "/etc/zookeeper";
+const DEBIAN_DEFAULTS: &str = "/etc/default/zookeeper";
+const COMMAND_LINE: &str = "the command line";
 
 /// What a server is configured by.
 #[derive(Clone, Debug, Default)]
@@ -62,6 +80,48 @@ pub(super) enum Base {
     Flags { data: PathBuf, listen: String },
 }
 
+/// A setting, and where the operator has written it.
+#[derive(Clone, Debug)]
+pub(super) struct Setting {
+    pub(super) source: String,
+    pub(super) name: String,
+    pub(super) value: String,
+}
+
+impl Setting {
+    pub(super) fn new(source: &str, name: &str, value: &str) -> Self {
+        Self {
+            source: source.into(),
+            name: name.into(),
+            value: value.into(),
+        }
+    }
+}
+
+/// The content of all sources.
+pub(super) struct Found {
+    pub(super) base: Base,
+    pub(super) options: Options,
+    pub(super) properties: BTreeMap<String, String>,
+    /// The settings that have no effect (`unread.rs`).
+    pub(super) unread: Vec<Setting>,
+}
+
+impl Found {
+    /// Records options that have no effect.
+    pub(super) fn pass_over(&mut self, source: &str, options: &Options) {
+        for (name, value) in options.iter() {
+            let is_property = self.properties.get(&format!("zookeeper.{name}")) == Some(value);
+            let source = if is_property {
+                "the -D properties"
+            } else {
+                source
+            };
+            self.unread.push(Setting::new(source, name, value));
+        }
+    }
+}
+
 impl fmt::Display for Base {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -81,16 +141,105 @@ impl Sources {
         }
     }
 
-    /// All of Java's properties, from the variables and the command line.
+    /// All of Java's properties, from the variables, the scripts and the command line. Empty if one of those cannot be read, which
+    /// [`Setup::load`](super::Setup::load) reports.
     pub fn properties(&self) -> BTreeMap<String, String> {
-        let flags = ["SERVER_JVMFLAGS", "JVMFLAGS"].map(|name| self.variable(name));
-        let flags = flags.into_iter().flatten().flat_map(str::split_whitespace);
-        let defined = flags.filter_map(|flag| flag.strip_prefix("-D"));
-        let defined = defined.chain(self.defined.iter().map(String::as_str));
-        let pairs = defined.map(|text| text.split_once('=').unwrap_or((text, "")));
-        pairs
-            .map(|(name, value)| (name.into(), value.into()))
-            .collect()
+        self.find_properties(self.base())
+            .map(|found| found.properties)
+            .unwrap_or_default()
+    }
+
+    /// Whether a variable has a meaning beside this main source.
+    pub(super) fn reads(name: &str, base: &Base) -> bool {
+        let is_option = VARIABLES.iter().any(|(own, _)| *own == name)
+            || LISTS.contains(&name)
+            || name == "ZOO_PORT";
+        OTHERS.contains(&name) || is_option && matches!(base, Base::Variables)
+    }
+
+    fn run_scripts(&self, base: &Base) -> Result<Shell, String> {
+        let mut shell = Shell::new(self.variables.clone());
+        // Bitnami's image takes the value of a variable from such a file.
+        if let Some(file) = self.variable("JVMFLAGS_FILE") {
+            shell
+                .variables
+                .insert("JVMFLAGS".into(), format!("\"@{file}\""));
+        }
+        let beside = match base {
+            Base::File(file) => file.parent(),
+            _ => None,
+        };
+        let named = self.variable("ZOOCFGDIR").or(self.variable("ZOO_CONF_DIR"));
+        let mut dirs: Vec<&Path> = named.map(Path::new).into_iter().chain(beside).collect();
+        dirs.dedup();
+        for dir in dirs {
+            shell
+                .variables
+                .insert("ZOOCFGDIR".into(), dir.join(".").display().to_string());
+            SCRIPTS
+                .iter()
+                .try_for_each(|name| shell.read(&dir.join(name)))?;
+            if dir.starts_with(DEBIAN_DIR) {
+                shell.read(DEBIAN_DEFAULTS.as_ref())?;
+            }
+        }
+        Ok(shell)
+    }
+
+    fn find_properties(&self, base: Base) -> Result<Found, String> {
+        let (shell, mut all) = (self.run_scripts(&base)?, BTreeMap::new());
+        let sources = [
+            &java::VARIABLES_BEFORE[..],
+            &FLAGS,
+            &[COMMAND_LINE],
+            &java::VARIABLES_AFTER,
+        ];
+        for source in sources.concat() {
+            let arguments = match source {
+                COMMAND_LINE => self
+                    .defined
+                    .iter()
+                    .map(|text| format!("-D{text}"))
+                    .collect(),
+                _ => shell
+                    .arguments(source)
+                    .map_err(|why| format!("{source}: {why}"))?,
+            };
+            for (name, value) in arguments.iter().filter_map(|it| java::property(it)) {
+                all.insert(name.to_owned(), Setting::new(source, name, value));
+            }
+        }
+        let is_settled = |doubt: &Setting| {
+            all.get(&doubt.name)
+                .is_some_and(|set| set.source == COMMAND_LINE || set.value == doubt.value)
+        };
+        let unread = shell
+            .doubtful
+            .into_iter()
+            .filter(|doubt| !is_settled(doubt))
+            .collect();
+        let mut found = Found {
+            base,
+            options: Options::default(),
+            properties: BTreeMap::new(),
+            unread,
+        };
+        for (name, mut setting) in all {
+            if setting.value.contains(UNKNOWN) {
+                setting.source += ", where a script computes the value";
+                found.unread.push(setting);
+                continue;
+            }
+            found.properties.insert(name.clone(), setting.value.clone());
+            let unprefixed = UNPREFIXED.contains(&&*name).then_some(&*name);
+            match name.strip_prefix("zookeeper.").or(unprefixed) {
+                Some(key) => found.options.set(key, &setting.value),
+                // `main` hands it to Kerberos.
+                None if name == "java.security.krb5.conf" => {}
+                None => found.unread.push(setting),
+            }
+        }
+        Ok(found)
     }
 
     /// `None` also if it is empty.
@@ -99,24 +248,15 @@ impl Sources {
         value.filter(|value| !value.is_empty())
     }
 
-    pub(super) fn options(&self) -> Result<(Options, Base), String> {
-        let (mut options, base) = (Options::default(), self.base());
-        // Those images write a file from their variables.
-        if !matches!(base, Base::File(_)) {
-            self.refuse_foreign_protections()?;
-        }
-        if let Base::Flags { .. } = base {
+    pub(super) fn find(&self) -> Result<Found, String> {
+        let (mut options, found) = (Options::default(), self.find_properties(self.base())?);
+        if let Base::Flags { .. } = found.base {
             options.set("4lw.commands.whitelist", "*");
             options.set("admin.enableServer", "false");
             options.set("extendedTypesEnabled", "true");
         }
-        for (name, value) in &self.properties() {
-            let unprefixed = UNPREFIXED.contains(&&**name).then_some(&**name);
-            if let Some(key) = name.strip_prefix("zookeeper.").or(unprefixed) {
-                options.set(key, value);
-            }
-        }
-        match &base {
+        options.extend(found.options);
+        match &found.base {
             Base::File(file) => options.extend(Options::read(file)?),
             Base::Variables => options.extend(self.of_variables()?),
             Base::Flags { .. } => {}
@@ -127,7 +267,7 @@ impl Sources {
             );
             options.take("version");
         }
-        Ok((options, base))
+        Ok(Found { options, ..found })
     }
 
     fn base(&self) -> Base {
@@ -151,23 +291,6 @@ impl Sources {
             true => Base::File(file),
             false => Base::Variables,
         }
-    }
-
-    fn refuse_foreign_protections(&self) -> Result<(), String> {
-        let is_off =
-            |value: &str| ["", "no", "false", "0"].contains(&&*value.trim().to_ascii_lowercase());
-        for (name, value) in &self.variables {
-            if name.starts_with("ZOO_")
-                && PROTECTIONS.iter().any(|part| name.contains(part))
-                && !is_off(value)
-            {
-                return Err(format!(
-                    "{name} is no variable of ZooKeeper's official image, and this server would run without that protection. Remove it, \
-                     and put the options into ZOO_CFG_EXTRA or a configuration file"
-                ));
-            }
-        }
-        Ok(())
     }
 
     fn of_variables(&self) -> Result<Options, String> {

@@ -427,7 +427,7 @@ fn a_file_counts_more_than_the_command_line_and_that_more_than_the_variables() {
         (config.max_request, config.max_connections, config.tick_time),
         (4 << 20, 0, 2000)
     );
-    assert!(config.ignored.is_empty(), "{:?}", config.ignored);
+    assert_eq!(config.ignored, ["ZOO_TICK_TIME"]);
 }
 
 #[test]
@@ -483,4 +483,119 @@ fn the_readme_lists_each_option_that_is_refused_by_name() {
             "{key}"
         );
     }
+}
+
+/// Loads a file with further lines, beside a `java.env`.
+fn load_with(lines: &str, script: &str, variables: &[(&str, &str)]) -> Result<Setup, String> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("zoo.cfg");
+    fs::write(&file, format!("dataDir=/none\nclientPort=1\n{lines}")).expect("written");
+    fs::write(dir.path().join("java.env"), script).expect("written");
+    Setup::load(&Sources {
+        file: Some(file),
+        ..sources(variables, &[])
+    })
+}
+
+const LOGIN: &str = "-Dzookeeper.sessionRequireClientSASLAuth=true";
+const WITH_TLS: &str = "secureClientPort=2\nssl.clientAuth=none\nssl.keyStore.location=a\nsslQuorum=true\n\
+    ssl.quorum.keyStore.location=a\nssl.quorum.trustStore.location=a\n";
+
+#[test]
+fn a_login_is_required_by_any_source_of_properties() {
+    let names = "JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS _JAVA_OPTIONS JAVA_OPTS KAFKA_OPTS EXTRA_ARGS SERVER_JVMFLAGS JVMFLAGS";
+    for name in names.split(' ') {
+        let script = format!("export {name}=\"${name} -Xloggc:$(date +%F) {LOGIN}\"");
+        for setup in [
+            load_with("", "", &[(name, &format!("\"{LOGIN}\""))]),
+            load_with("", &script, &[]),
+        ] {
+            assert!(
+                setup
+                    .expect(name)
+                    .protection(None)
+                    .starts_with("login required (sasl)"),
+                "{name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_protection_that_nothing_reads_stops_the_start() {
+    let refuses = |setup: Result<Setup, String>, name: &str| {
+        let error = setup.expect_err(name);
+        assert!(error.contains(name) && !error.contains("hidden"), "{error}");
+    };
+    for (name, value) in [
+        ("ssl.quorum.hostnameVerification", "true"),
+        ("ssl.clientHostnameVerification", "true"),
+        ("ssl.ciphersuites", "TLS_RSA_WITH_AES_128_CBC_SHA"),
+        ("metricsProvider.ssl.keyStore.password", "hidden"),
+        ("admin.needClientAuth", "true"),
+        ("enforce.auth.schemes", "sasl"),
+        ("ensembleAuthName", "a"),
+        ("secreClientPort", "3"),
+        ("allowLoginsOfALaterVersion", "false"),
+    ] {
+        refuses(
+            load_with(&format!("{WITH_TLS}{name}={value}"), "", &[]),
+            name,
+        );
+        refuses(
+            load_with(
+                WITH_TLS,
+                "",
+                &[("JVMFLAGS", &format!("-Dzookeeper.{name}={value}"))],
+            ),
+            name,
+        );
+    }
+    for (name, value) in [
+        ("JVMFLAGS", "-DsslQuorum=true"),
+        ("JAVA_TOOL_OPTIONS", "-Djdk.tls.disabledAlgorithms=RSA"),
+        ("ZOO_CFG_EXTRA", "sslQuorum=true"),
+        ("ZOO_ENABLE_AUTH", "yes"),
+        ("ZOO_SERVER_PASSWORDS", "hidden"),
+        ("ZOO_TLS_CLIENT_ENABLE", "true"),
+        ("ALLOW_ANONYMOUS_LOGIN", "no"),
+        ("ZOOKEEPER_SECURE_CLIENT_PORT", "2"),
+    ] {
+        refuses(load_with("", "", &[(name, value)]), name);
+    }
+    for script in [
+        &format!("[ -f /a ] && JVMFLAGS={LOGIN}"),
+        "JVMFLAGS=$(cat flags)",
+        ". $(dirname $0)/more",
+        ". $ZOOCFGDIR/java.env",
+    ] {
+        refuses(load_with("", script, &[]), "java.env");
+    }
+}
+
+#[test]
+fn a_setting_whose_loss_opens_nothing_is_named_in_the_log() {
+    let variables = [
+        (
+            "JVMFLAGS",
+            "-Djava.security.egd=a -Dznode.container.maxPerMinute=1",
+        ),
+        ("ZOO_TLS_CLIENT_ENABLE", "true"),
+        ("ZOOKEEPER_SECURE_CLIENT_PORT", "2"),
+        ("ZOOKEEPER_SERVICE_PORT_TLS", "2"),
+        ("ZOOKEEPER_TICK_TIME", "1"),
+    ];
+    let lines = format!("{WITH_TLS}ssl.quorum.hostnameVerification=false");
+    let setup = load_with(&lines, "", &variables).expect("valid");
+    assert_eq!(
+        setup.config.ignored,
+        [
+            "java.security.egd",
+            "znode.container.maxPerMinute",
+            "ssl.quorum.hostnameVerification",
+            "ZOOKEEPER_TICK_TIME"
+        ]
+    );
+    let setup = load_with("ssl.keyStore.location=a", "", &[]).expect("valid");
+    assert_eq!(setup.config.ignored, ["ssl.keyStore.location"]);
 }

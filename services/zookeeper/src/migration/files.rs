@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::migration::snapshot;
 use crate::migration::transactions::{self, Data};
+use crate::migration::{compression, snapshot};
 
 /// A file, by the first zxid that it may have.
 type Numbered = (i64, PathBuf);
@@ -13,6 +13,8 @@ type Numbered = (i64, PathBuf);
 pub(super) struct Files {
     snapshots: Vec<Numbered>,
     logs: Vec<Numbered>,
+    /// Files with a suffix that ZooKeeper does not write, such as `log.5.bak`. They are not read.
+    copies: Vec<Numbered>,
 }
 
 /// The directory with the transactions that belong to the snapshots in `data_dir`: that one, or the `dataLogDir` of a configuration.
@@ -67,14 +69,23 @@ pub(crate) fn has_data(data_dir: &Path) -> bool {
 }
 
 impl Files {
-    pub(super) fn find(data_dir: &Path, log_dir: &Path) -> Result<Self, String> {
+    /// `needs_snapshot`: a log alone is refused.
+    pub(super) fn find(
+        data_dir: &Path,
+        log_dir: &Path,
+        needs_snapshot: bool,
+    ) -> Result<Self, String> {
+        let [snapshots, of_snapshots] = list(data_dir, "snapshot")?;
+        let [logs, of_logs] = list(log_dir, "log")?;
         let files = Self {
-            snapshots: numbered(data_dir, "snapshot")?,
-            logs: numbered(log_dir, "log")?,
+            snapshots,
+            logs,
+            copies: [of_snapshots, of_logs].concat(),
         };
-        if files.snapshots.is_empty() {
+        if files.snapshots.is_empty() && (needs_snapshot || files.logs.is_empty()) {
             return Err(format!(
-                "{}: no snapshot.* in version-2. Name the dataDir of a server that has run",
+                "{}: no snapshot.* in version-2. Name the dataDir of a server that has run with --from. If its log has every change \
+                 since its first start, set snapshot.trust.empty=true",
                 data_dir.display()
             ));
         }
@@ -89,6 +100,9 @@ impl Files {
 
     /// Reads the newest snapshot that is complete, and applies all later transactions.
     pub(super) fn read(&self) -> Result<Data, String> {
+        if self.snapshots.is_empty() {
+            return self.replay(Data::initial());
+        }
         let mut first = None;
         for (zxid, file) in self.snapshots.iter().rev() {
             match self.read_from(*zxid, file) {
@@ -99,32 +113,40 @@ impl Files {
                 }
             }
         }
-        Err(first.unwrap_or_default())
+        Err(first.unwrap_or_default()
+            + ". The files of another server may be whole: name them with --from and --log")
     }
 
     fn read_from(&self, zxid: i64, file: &Path) -> Result<Data, String> {
         let bytes = content(file)?;
-        let mut data =
+        let data =
             snapshot::read(&bytes, zxid).map_err(|why| format!("{}: {why}", file.display()))?;
         drop(bytes);
         tracing::info!(file = %file.display(), nodes = data.nodes.len(), "snapshot read");
+        self.replay(data)
+            .map_err(|why| format!("after {}: {why}", file.display()))
+    }
+
+    fn replay(&self, mut data: Data) -> Result<Data, String> {
         // The last log that begins before the end of the snapshot has transactions after it as well.
-        let from = self.logs.partition_point(|(first, _)| *first <= zxid + 1);
+        let from = self
+            .logs
+            .partition_point(|(first, _)| *first <= data.zxid.saturating_add(1));
         for (_, file) in &self.logs[from.saturating_sub(1)..] {
             let applied = transactions::replay(&content(file)?, &mut data)
                 .map_err(|why| format!("{}: {why}", file.display()))?;
             tracing::info!(file = %file.display(), applied, "log read");
         }
-        if let Some((newest, _)) = self
-            .snapshots
-            .last()
-            .filter(|(newest, _)| data.zxid < *newest)
-        {
+        let mut others = self.snapshots.iter().chain(&self.copies);
+        if let Some((_, later)) = others.find(|(zxid, _)| data.zxid < *zxid) {
             return Err(format!(
-                "{}: the log after it ends at 0x{:x}, before the snapshot 0x{newest:x}",
-                file.display(),
-                data.zxid
+                "the log ends at {:#x}, and {} has later changes but was not used. To import without them, move that file away",
+                data.zxid,
+                later.display()
             ));
+        }
+        for (_, file) in &self.copies {
+            tracing::warn!(file = %file.display(), "file not read: ZooKeeper writes no such name");
         }
         data.finish()?;
         Ok(data)
@@ -132,36 +154,40 @@ impl Files {
 }
 
 fn content(file: &Path) -> Result<Vec<u8>, String> {
-    fs::read(file).map_err(|error| format!("{}: {error}", file.display()))
+    compression::read(file).map_err(|error| format!("{}: {error}", file.display()))
 }
 
 /// The files `kind.ZXID` of a data directory, in the order of their numbers.
 fn numbered(dir: &Path, kind: &str) -> Result<Vec<Numbered>, String> {
+    list(dir, kind).map(|[own, _]| own)
+}
+
+/// The same, and the files that have a foreign suffix after such a name.
+fn list(dir: &Path, kind: &str) -> Result<[Vec<Numbered>; 2], String> {
     let dir = dir.join("version-2");
-    let failed = |error| format!("{}: {error}", dir.display());
-    let mut files = Vec::new();
+    let failed = |error| {
+        format!(
+            "{}: {error}. --from and --log name the directories above version-2",
+            dir.display()
+        )
+    };
+    let (mut own, mut copies) = (Vec::new(), Vec::new());
     for entry in fs::read_dir(&dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let Some(rest) = name
-            .strip_prefix(kind)
-            .and_then(|rest| rest.strip_prefix('.'))
-        else {
-            continue;
-        };
-        match i64::from_str_radix(rest, 16) {
-            Ok(zxid) => files.push((zxid, path)),
-            Err(_) => {
-                return Err(format!(
-                    "{}: compressed snapshots are not read. Start ZooKeeper once without zookeeper.snapshot.compression.method, and it \
-                     writes another",
-                    path.display()
-                ));
-            }
+        let rest = name.strip_prefix(&format!("{kind}.")).unwrap_or_default();
+        let end = rest.find(|char: char| !char.is_alphanumeric());
+        let (number, suffix) = rest.split_at(end.unwrap_or(rest.len()));
+        let is_known = |suffix| compression::SUFFIXES.contains(&suffix);
+        let is_own = suffix.is_empty() || suffix.strip_prefix('.').is_some_and(is_known);
+        match i64::from_str_radix(number, 16) {
+            Ok(zxid) if is_own && !path.is_dir() => own.push((zxid, path)),
+            Ok(zxid) => copies.push((zxid, path)),
+            Err(_) => {}
         }
     }
-    files.sort();
-    Ok(files)
+    own.sort();
+    Ok([own, copies])
 }
 
 #[cfg(test)]
@@ -182,7 +208,7 @@ mod tests {
     #[test]
     fn an_older_snapshot_and_the_log_lead_to_the_same_state() {
         let (golden, dir) = (Path::new(GOLDEN), tempfile::tempdir().expect("a directory"));
-        let all = Files::find(golden, golden).expect("files");
+        let all = Files::find(golden, golden, true).expect("files");
         let newest = digests(&all).expect("a state");
 
         let copies = dir.path().join("version-2");
@@ -197,7 +223,7 @@ mod tests {
             fs::write(copies.join(name), bytes).expect("a writable file");
         };
         damage("snapshot.2d");
-        let copied = Files::find(dir.path(), dir.path()).expect("files");
+        let copied = Files::find(dir.path(), dir.path(), true).expect("files");
         assert_eq!(
             digests(&copied).expect("the older snapshot is used"),
             newest
@@ -207,10 +233,10 @@ mod tests {
         let why = digests(&copied).expect_err("the log is needed");
         assert!(why.contains("snapshot.2d"), "{why}");
         fs::remove_file(copies.join("log.13")).expect("a file");
-        let copied = Files::find(dir.path(), dir.path()).expect("files");
+        let copied = Files::find(dir.path(), dir.path(), true).expect("files");
         digests(&copied).expect_err("transactions are missing");
         fs::remove_file(copies.join("log.2f")).expect("a file");
-        let copied = Files::find(dir.path(), dir.path()).expect("files");
+        let copied = Files::find(dir.path(), dir.path(), true).expect("files");
         digests(&copied).expect_err("the older snapshot is not all there was");
     }
 
@@ -251,7 +277,7 @@ mod tests {
             assert_eq!(dir.as_ref().ok(), found, "{from:?}, {configured:?}");
             assert!(dir.err().is_none_or(|why| why.contains("--log")));
         }
-        Files::find(&snapshots, &empty).expect_err("another directory than that of the log");
-        Files::find(&snapshots, &snapshots).expect("the snapshot alone");
+        Files::find(&snapshots, &empty, true).expect_err("another directory than that of the log");
+        Files::find(&snapshots, &snapshots, true).expect("the snapshot alone");
     }
 }

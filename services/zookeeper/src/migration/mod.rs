@@ -4,8 +4,11 @@
 //! the last piece was applied.
 
 mod checksum;
+mod compression;
 mod files;
 pub(crate) mod snapshot;
+#[cfg(test)]
+mod tests;
 mod transactions;
 
 use std::collections::BTreeMap;
@@ -16,14 +19,14 @@ use std::time::Duration;
 
 use ringraft::{Consistency, Node, ProposeError, ReadError};
 
-use crate::config::{Config, Setup};
+use crate::config::{Config, LONGEST_REQUEST, Setup};
 use crate::migration::files::Files;
 use crate::migration::transactions::Data;
 use crate::own_address;
 use crate::protocol::jute::Output;
 use crate::protocol::path;
 use crate::protocol::records::Acl;
-use crate::start::start_node;
+use crate::start::{node_config, start_node};
 use crate::store::acl;
 use crate::store::command::{Command, Import};
 use crate::store::machine::Machine;
@@ -36,6 +39,8 @@ pub(crate) use files::has_data;
 
 /// Nodes are proposed in pieces of about this size.
 const PIECE: usize = 256 << 10;
+/// Bytes of an entry beside the record of its only node, at most.
+const STEP_HEADER_BYTES: usize = 16;
 /// A new attempt follows a failed one after this pause.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -74,7 +79,8 @@ impl Setup {
     /// # Errors
     /// As [`import`].
     pub fn import(&self, data_dir: &Path, log_dir: &Path) -> Result<Moved, String> {
-        let data = Files::find(data_dir, log_dir)?.read()?;
+        let data = Files::find(data_dir, log_dir, !self.settings.trusts_log_alone)?.read()?;
+        check_sizes(&data, &self.config)?;
         self.warn_of_unreadable(&data);
         with_node(self, |node, _| {
             in_steps(&data, |step| propose(node, &Command::Import(step)))
@@ -91,11 +97,16 @@ impl Setup {
         fs::create_dir_all(&dir).map_err(failed)?;
         if fs::read_dir(&dir).map_err(failed)?.next().is_some() {
             return Err(format!(
-                "{} is not empty: ZooKeeper would start with what is newer there. Name another directory",
+                "{} is not empty: ZooKeeper would start with what is newer there. Name another directory with --to",
                 dir.display()
             ));
         }
         let state = with_node(self, |node, shared| read(node, shared, || true))?;
+        if state.is_importing {
+            return Err(
+                "the ensemble has only a part of an import. Run `import` again first".into(),
+            );
+        }
         let moved = Moved {
             nodes: state.tree.len(),
             sessions: state.sessions.len(),
@@ -152,6 +163,29 @@ impl Setup {
             );
         }
     }
+}
+
+/// Refuses a node that fits into no entry of the log. An import that finds it on its way leaves an ensemble that serves nobody.
+pub(crate) fn check_sizes(data: &Data, config: &Config) -> Result<(), String> {
+    let mut record = Vec::new();
+    let sizes = data.nodes.iter().map(|(key, node)| {
+        record.clear();
+        record.string(key);
+        node.write(&mut record);
+        (record.len() + STEP_HEADER_BYTES, key)
+    });
+    let max = node_config(config)?.group.max_entry_bytes;
+    let Some((bytes, key)) = sizes.max().filter(|(bytes, _)| *bytes > max) else {
+        return Ok(());
+    };
+    let remedy = match bytes <= LONGEST_REQUEST {
+        true => format!("Set jute.maxbuffer={bytes} or more on all servers"),
+        false => "No jute.maxbuffer allows that here: shorten or delete the node first".into(),
+    };
+    Err(format!(
+        "the node {} has {bytes} bytes, and the limit is {max}. {remedy}",
+        path::path_of(key)
+    ))
 }
 
 /// Replaces the nodes and sessions of the ensemble by those of one of ZooKeeper's snapshots, all at once. Returns its last zxid.
@@ -232,7 +266,15 @@ fn propose(node: &Node, command: &Command<'_>) -> Result<(), String> {
             Ok(reply) => return Err(String::from_utf8_lossy(&reply.bytes).into_owned()),
             // It was not applied, and will not be.
             Err(ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Dropped) => {
+                if node.leader().is_none() && common::clients::due("no leader").is_some() {
+                    tracing::warn!("no leader yet: a majority of the servers has to run");
+                }
                 std::thread::sleep(PAUSE);
+            }
+            Err(ProposeError::TooLarge { max }) => {
+                return Err(format!(
+                    "a server takes only {max} bytes at once. Give all the same jute.maxbuffer"
+                ));
             }
             Err(error) => return Err(format!("it was not finished: {error}. Try it again")),
         }

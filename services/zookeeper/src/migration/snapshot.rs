@@ -5,10 +5,11 @@ use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
 
 use crate::migration::checksum::{self, Summed};
-use crate::migration::transactions::{Data, VERSION};
+use crate::migration::compression;
+use crate::migration::transactions::{Data, UNKNOWN_LIST, VERSION};
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::path;
-use crate::protocol::records::Acl;
+use crate::protocol::records::{Acl, Id};
 use crate::protocol::update::{Lifetime, MAX_TTL};
 use crate::store::acl;
 use crate::store::state::State;
@@ -35,6 +36,9 @@ pub(super) fn read(bytes: &[u8], zxid: i64) -> Result<Data, String> {
 
 /// Reads a snapshot that comes without a name and without a log.
 pub(crate) fn read_alone(bytes: &[u8]) -> Result<Data, String> {
+    if compression::is_compressed(bytes) {
+        return Err("it is compressed. Unpack it, or use `import`".into());
+    }
     let (mut data, rest) = read_nodes(bytes, 0)?;
     // A digest may follow, and since version 3.9 the zxid of the last change.
     let (trailer, digest) = (rest.len().wrapping_sub(SEAL - 8), NO_DIGEST.len() + SEAL);
@@ -48,8 +52,6 @@ pub(crate) fn read_alone(bytes: &[u8]) -> Result<Data, String> {
             return Err(WRONG_SUM.into());
         }
     }
-    let changes = data.nodes.values().map(|node| node.mzxid.max(node.pzxid));
-    data.zxid = changes.fold(data.zxid, i64::max);
     data.finish()?;
     Ok(data)
 }
@@ -75,6 +77,11 @@ fn parse(input: &mut Input<'_>, zxid: i64) -> Result<Option<Data>, Malformed> {
     let lists = input.list(|input| Ok((input.long()?, Rules::new(input.list(Acl::read)?))))?;
     let mut lists: HashMap<_, _> = lists.into_iter().collect();
     lists.insert(OPEN, Rules::new([acl::world(acl::ALL)]));
+    // A list that was made during the snapshot is only in the log.
+    let unknown = Rules::new([Acl {
+        perms: 0,
+        id: Id::new(UNKNOWN_LIST, ""),
+    }]);
     let mut data = Data::default();
     (data.sessions, data.zxid) = (sessions.into_iter().collect(), zxid);
     loop {
@@ -82,12 +89,13 @@ fn parse(input: &mut Input<'_>, zxid: i64) -> Result<Option<Data>, Malformed> {
         let path = match input.string()? {
             "/" => return Ok(Some(data)),
             "" => "/",
-            path => path,
+            path if path.starts_with('/') && !path.contains('\0') => path,
+            _ => return Err(Malformed),
         };
         let (bytes, list) = (input.buffer()?, input.long()?);
         let mut node = Node {
             data: bytes.map(Bytes::from),
-            rules: lists.get(&list).cloned().ok_or(Malformed)?,
+            rules: lists.get(&list).unwrap_or(&unknown).clone(),
             czxid: input.long()?,
             mzxid: input.long()?,
             ctime: input.long()?,
@@ -102,7 +110,13 @@ fn parse(input: &mut Input<'_>, zxid: i64) -> Result<Option<Data>, Malformed> {
         let (lifetime, owner) = match node.owner {
             0 => (Lifetime::Persistent, 0),
             CONTAINER => (Lifetime::Container, 0),
-            owner if owner & TTL == TTL => (Lifetime::Ttl(owner & MAX_TTL), 0),
+            // Version 3.5.3 marks a time limit with the highest bit alone.
+            owner
+                if [TTL, CONTAINER].contains(&(owner & !MAX_TTL))
+                    && !data.sessions.contains_key(&owner) =>
+            {
+                (Lifetime::Ttl(owner & MAX_TTL), 0)
+            }
             owner => (Lifetime::Ephemeral, owner),
         };
         (node.rules, node.owner) = (node.rules.with_lifetime(lifetime), owner);

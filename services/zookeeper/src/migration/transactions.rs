@@ -22,6 +22,10 @@ const END: u8 = b'B';
 const OPEN_SESSION: i32 = -10;
 /// The digest of ZooKeeper's tree, which may follow a transaction.
 const DIGEST: usize = 12;
+/// The epoch of a zxid grows with each leader and restore, and clients need it below 2^31. This leaves 16 million epochs.
+const MAX_ZXID: i64 = 0x7f << 56;
+/// The scheme in the stand-in for an access list that a snapshot lacks.
+pub(super) const UNKNOWN_LIST: &str = "\0unknown";
 
 /// The state of one of ZooKeeper's own servers.
 #[derive(Debug, Default)]
@@ -49,22 +53,30 @@ pub(super) fn replay(bytes: &[u8], data: &mut Data) -> Result<usize, String> {
     let header = (input.int(), input.int(), input.long());
     match header {
         // The server has stopped before it wrote anything.
+        (_, _, Err(_)) => return Ok(0),
         _ if bytes.iter().all(|byte| *byte == 0) => return Ok(0),
         (Ok(MAGIC), Ok(VERSION), Ok(_)) => {}
         _ => return Err("it is no log of ZooKeeper".into()),
     }
-    let mut applied = 0;
+    let (mut applied, mut rest) = (0, input.0);
     // What follows the last complete transaction was never acknowledged, or is space for further ones.
     while let Some((sum, record)) = next(&mut input) {
         if checksum::of(record) != sum {
             return Err(format!(
-                "the transaction after 0x{:x} has a wrong checksum. Use the files of another server",
+                "the transaction after 0x{:x} has a wrong checksum",
                 data.zxid
             ));
         }
-        let is_new = apply(record, data)
-            .map_err(|_| format!("the transaction after 0x{:x} cannot be read", data.zxid))?;
-        applied += usize::from(is_new);
+        applied += usize::from(apply(record, data)?);
+        rest = input.0;
+    }
+    let end = rest.iter().rposition(|byte| *byte == END).unwrap_or(0);
+    let is_whole = |(sum, record)| u32::try_from(sum).is_ok() && checksum::of(record) == sum;
+    if (0..end).any(|at| next(&mut Input(&rest[at..])).is_some_and(is_whole)) {
+        return Err(format!(
+            "byte {} begins a damaged transaction, and whole ones follow",
+            bytes.len() - rest.len()
+        ));
     }
     Ok(applied)
 }
@@ -74,22 +86,40 @@ fn next<'a>(input: &mut Input<'a>) -> Option<(i64, &'a [u8])> {
     (!record.is_empty() && input.byte() == Ok(END)).then_some((sum, record))
 }
 
-fn apply(record: &[u8], data: &mut Data) -> Result<bool, Malformed> {
-    let mut input = Input(record);
-    let (session, _) = (input.long()?, input.int()?);
-    let header = Header {
-        session,
-        zxid: input.long()?,
-        time: input.long()?,
-        kind: input.int()?,
-    };
-    if header.zxid <= data.zxid {
+impl Header {
+    fn read(input: &mut Input<'_>) -> Result<Self, Malformed> {
+        let (session, _) = (input.long()?, input.int()?);
+        Ok(Self {
+            session,
+            zxid: input.long()?,
+            time: input.long()?,
+            kind: input.int()?,
+        })
+    }
+}
+
+/// Returns whether the transaction is new to the state.
+fn apply(record: &[u8], data: &mut Data) -> Result<bool, String> {
+    let (mut input, last) = (Input(record), data.zxid);
+    let unreadable = |Malformed| format!("the transaction after {last:#x} cannot be read");
+    let header = Header::read(&mut input).map_err(unreadable)?;
+    let zxid = header.zxid;
+    if zxid <= last {
         return Ok(false);
     }
-    let is_next = header.zxid == data.zxid + 1 || header.zxid >> 32 > data.zxid >> 32;
-    if !is_next {
-        return Err(Malformed);
+    let begins_epoch = zxid >> 32 > last >> 32 && zxid as u32 <= 1;
+    if zxid != last + 1 && !begins_epoch {
+        return Err(format!(
+            "the log with the transactions between {last:#x} and {zxid:#x} is missing"
+        ));
     }
+    execute(header, input, data).map_err(unreadable)?;
+    data.zxid = zxid;
+    Ok(true)
+}
+
+fn execute(header: Header, mut input: Input<'_>, data: &mut Data) -> Result<(), Malformed> {
+    let session = header.session;
     match header.kind {
         OPEN_SESSION => drop(data.sessions.insert(session, input.int()?)),
         op::CLOSE_SESSION => {
@@ -107,11 +137,20 @@ fn apply(record: &[u8], data: &mut Data) -> Result<bool, Malformed> {
         }
         _ => data.change(header, input)?,
     }
-    data.zxid = header.zxid;
-    Ok(true)
+    Ok(())
 }
 
 impl Data {
+    /// The state of a server before its first transaction.
+    pub(super) fn initial() -> Self {
+        let tree = Tree::new();
+        let nodes = tree.nodes().map(|(key, node)| (key.into(), node.clone()));
+        Self {
+            nodes: nodes.collect(),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn insert(&mut self, path: &str, node: Node) {
         if node.owner != 0 {
             let owned = self.ephemerals.entry(node.owner).or_default();
@@ -170,7 +209,7 @@ impl Data {
             return; // The snapshot is later than the end of the parent.
         };
         let created = match created {
-            -1 => parent.created + 1,
+            -1 => parent.created.wrapping_add(1),
             created => created,
         };
         if created > parent.created {
@@ -204,8 +243,44 @@ impl Data {
         all.for_each(|path| self.delete(path, header.zxid));
     }
 
+    /// Raises the zxid to that of the newest node, and refuses a state that could not be served.
+    fn check_nodes(&mut self) -> Result<(), String> {
+        let too_high =
+            |zxid: i64| format!("the zxid {zxid:#x}, which leaves no room for further changes");
+        if self.zxid > MAX_ZXID {
+            return Err(format!("the last change has {}", too_high(self.zxid)));
+        }
+        for (key, node) in &self.nodes {
+            let wrong = |what| Err(format!("the node {} has {what}", path::path_of(key)));
+            self.zxid = self.zxid.max(node.czxid).max(node.mzxid).max(node.pzxid);
+            if self.zxid > MAX_ZXID {
+                return wrong(too_high(self.zxid));
+            }
+            if node
+                .acl()
+                .iter()
+                .any(|entry| &*entry.id.scheme == UNKNOWN_LIST)
+            {
+                return wrong("an access list that is missing".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the ephemeral nodes whose session has ended, as ZooKeeper does when it starts. Nothing else would ever delete them.
+    fn drop_orphans(&mut self) {
+        let mut owned = std::mem::take(&mut self.ephemerals);
+        owned.retain(|session, _| !self.sessions.contains_key(session));
+        for path in owned.values().flatten() {
+            tracing::warn!("ephemeral node left out: the session of {path:?} has ended");
+            self.delete(path, self.zxid);
+        }
+    }
+
     /// Counts the children, and compares the nodes with the sessions.
     pub(super) fn finish(&mut self) -> Result<(), String> {
+        self.check_nodes()?;
+        self.drop_orphans();
         // The new ensemble has other servers. Versions before 3.5 lack the node.
         self.nodes.remove(&path::key(CONFIG));
         for (key, node) in Tree::new().nodes() {
@@ -219,9 +294,7 @@ impl Data {
             let path = path::path_of(key);
             let parent = path::key(path::parent(&path).unwrap_or_default());
             if !self.nodes.contains_key(&parent) {
-                return Err(format!(
-                    "{path} has no parent. Use the files of another server"
-                ));
+                return Err(format!("the node {path} has no parent"));
             }
             *children.entry(parent).or_default() += 1;
         }

@@ -14,6 +14,7 @@ use crate::admin::http::{self, OK, Request, UNAVAILABLE};
 use crate::admin::transfer::{Ending, Kind};
 use crate::clients::connection::{Connection, Transfer};
 use crate::clients::counters::Counters;
+use crate::config::Config;
 use crate::migration::{self, snapshot};
 use crate::protocol::records::{Acl, Edition, Ids, OwnedIds, UNCHECKED};
 use crate::store::acl;
@@ -77,6 +78,7 @@ impl Server {
             let job = Job {
                 kind,
                 node: self.node.clone(),
+                config: self.config.clone(),
                 shared: self.shared.clone(),
                 ids,
                 is_asked_for: self.switch_of(kind) == Some(true),
@@ -249,6 +251,7 @@ pub(super) fn send(connection: &mut Connection, now: Instant) -> io::Result<bool
 struct Job {
     kind: Kind,
     node: Node,
+    config: Config,
     shared: Shared,
     ids: OwnedIds,
     /// The configuration turns the command on in so many words.
@@ -426,6 +429,7 @@ impl Job {
         }
         let data = snapshot::read_alone(&bytes).map_err(unusable)?;
         drop(bytes);
+        migration::check_sizes(&data, &self.config).map_err(unusable)?;
         let zxid = migration::restore(&self.node, &data).map_err(|why| (FAILED, why))?;
         let text = http::json_response(
             OK,

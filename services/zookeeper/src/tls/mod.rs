@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use common::secrets::Secrets;
 use net::{Guard, TlsConfigs, TlsMode, TlsServer};
-use rustls::crypto::aws_lc_rs;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
@@ -49,6 +49,42 @@ pub(crate) struct Protection {
     /// The other side may present no certificate. One that it does present has to be valid.
     pub(crate) is_certificate_optional: bool,
     pub(crate) versions: Versions,
+    pub(crate) suites: Suites,
+}
+
+/// The cipher suites that a port accepts, by their standard names. Empty: all of rustls.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Suites(pub(crate) Vec<String>);
+
+impl Suites {
+    /// Whether a handshake in one of these versions is possible.
+    pub(crate) fn fit(&self, versions: Versions) -> bool {
+        let builder = ServerConfig::builder_with_provider(self.provider());
+        builder.with_protocol_versions(&versions.list()).is_ok()
+    }
+
+    fn provider(&self) -> Arc<CryptoProvider> {
+        let mut provider = aws_lc_rs::default_provider();
+        provider.cipher_suites.retain(|suite| {
+            let name = suite
+                .suite()
+                .as_str()
+                .unwrap_or_default()
+                .replace("TLS13_", "TLS_");
+            self.0.is_empty() || self.0.iter().any(|one| one.eq_ignore_ascii_case(&name))
+        });
+        provider.into()
+    }
+}
+
+impl Versions {
+    fn list(self) -> Vec<&'static SupportedProtocolVersion> {
+        match self {
+            Self::Both => vec![&TLS13, &TLS12],
+            Self::Only12 => vec![&TLS12],
+            Self::Only13 => vec![&TLS13],
+        }
+    }
 }
 
 /// What was read from the stores.
@@ -91,7 +127,7 @@ impl Protection {
         let verifier = loaded.verifier.clone();
         let verifier = verifier.ok_or("ssl.quorum.trustStore.location is missing")?;
         verifier.warn_if_unsupported(&loaded.certificates);
-        let mut client = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
+        let mut client = ClientConfig::builder_with_provider(self.suites.provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| error.to_string())?
             .dangerous()
@@ -107,13 +143,8 @@ impl Protection {
     }
 
     fn accepting(&self, loaded: &Loaded) -> Result<Arc<ServerConfig>, String> {
-        let versions: &[&SupportedProtocolVersion] = match self.versions {
-            Versions::Both => &[&TLS13, &TLS12],
-            Versions::Only12 => &[&TLS12],
-            Versions::Only13 => &[&TLS13],
-        };
-        let builder = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into())
-            .with_protocol_versions(versions)
+        let builder = ServerConfig::builder_with_provider(self.suites.provider())
+            .with_protocol_versions(&self.versions.list())
             .map_err(|error| error.to_string())?;
         let builder = match &loaded.verifier {
             None => builder.with_no_client_auth(),

@@ -213,3 +213,17 @@ fn an_ensemble_turns_on_tls_between_its_servers_by_restarts_in_turn() {
     servers.until_logged("refuse");
     assert!(Client::connect(servers.client_ports[0], Session::default(), 10_000).is_err());
 }
+
+#[test]
+fn only_the_named_cipher_suites_are_accepted() {
+    let more = stores("ssl", "plain.pem") + "ssl.clientAuth=none\nclient.portUnification=true";
+    let servers = Servers::start_with(1, |_| {
+        format!("{more}\nssl.ciphersuites=TLS_AES_256_GCM_SHA384")
+    });
+    let connect = |version| connect_as(None, servers.client_ports[0], version);
+    servers.until("a client with that suite", || connect(&TLS13).ok());
+    assert!(connect(&TLS12).is_err());
+    servers.until_logged(
+        "protection: login not required, SASL off, access lists checked, clientPort with or",
+    );
+}

@@ -1,0 +1,275 @@
+//! Reads the variables from shell scripts such as `java.env`, without running them.
+//!
+//! Assignments, quotes, `$NAME`, `${NAME:-DEFAULT}` and `source` work as in a shell. The output of a command is [`UNKNOWN`]. A `-D`
+//! property under a condition, or in another command, is *doubtful*: it has no effect, and `unread.rs` logs or refuses it.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::iter::{Peekable, from_fn};
+use std::path::Path;
+use std::str::Chars;
+
+use common::{java, properties};
+
+use super::sources::Setting;
+
+/// Stands for text that only a shell could compute.
+pub(super) const UNKNOWN: &str = "\0";
+const MAX_NESTED_FILES: usize = 8;
+/// Linux passes no longer variable to a program.
+const MAX_WORD_BYTES: usize = 128 << 10;
+
+type Text<'a> = Peekable<Chars<'a>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Shell {
+    pub(super) variables: BTreeMap<String, String>,
+    pub(super) doubtful: Vec<Setting>,
+    /// Conditions, loops and functions around the present command.
+    open_blocks: usize,
+    open_files: usize,
+}
+
+impl Shell {
+    pub(super) fn new(variables: BTreeMap<String, String>) -> Self {
+        Self {
+            variables,
+            ..Self::default()
+        }
+    }
+
+    /// Java's arguments in a variable.
+    pub(super) fn arguments(&self, name: &str) -> Result<Vec<String>, String> {
+        let arguments = java::arguments(self.variables.get(name).map_or("", String::as_str))?;
+        let is_hidden = |argument: &String| {
+            argument.starts_with(UNKNOWN)
+                || java::property(argument).is_some_and(|(name, _)| name.contains(UNKNOWN))
+        };
+        match arguments.iter().any(is_hidden) {
+            true => Err("a script such as java.env computes flags. Write them out there".into()),
+            false => Ok(arguments),
+        }
+    }
+
+    /// Reads a script, if it exists.
+    pub(super) fn read(&mut self, file: &Path) -> Result<(), String> {
+        let name = file.display().to_string();
+        let read = match properties::read_text(file) {
+            Ok(text) => self.run(&text, &name),
+            Err(error) if error.kind() == ErrorKind::NotFound || file.is_dir() => Ok(()),
+            Err(error) => Err(error.to_string()),
+        };
+        read.map_err(|why| format!("{name}: {why}"))
+    }
+
+    fn run(&mut self, script: &str, file: &str) -> Result<(), String> {
+        let script = script.replace("\r\n", "\n").replace('\r', "\n");
+        let (text, mut is_chained) = (&mut script.chars().peekable(), false);
+        let mut command = None;
+        while let Some(&next) = text.peek() {
+            if next == '#' {
+                while text.next_if(|char| *char != '\n').is_some() {}
+            } else if text.next_if(|char| ends_word(*char)).is_none() {
+                let word = self.word(text)?;
+                self.open_blocks += usize::from(is_chained);
+                self.take(word, &mut command, file)?;
+                self.open_blocks = self.open_blocks.saturating_sub(is_chained.into());
+            } else if "\n;&|".contains(next) {
+                // A command may follow its `&&` on the next line.
+                is_chained = "&|".contains(next) || is_chained && command.is_none();
+                command = None;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the next word. `command` is the first one of its command, and empty for assignments.
+    fn take(
+        &mut self,
+        word: String,
+        command: &mut Option<String>,
+        file: &str,
+    ) -> Result<(), String> {
+        let is_first = command.is_none();
+        let assignment = word
+            .split_once('=')
+            .filter(|(name, _)| name.trim_end_matches('+').chars().all(is_in_name));
+        match (command.as_deref().unwrap_or_default(), &*word, assignment) {
+            (_, "", _) => {}
+            (_, "{", _) | ("", "if" | "case" | "for" | "while" | "until", _) => {
+                self.open_blocks += 1
+            }
+            ("", "}" | "fi" | "esac" | "done", _) => {
+                self.open_blocks = self.open_blocks.saturating_sub(1)
+            }
+            ("", "then" | "else" | "do" | "export" | "readonly" | "declare" | "-x", _) => {}
+            ("", _, Some((name, value))) => {
+                *command = Some(String::new());
+                self.assign(name, value, file)?;
+            }
+            ("." | "source", path, _) => self.include(path)?,
+            ("unset", name, _) if self.open_blocks == 0 => drop(self.variables.remove(name)),
+            _ => {
+                self.doubt(&word, file)?;
+                // The head of a function, or a pattern of `case`, is followed by a command.
+                self.open_blocks += usize::from(word.ends_with("(){"));
+                if is_first && !word.ends_with([')', '{']) {
+                    *command = Some(word);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn assign(&mut self, name: &str, value: &str, file: &str) -> Result<(), String> {
+        let (appends, name) = (name.ends_with('+'), name.trim_end_matches('+'));
+        let before = self.variables.get(name).cloned().unwrap_or_default();
+        let begins_word = |sign: &str| value.split_whitespace().any(|word| word.starts_with(sign));
+        let value = match self.open_blocks {
+            0 if appends => before + value,
+            0 => value.into(),
+            _ if value.is_empty() => before,
+            _ if (begins_word("-") || begins_word("@")) && !begins_word(UNKNOWN) => {
+                return self.doubt(value, file);
+            }
+            _ => UNKNOWN.into(),
+        };
+        self.variables.insert(name.into(), value);
+        Ok(())
+    }
+
+    fn doubt(&mut self, text: &str, file: &str) -> Result<(), String> {
+        let source = format!("{file}, under a condition or in a command");
+        for argument in java::arguments(text)? {
+            if let Some((name, value)) = argument
+                .find("-D")
+                .and_then(|at| java::property(&argument[at..]))
+            {
+                self.doubtful.push(Setting::new(&source, name, value));
+            }
+        }
+        Ok(())
+    }
+
+    fn include(&mut self, path: &str) -> Result<(), String> {
+        let is_missing = self.open_blocks == 0 && !Path::new(path).exists();
+        if path.contains(UNKNOWN) || is_missing {
+            return Err(format!(
+                "the script {:?} is not found. Write its path out",
+                path.replace(UNKNOWN, "$(...)")
+            ));
+        }
+        if self.open_files == MAX_NESTED_FILES {
+            return Err("scripts are nested too deeply".into());
+        }
+        self.open_files += 1;
+        self.read(path.as_ref())?;
+        self.open_files -= 1;
+        Ok(())
+    }
+
+    fn word(&self, text: &mut Text<'_>) -> Result<String, String> {
+        let (mut word, mut quote) = (String::new(), None);
+        while let Some(char) = text.next_if(|char| quote.is_some() || !ends_word(*char)) {
+            match (char, quote) {
+                _ if quote == Some(char) => quote = None,
+                (_, Some('\'')) => word.push(char),
+                ('"' | '\'', None) => quote = Some(char),
+                ('\\', _) => {
+                    let escaped =
+                        text.next_if(|char| quote.is_none() || "$`\"\\\n".contains(*char));
+                    word.extend(escaped.or(Some(char)).filter(|char| *char != '\n'));
+                }
+                ('$', _) => word += &self.substitute(text),
+                // The second is an array.
+                ('`', _) | ('(', None) if char == '`' || word.ends_with('=') => {
+                    enclosed(text, char, if char == '(' { ')' } else { char });
+                    word += UNKNOWN;
+                }
+                _ => word.push(char),
+            }
+            if word.len() > MAX_WORD_BYTES {
+                return Err(format!("a value has more than {MAX_WORD_BYTES} bytes"));
+            }
+        }
+        quote.map_or(Ok(word), |quote| {
+            Err(format!("a closing {quote} is missing"))
+        })
+    }
+
+    /// The value of the text after a `$`.
+    fn substitute(&self, text: &mut Text<'_>) -> String {
+        let inner = match text.next_if(|char| "{(".contains(*char)) {
+            Some('{') => enclosed(text, '{', '}'),
+            Some(_) => format!("({}", enclosed(text, '(', ')')),
+            None => from_fn(|| text.next_if(|char| is_in_name(*char))).collect(),
+        };
+        let (name, default) = inner.split_once(":-").unwrap_or((&inner, ""));
+        match self.variables.get(name).filter(|value| !value.is_empty()) {
+            Some(value) => value.clone(),
+            None if inner.is_empty() => "$".into(),
+            None if name.chars().all(is_in_name) && !default.contains(['$', '`']) => {
+                default.trim_matches('"').into()
+            }
+            // The text stays, so that a property in it is noticed.
+            None => [UNKNOWN, inner.find("-D").map_or("", |at| &inner[at..])].concat(),
+        }
+    }
+}
+
+/// The text up to the bracket that closes an open one.
+fn enclosed(text: &mut Text<'_>, open: char, close: char) -> String {
+    let mut depth = 1;
+    let is_inside = |char: &char| {
+        depth += if *char == close {
+            -1
+        } else {
+            i32::from(*char == open)
+        };
+        depth > 0
+    };
+    text.take_while(is_inside).collect()
+}
+
+fn ends_word(char: char) -> bool {
+    char.is_whitespace() || ";&|".contains(char)
+}
+
+fn is_in_name(char: char) -> bool {
+    char.is_ascii_alphanumeric() || char == '_'
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_property_is_set_or_doubtful() {
+        for (script, value, doubtful) in [
+            (
+                "A=-Da # it's\nexport A=\"$A \\\n${B:--Db}\"; A+=' $c'",
+                "-Da -Db $c",
+                "",
+            ),
+            ("B=-Db A=${B}`date`$(a $(b))", "-Db\0\0", ""),
+            ("if [ -n \"$B\" ]; then A=-Db; fi\nA=\"$A-Da\"", "-Da", "b"),
+            ("true &&\n  export A=-Db\nA+=-Da", "-Da", "b"),
+            (
+                "f(){ A=-Db; }\ncase $B in\nx) A=-Dc;;\nesac; A+=-Da",
+                "-Da",
+                "bc",
+            ),
+            ("A=; eval A=-Db; : ${A:=-Dc}", "", "bc"),
+            ("if true; then B=x; fi; A=-Da=$B", "-Da=\0", ""),
+        ] {
+            let mut shell = Shell::default();
+            shell.run(script, "").expect(script);
+            let names: String = shell.doubtful.iter().map(|it| &*it.name).collect();
+            assert_eq!(
+                (&*shell.variables["A"], &*names),
+                (value, doubtful),
+                "{script}"
+            );
+        }
+    }
+}

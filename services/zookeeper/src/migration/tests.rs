@@ -1,0 +1,131 @@
+//! Directories as servers, crashes and operators leave them.
+
+use std::io::Write;
+
+use super::*;
+use crate::store::znode::{Node, Rules};
+
+fn golden(name: &str) -> Vec<u8> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/zookeeper-3.8/version-2");
+    fs::read(dir.join(name)).expect("a file")
+}
+
+/// The last zxid in a directory with these files.
+fn last_zxid(files: &[(&str, &[u8])], needs_snapshot: bool) -> Result<i64, String> {
+    let root = tempfile::tempdir().expect("a directory");
+    let dir = root.path().join("version-2");
+    fs::create_dir(&dir).expect("a new directory");
+    for (name, bytes) in files {
+        fs::write(dir.join(name), bytes).expect("written");
+    }
+    Ok(Files::find(root.path(), root.path(), needs_snapshot)?
+        .read()?
+        .zxid)
+}
+
+fn assert_says<T>(result: Result<T, String>, parts: &[&str]) {
+    let why = result.err().expect("an error");
+    assert!(parts.iter().all(|part| why.contains(part)), "{why}");
+}
+
+#[test]
+fn compressed_snapshots_are_read_and_leftovers_are_passed_over() {
+    let (plain, log) = (golden("snapshot.2d"), golden("log.2f"));
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(&plain).expect("memory takes all");
+    let gzip = gzip.finish().expect("memory takes all");
+    let mut snappy = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
+    for block in plain.chunks(1000) {
+        snappy.buffer(
+            snap::raw::Encoder::new()
+                .compress_vec(block)
+                .ok()
+                .as_deref(),
+        );
+    }
+    for (name, bytes) in [
+        ("snapshot.2d", &plain),
+        ("snapshot.2d.gz", &gzip),
+        ("snapshot.2d.snappy", &snappy),
+    ] {
+        let earlier = golden("log.13");
+        let mut files = vec![(name, &bytes[..]), ("log.13", &earlier), ("log.2f", &log)];
+        let leftovers = [
+            "snapshot.0.gz",
+            "snapshot.30",
+            "snapshot.tmp",
+            "log.2f.bak",
+            "log.33",
+            "currentEpoch",
+        ];
+        files.extend(leftovers.map(|name| (name, &b"ZK"[..])));
+        assert_eq!(last_zxid(&files, true), Ok(0x32), "{name}");
+        files[0].1 = &bytes[..bytes.len() / 2];
+        assert_says(last_zxid(&files[..3], true), &[name, "--from"]);
+    }
+}
+
+#[test]
+fn an_import_leaves_out_no_change_that_a_file_has() {
+    let [first, second, mut third] = ["log.1", "log.13", "log.2f"].map(golden);
+    let with = |last: (&str, &[u8]), needs_snapshot| {
+        last_zxid(
+            &[("log.1", &first), ("log.13", &second), last],
+            needs_snapshot,
+        )
+    };
+    assert_says(with(("log.2f", &third), true), &["snapshot.trust.empty"]);
+    assert_eq!(with(("log.2f", &third), false), Ok(0x32));
+    assert_says(with(("log.2f.old", &third), false), &["log.2f.old"]);
+    assert_says(
+        last_zxid(&[("log.1", &first), ("log.2f", &third)], false),
+        &["between 0x12 and 0x2f"],
+    );
+    third[24] = 1; // The length of its first transaction.
+    assert_says(with(("log.2f", &third), false), &["log.2f", "byte 16"]);
+}
+
+/// Reads a snapshot with the node `/a`.
+fn with_node(change: impl FnOnce(&mut Node)) -> Result<Data, String> {
+    let mut node = Node::new(None, Rules::new([acl::world(acl::ALL)]), 1, 1);
+    change(&mut node);
+    let (mut state, mut record, mut bytes) = (State::new(), Vec::new(), Vec::new());
+    record.string(&path::key("/a"));
+    node.write(&mut record);
+    state.tree.decode(&record).expect("a node");
+    snapshot::write(&state, &mut bytes).expect("memory takes all");
+    snapshot::read_alone(&bytes)
+}
+
+#[test]
+fn a_state_without_room_for_further_zxids_is_refused() {
+    assert_says(
+        with_node(|node| node.mzxid = i64::MAX - 5),
+        &["/a", "no room"],
+    );
+    let last = [("snapshot.7fffffffffffffff", &golden("snapshot.2d")[..])];
+    assert_says(last_zxid(&last, true), &["no room"]);
+}
+
+#[test]
+fn an_ephemeral_node_without_a_session_is_left_out() {
+    // The last two owners are time limits.
+    for (owner, stays) in [
+        (0, true),
+        (7, false),
+        (i64::MIN | 7, true),
+        (0xff << 56 | 7, true),
+    ] {
+        let data = with_node(|node| node.owner = owner).expect("valid");
+        assert_eq!(data.nodes.contains_key(&path::key("/a")), stays);
+    }
+}
+
+#[test]
+fn a_node_that_is_too_long_is_named_with_the_option() {
+    let data = with_node(|node| node.data = Some(vec![0; 5 << 20][..].into())).expect("valid");
+    let mut config = Config::alone("", "");
+    assert_says(check_sizes(&data, &config), &["/a ", "Set jute.maxbuffer="]);
+    config.max_request = 5 << 20;
+    assert_eq!(check_sizes(&data, &config), Ok(()));
+}
