@@ -19,6 +19,17 @@ struct Sums {
     count: usize,
     /// Its instances that only the target has.
     extra_count: usize,
+    /// Replaces the checksums of a configuration that the source has decrypted.
+    encrypted: Option<Encrypted>,
+}
+
+/// The target's state of a configuration that cannot be copied, because the source gives it only decrypted.
+#[derive(Clone, Copy)]
+enum Encrypted {
+    /// The target lacks it, or has the plain text, which clients would try to decrypt.
+    Unreadable,
+    /// The target has another content. Only a client with the plug-in can compare the two.
+    Published,
 }
 
 impl Sums {
@@ -28,6 +39,7 @@ impl Sums {
             target: target.map(hash),
             count,
             extra_count: 0,
+            encrypted: None,
         }
     }
 }
@@ -86,7 +98,15 @@ async fn configuration(
 ) -> Result<Sums, Failure> {
     let source = servers.source.configuration(namespace, name).await?;
     let target = servers.target.configuration(namespace, name).await?;
-    Ok(Sums::new(source.as_ref(), target.as_ref(), 1))
+    let decrypted = source.as_ref().filter(|it| it.is_decrypted);
+    let encrypted = decrypted.map(|source| match &target {
+        Some(target) if target.content != source.content => Encrypted::Published,
+        _ => Encrypted::Unreadable,
+    });
+    Ok(Sums {
+        encrypted,
+        ..Sums::new(source.as_ref(), target.as_ref(), 1)
+    })
 }
 
 async fn service(servers: &Servers, namespace: &Namespace, name: &Name) -> Result<Sums, Failure> {
@@ -118,6 +138,17 @@ async fn service(servers: &Servers, namespace: &Namespace, name: &Name) -> Resul
 fn summarize(title: &str, unit: &str, all: &[(Name, Sums)], report: &mut Report<'_>) {
     let (mut count, mut source, mut target) = (0, 0, 0);
     for (name, sums) in all {
+        if let Some(encrypted) = sums.encrypted {
+            match encrypted {
+                Encrypted::Unreadable => report.problem(format_args!(
+                    "{title}: {name} is skipped: the source stores it encrypted, and gives only the plain text. Publish it to the target with a client that has the encryption plug-in"
+                )),
+                Encrypted::Published => report.line(format_args!(
+                    "{title}: {name} is encrypted and not compared. The target keeps its own content"
+                )),
+            }
+            continue;
+        }
         match (sums.source, sums.target, sums.extra_count) {
             (None, Some(_), _) => report.line(format_args!("{title}: only the target has {name}")),
             (Some(_), None, _) => report.problem(format_args!("{title}: the target lacks {name}")),

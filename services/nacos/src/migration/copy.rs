@@ -14,7 +14,7 @@ enum Outcome {
     Created,
     Updated,
     Unchanged,
-    /// It was removed meanwhile, or is a service with only ephemeral instances.
+    /// The item was removed meanwhile, is a service with only ephemeral instances, or is decrypted, which the comparison reports.
     NothingToCopy,
 }
 
@@ -112,7 +112,8 @@ async fn configuration(
     namespace: &Namespace,
     name: &Name,
 ) -> Result<Outcome, Failure> {
-    let Some(wanted) = servers.source.configuration(namespace, name).await? else {
+    let wanted = servers.source.configuration(namespace, name).await?;
+    let Some(wanted) = wanted.filter(|it| !it.is_decrypted) else {
         return Ok(Outcome::NothingToCopy);
     };
     let outcome = match servers.target.configuration(namespace, name).await? {

@@ -100,6 +100,10 @@ impl Reader {
             let number = number.to_string();
             let form = [form, &[("pageNo", &number), ("pageSize", &size)]].concat();
             let page = self.get(v1, v3, &form).await?;
+            // Up to version 1.1, Nacos answers with an empty body where a page would be empty.
+            if page.is_null() {
+                break;
+            }
             total = field(&page, &["totalCount", "count"]).parse().unwrap_or(0);
             let before = count;
             for item in self.list(page, &["pageItems", "serviceList", "list"])? {
@@ -119,9 +123,10 @@ impl Reader {
 
     pub(super) async fn namespaces(&self) -> Result<Vec<Namespace>, Failure> {
         let (v1, v3) = ("console/namespaces", "core/namespace/list");
-        let list = self.get(v1, v3, &[("withDesc", "true")]).await.map_err(|mut failure| {
+        let list = self.get(v1, v3, &[]).await.map_err(|mut failure| {
             if failure.is_of_unknown_route() {
-                failure.text += ". Check the address: it has the port for clients, and mostly ends with /nacos";
+                failure.text +=
+                    ". Check the address: it has the port for clients, and mostly ends with /nacos";
             }
             failure
         })?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::store::config::content::Kind;
+use crate::store::config::content::{Content, Kind};
 use crate::store::config::key::normal_tenant;
 use crate::store::naming::names::DEFAULT_NAMESPACE;
 
@@ -29,6 +29,9 @@ pub(super) struct Configuration {
     pub(super) content: String,
     /// All else, as parameters of a publication.
     pub(super) parameters: Vec<(&'static str, String)>,
+    /// The server has decrypted the content for this answer. Its clients expect the encrypted one, which no route of HTTP gives.
+    #[serde(skip)]
+    pub(super) is_decrypted: bool,
 }
 
 /// A service without its ephemeral instances: their clients register them again.
@@ -124,9 +127,17 @@ impl Configuration {
         ];
         parameters.extend(same.map(|name| (name, field(shown, &[name]))));
         parameters.push(("config_tags", field(shown, &["configTags"])));
+        let content = field(shown, &["content"]);
+        // The digest is that of the stored content.
+        let is_decrypted = field(shown, &["dataId"]).starts_with("cipher-")
+            && match &*field(shown, &["md5"]) {
+                "" => !field(shown, &["encryptedDataKey"]).is_empty(),
+                md5 => !Content::new(&*content).md5.is(md5),
+            };
         Self {
-            content: field(shown, &["content"]),
+            content,
             parameters,
+            is_decrypted,
         }
     }
 }

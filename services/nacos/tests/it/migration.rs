@@ -136,8 +136,8 @@ fn an_import_copies_what_differs_and_compares_both_servers() {
     );
 }
 
-/// Passes requests on to a server, and refuses those of v1 as Nacos 3 does. Returns its port.
-fn without_v1(server: u16) -> u16 {
+/// Passes requests on to a server, unless `instead` has a status and a body for the head of the request. Returns its port.
+fn proxy(server: u16, instead: fn(&str) -> Option<(u16, &'static str)>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let pass_on = move |mut client: TcpStream| {
@@ -149,8 +149,11 @@ fn without_v1(server: u16) -> u16 {
             .find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; length.map_or(0, |it| it.parse().expect("a number"))];
         request.read_exact(&mut body)?;
-        if head.contains(" /nacos/v1/") {
-            return client.write_all(b"HTTP/1.1 410 Gone\r\nconnection: close\r\n\r\n");
+        if let Some((status, body)) = instead(&head) {
+            return write!(
+                client,
+                "HTTP/1.1 {status} \r\nconnection: close\r\n\r\n{body}"
+            );
         }
         let head = head.replacen("\r\n", "\r\nconnection: close\r\n", 1);
         let mut server = TcpStream::connect(("127.0.0.1", server))?;
@@ -175,7 +178,9 @@ fn an_import_logs_in_and_reads_a_server_that_has_only_v3() {
         CONTENTS,
         &crate::access::token(&source, 0, "nacos", "pw"),
     );
-    let from = &url(without_v1(source.port(0)));
+    let from = &url(proxy(source.port(0), |head| {
+        head.contains(" /nacos/v1/").then_some((410, ""))
+    }));
     assert_says(import(from, &target, &[]), false, &["403", "--from-user"]);
     assert_says(
         import(from, &target, &["--from-user", "ann"]),
@@ -197,4 +202,63 @@ fn an_import_logs_in_and_reads_a_server_that_has_only_v3() {
         false,
         &["are both"],
     );
+}
+
+#[test]
+fn an_empty_answer_of_an_old_nacos_is_an_empty_namespace() {
+    let (source, target) = (Servers::start(1), Servers::start(1));
+    change(&source, CONTENTS, "");
+    let old = proxy(source.port(0), |head| {
+        head.contains("configs?tenant=&").then_some((200, ""))
+    });
+    let says = [
+        "public: copying configurations: 0 created",
+        "dev: copying configurations: 1 created",
+    ];
+    assert_says(import(&url(old), &target, &[]), true, &says);
+}
+
+#[test]
+fn an_encrypted_configuration_arrives_with_its_key_or_is_named_and_skipped() {
+    let (source, target) = (crate::grpc::start(1), crate::grpc::start(1));
+    let publish = |servers, name, content| {
+        change(
+            servers,
+            &format!(
+                "POST cs/configs?dataId=cipher-{name}&group=G&content={content}&encryptedDataKey=k"
+            ),
+            "",
+        );
+    };
+    publish(&source, "a", "1");
+    publish(&source, "b", "1");
+    // A Nacos with the plug-in for `b` gives the plain text, and the digest of the stored content.
+    let from = &url(proxy(source.port(0), |head| {
+        let shown = r#"{"dataId":"cipher-b","content":"plain","md5":"c4ca4238a0b923820dcc509a6f75849b","encryptedDataKey":"k"}"#;
+        head.contains("cipher-b").then_some((200, shown))
+    }));
+    let read = |name| target.get(0, "cs/configs", &[("dataId", name), ("group", "G")]);
+    assert_says(
+        import(from, &target, &[]),
+        false,
+        &["G/cipher-b is skipped"],
+    );
+    let copy = read("cipher-a");
+    assert_eq!((&*copy.text, copy.header("encrypted-data-key")), ("1", "k"));
+    assert_eq!(read("cipher-b").status, 404);
+
+    // An earlier version has copied the plain text.
+    publish(&target, "b", "plain");
+    assert_says(
+        import(from, &target, &["--check"]),
+        false,
+        &["G/cipher-b is skipped"],
+    );
+    publish(&target, "b", "2");
+    assert_says(
+        import(from, &target, &[]),
+        true,
+        &["G/cipher-b is encrypted and not compared"],
+    );
+    assert_eq!(read("cipher-b").text, "2");
 }
