@@ -1,6 +1,7 @@
 //! The routes of Nacos's HTTP interface, and their handlers.
 
 pub(crate) mod access;
+mod cluster;
 pub(crate) mod config;
 mod connections;
 pub(crate) mod enveloped;

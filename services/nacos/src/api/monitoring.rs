@@ -26,7 +26,8 @@ const PROBE_LIMIT: Duration = Duration::from_millis(800);
 
 /// The routes below `/v1`.
 pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
+    super::cluster::routes()
+        .route("/cs/health", get(health_of_configurations))
         .route("/console/health/liveness", get("OK"))
         .route("/console/health/readiness", get(readiness))
 }
@@ -61,6 +62,14 @@ async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, &'static str) {
     match app.is_serving() && has_caught_up.await && !is_recovering() {
         true => (StatusCode::OK, "OK"),
         false => (StatusCode::INTERNAL_SERVER_ERROR, "not ready"),
+    }
+}
+
+/// As in Nacos, the status is always 200.
+async fn health_of_configurations(app: State<Arc<App>>) -> &'static str {
+    match readiness(app).await {
+        (StatusCode::OK, _) => "UP",
+        _ => "DOWN:not ready",
     }
 }
 

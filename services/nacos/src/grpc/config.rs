@@ -230,15 +230,17 @@ fn query(call: &Call<'_>, listened: &Listened, tag: Option<&str>) -> Result<Obje
         return Ok(missing.with("lastModified", 0).with("beta", false));
     };
     let main = published.as_deref().and_then(|it| it.main.as_ref());
+    let data_key = data_keys.get(key, selected.content());
     let answer = Object::success()
         .with("content", &*selected.content().text)
         .with("md5", md5)
+        .with("encryptedDataKey", data_key.map_or("", |it| it))
         .with("contentType", main.map_or(Kind::Text, |it| it.kind).name())
         .with("lastModified", selected.modified_ms())
         .with("beta", matches!(selected, Selected::Beta(_)));
-    Ok(match data_keys.get(key, selected.content()) {
-        Some(data_key) => answer.with("encryptedDataKey", &**data_key),
-        None => answer,
+    Ok(match selected {
+        Selected::Tag(tag, _) => answer.with("tag", tag),
+        _ => answer,
     })
 }
 

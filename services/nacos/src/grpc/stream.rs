@@ -86,9 +86,10 @@ pub(super) fn read_setup(message: &Message, peer_ip: String) -> Result<(Setup, b
     let stated_ip = Some(&message.client_ip).filter(|ip| (1..=64).contains(&ip.len()));
     let client = Client {
         ip: stated_ip.cloned().unwrap_or(peer_ip),
-        tag: labels
-            .get("Vipserver-Tag")
-            .filter(|tag| !tag.is_empty())
+        // Clients put `app_` before the labels of `nacos.app.conn.labels`.
+        tag: ["app_Vipserver-Tag", "Vipserver-Tag"]
+            .into_iter()
+            .find_map(|name| labels.get(name).filter(|tag| !tag.trim().is_empty()))
             .cloned(),
     };
     let version = given(&fields.client_version).unwrap_or_default().into();

@@ -1,8 +1,9 @@
 """Configurations: publications, gray releases, lists, history, listeners, exports and clones."""
 
 import hashlib
+import json
 
-from model import Accepted, call, http, same_type
+from model import ABSENT, Accepted, call, http, same_type
 
 DATA_IDS = ["a.yaml", "b.json", "shop-a"]
 GROUPS = ["G", "DEFAULT_GROUP"]
@@ -83,7 +84,9 @@ class Draw:
             "src_user": self.maybe("ann"),
             "tag": self.gray("canary", "other"),
         }
-        beta, md5 = self.gray("127.0.0.1", "127.0.0.7,127.0.0.8"), self.maybe(*DIGESTS, chance=0.1)
+        beta = self.gray("127.0.0.1", "127.0.0.7,127.0.0.8")
+        # Nacos's embedded database acknowledges a compare-and-set of a gray release whatever its outcome.
+        md5 = None if beta or more["tag"] else self.maybe(*DIGESTS, chance=0.1)
         if self.maybe(True):
             additions = {name: value for name, value in (more | {"betaIps": beta}).items() if value}
             return self.call("ConfigPublishRequest", fields | {"casMd5": md5, "additionMap": additions})
@@ -172,6 +175,46 @@ def without_descriptions(files):
     return sorted(file for file in files.items() if file[0] != ".metadata.yml")
 
 
+def values(ours, theirs):
+    return lambda it: (it.ours, it.theirs) == (ours, theirs)
+
+
+def shows_creation(difference):
+    body = difference.theirs["body"] if difference.field == "status" else difference.theirs
+    return (difference.statuses[0] == 404 or difference.ours == "") and "'opType': 'I" in str(body)
+
+
+def has_no_record(difference):
+    return difference.statuses[0] == 404 and difference.theirs["body"]["data"] in (None, "Source must not be null")
+
+
+KEPT = "kept from earlier releases: "
+LISTS = r"GET .*(configs\?search|searchDetail|config/list|history/configs).*"
+DETAILS = r"GET (.*show=all|.*catalog|v3/admin/cs/config)"
 ACCEPTED = [
     Accepted(".*", r".*\.(id|lastModified|(create|created|modify|lastModified)Time)", "each server has its own ids and times", same_type),
+    Accepted(".*", r".*\.(appName|encryptedDataKey)", "a missing value is null or empty; Nacos has both, by route and client", lambda it: not (it.ours or it.theirs)),
+    Accepted(LISTS, r".*\.(md5|type)", "lists have the digest and the type, which some queries of Nacos leave out", lambda it: it.theirs is None),
+    Accepted(LISTS, "status", "a search for an invalid name finds nothing", lambda it: it.statuses == (200, 400) and it.request.fields.get("dataId") == "a b/c"),
+    Accepted(".* v[23]/.*", "body", "the refusal of an invalid name has the envelope too", lambda it: it.statuses[0] == 400 and isinstance(it.theirs, str)),
+    Accepted(".*", r"headers\.vipserver-tag", "the answer names the selected tag, as in Nacos 1", lambda it: it.theirs == ABSENT),
+    Accepted("ConfigQueryRequest", r"body\.tag", "a refusal does not repeat the tag of its request", lambda it: it.statuses[0] == 300),
+    Accepted("GET v3/client/.*", r"body\.data", "a refusal says why", values("config data not exist", None)),
+    Accepted(DETAILS, r".*\.desc", KEPT + "a publication without a description does not erase it", lambda it: it.theirs is None),
+    Accepted(DETAILS, r".*\.createUser", KEPT + "createUser is the creator, and in Nacos the last publisher", lambda it: ABSENT not in (it.ours, it.theirs)),
+    Accepted("GET v3/.*", r".*\.id", KEPT + "an id of v3 is a number, not a text", lambda it: isinstance(it.ours, int)),
+    Accepted("POST v[23]/.*", "status", KEPT + "a failed compare-and-set has status 409, not 500", lambda it: it.statuses == (409, 500) and it.theirs["body"]["code"] == 20005),
+    Accepted("GET .*beta=true", r"body\.message", KEPT + "a beta comes with the message of Nacos 1", values("stop beta ok", "query beta ok")),
+    Accepted("DELETE .*beta.*", r"body\.\w+", "stopping a beta that does not exist succeeds", lambda it: it.theirs in (500, 30000, False, "remove beta data error")),
+    Accepted("GET .*/beta", r".*\.create(User|Time)", "a beta has no record of its creation", lambda it: it.ours is None),
+    Accepted("GET .*/beta", r".*\.grayRule", "the fields of a gray rule have another order", lambda it: json.loads(it.ours) == json.loads(it.theirs)),
+    Accepted(".*history.*", r".*\.extInfo", "the history keeps contents, not types and descriptions", lambda it: it.ours is None),
+    Accepted(".*history/previous", "status|body", "a new configuration has no previous version, as in Nacos with MySQL", shows_creation),
+    Accepted(".* v[23]/.*history(/previous)?", "status", KEPT + "a missing record of the history has status 404", has_no_record),
+    Accepted(
+        "POST .*clone=true",
+        r"body\.data\.(succ|skip)Count",
+        "Nacos 2.5.1 with its embedded database counts a clone as done that it has skipped",
+        lambda it: it.request.fields["policy"] != "OVERWRITE" and it.theirs == it.field.count("succ"),
+    ),
 ]

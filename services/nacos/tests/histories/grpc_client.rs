@@ -108,13 +108,16 @@ impl Client {
 
     /// Connects to a server that is ready, as Java's client does.
     pub(crate) fn connect(addr: &str, limit: Duration) -> Option<Self> {
+        Self::connect_with(addr, limit, json!({"AppName": "shop"}))
+    }
+
+    pub(crate) fn connect_with(addr: &str, limit: Duration, labels: Value) -> Option<Self> {
         let mut client = Self::open(addr, limit)?;
         client
             .try_call("ServerCheckRequest", json!({}))
             .filter(|it| it["success"] == true)?;
         let (response, mut sender) = client.begin(STREAM)?;
-        let setup =
-            json!({"clientVersion": "test", "labels": {"AppName": "shop"}, "abilityTable": {}});
+        let setup = json!({"clientVersion": "test", "labels": labels, "abilityTable": {}});
         let setup = client.encode("ConnectionSetupRequest", &setup.to_string());
         sender.send_data(setup.into(), false).ok()?;
         let body = client.within(async { response.await.ok() })?.into_body();

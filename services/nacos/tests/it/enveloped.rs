@@ -18,7 +18,7 @@ pub(crate) fn has(value: &Value, expected: &Value) -> bool {
 }
 
 /// Plays lines of `METHOD path?query => status code data`, where `data` is JSON with the fields that matter, or `_`.
-fn play(servers: &Servers, script: &str) {
+pub(crate) fn play(servers: &Servers, script: &str) {
     for line in script.trim().lines().map(str::trim) {
         let (request, expected) = line.split_once(" => ").expect("an arrow");
         let expected: Vec<&str> = expected.splitn(3, ' ').collect();

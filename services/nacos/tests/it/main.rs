@@ -30,3 +30,4 @@ mod raftcore;
 mod rights;
 mod servers;
 mod tls;
+mod tools;

@@ -105,6 +105,7 @@ fn every_route_needs_the_permission_for_what_it_does() {
         GET cs/configs?tenant=prod&group=G&dataId=&search=blur&PAGE; GET cs/configs?DB&export=true; \
         GET cs/configs?exportV2=true&ids=1; GET cs/configs/catalog?DB; GET cs/configs/listener?DB; \
         POST cs/configs/listener?Listening-Configs=db%02G%02%02prod%01; GET cs/history?DB&search=accurate; GET cs/history?DB&nid=1; \
+        GET cs/history/configs?tenant=prod&group=G; \
         GET cs/history/previous?DB&id=1; GET ns/instance?SERVICE&HOST; GET ns/instance/list?SERVICE; GET ns/service?SERVICE; \
         GET ns/instance/list?namespaceId=prod&dom=s&groupName=G; GET ns/instance/list?SERVICE&groupName=OWN&serviceName=OWN@@s; \
         GET ns/service/subscribers?SERVICE; PUT ns/service/checksum?SERVICE; GET ns/catalog/service?SERVICE; \
@@ -139,6 +140,7 @@ fn every_route_needs_the_permission_for_what_it_does() {
             "GET cs/configs?tenant=*&group=OWN&dataId=&search=blur&PAGE",
             403,
         );
+        expect("GET cs/history/configs?tenant=prod", 403);
         expect("GET cs/configs?tenant=prod&group=OWN*&export=true", 403);
         // A parameter in both the query string and the form names one thing for the check and for the work.
         let twice = |request, form: &str| site.send(&ann, request, FORM, form.as_bytes());

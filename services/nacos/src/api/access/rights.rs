@@ -55,7 +55,7 @@ pub(super) fn is_open(method: &Method, path: &str) -> bool {
     match path {
         "/auth/login" | "/auth/users/login" | "/auth/users/admin" => method == Method::POST,
         "/console/server/state" | "/ns/operator/metrics" | "/ns/operator/servers" => reads,
-        "/console/health/liveness" | "/console/health/readiness" => reads,
+        "/console/health/liveness" | "/console/health/readiness" | "/cs/health" => reads,
         "/ns/raft/state" | "/ns/raft/leader" | "/ns/raft/peer" => reads,
         "/ns/health/server" => true,
         _ => false,
@@ -88,6 +88,7 @@ pub(super) fn need(method: &Method, path: &str) -> Need {
         | "/cs/configs/catalog"
         | "/cs/configs/listener"
         | "/cs/history"
+        | "/cs/history/configs"
         | "/cs/history/previous"
         | "/ns/instance"
         | "/ns/instance/list"

@@ -7,18 +7,16 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use serde::Serialize;
 use serde_json::json;
 
+use super::lists::{permissions, roles, search_roles, search_users, users};
 use super::middleware::{now_s, refused};
-use crate::api::config::search::Page;
 use crate::app::App;
 use crate::app::token::sign;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
 use crate::store::access::state::{Answer, Change, FIRST_USER, Permission, Secret};
-use crate::store::pattern::is_like;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     let users = get(users)
@@ -45,7 +43,8 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 impl App {
     async fn change_access(&self, change: Change, text: &str) -> Result<Response, Refusal> {
         match self.propose(change).await? {
-            Answer::Done => self.json(&RestResult::new(200, Some(text), None::<()>)),
+            // Nacos 1 has the text in `message`, and Nacos 2 in `data`.
+            Answer::Done => self.json(&RestResult::new(200, Some(text), Some(text))),
             Answer::Refused(reason) => Err(Refusal::illegal(reason)),
         }
     }
@@ -231,85 +230,4 @@ async fn remove_permission(
     let text = "delete permission ok!";
     app.change_access(Change::RemovePermission(permission), text)
         .await
-}
-
-/// The number and the size of a page.
-fn page(parameters: &Parameters) -> Result<(usize, usize), Refusal> {
-    let number = |name| {
-        let missing =
-            || Refusal::internal(format!("Required int parameter '{name}' is not present"));
-        let number: usize = parameters.number(name)?.ok_or_else(missing)?;
-        match number {
-            0 => Err(Refusal::illegal(format!("{name} must be greater than 0"))),
-            number => Ok(number),
-        }
-    };
-    Ok((number("pageNo")?, number("pageSize")?))
-}
-
-async fn users(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
-    #[derive(Serialize)]
-    struct User {
-        username: Arc<str>,
-        /// Nacos has the hash here, which nobody needs to see.
-        password: Option<()>,
-    }
-    let users = app.shared.state().access.users.clone();
-    let show = |name: &Arc<str>| User {
-        username: name.clone(),
-        password: None,
-    };
-    app.json(&Page::new(users.keys(), page(&parameters)?, show))
-}
-
-async fn roles(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
-    let user = parameters.given("username");
-    let roles = app.shared.state().access.roles.clone();
-    let wanted = roles
-        .iter()
-        .filter(|(of, _)| user.as_ref().is_none_or(|user| *user.trim() == **of));
-    let show = |(user, role): &(Arc<str>, Arc<str>)| json!({ "role": role, "username": user });
-    app.json(&Page::new(wanted, page(&parameters)?, show))
-}
-
-async fn permissions(
-    State(app): State<Arc<App>>,
-    parameters: Parameters,
-) -> Result<Response, Refusal> {
-    let role = parameters.given("role");
-    let permissions = app.shared.state().access.permissions.clone();
-    let wanted = permissions.iter().filter(|permission| {
-        role.as_ref()
-            .is_none_or(|role| *role.trim() == *permission.role)
-    });
-    let show = |permission: &Permission| permission.clone();
-    app.json(&Page::new(wanted, page(&parameters)?, show))
-}
-
-/// The names that contain a text.
-fn containing<'a>(names: impl Iterator<Item = &'a Arc<str>>, text: &str) -> Vec<&'a Arc<str>> {
-    let pattern = format!("*{text}*");
-    names.filter(|name| is_like(&pattern, name)).collect()
-}
-
-async fn search_users(
-    State(app): State<Arc<App>>,
-    parameters: Parameters,
-) -> Result<Response, Refusal> {
-    let users = app.shared.state().access.users.clone();
-    app.json(&containing(users.keys(), &parameters.required("username")?))
-}
-
-async fn search_roles(
-    State(app): State<Arc<App>>,
-    parameters: Parameters,
-) -> Result<Response, Refusal> {
-    let roles = app.shared.state().access.roles.clone();
-    let mut names = containing(
-        roles.iter().map(|(_, role)| role),
-        &parameters.required("role")?,
-    );
-    names.sort();
-    names.dedup();
-    app.json(&names)
 }

@@ -255,8 +255,11 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Selected {
+        #[serde(alias = "configId")]
         cfg_id: serde_json::Value,
+        #[serde(alias = "targetDataId")]
         data_id: Option<String>,
+        #[serde(alias = "targetGroupName")]
         group: Option<String>,
     }
     parameters.required("tenant")?;

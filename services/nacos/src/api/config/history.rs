@@ -30,6 +30,12 @@ struct Shown {
     src_ip: Arc<str>,
     src_user: Option<Arc<str>>,
     op_type: &'static str,
+    /// The history has no gray releases.
+    publish_type: &'static str,
+    gray_name: &'static str,
+    /// A record has neither the earlier description nor the earlier data key.
+    ext_info: Option<()>,
+    encrypted_data_key: Option<()>,
     created_time: String,
     last_modified_time: String,
 }
@@ -55,6 +61,10 @@ impl Shown {
                 Operation::Update => "U         ",
                 Operation::Delete => "D         ",
             },
+            publish_type: "formal",
+            gray_name: "",
+            ext_info: None,
+            encrypted_data_key: None,
             created_time: json_date(record.time_ms),
             last_modified_time: json_date(record.time_ms),
         }

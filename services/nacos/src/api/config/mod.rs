@@ -51,6 +51,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
         )
         .route("/cs/listener", get(listen::of_client))
         .route("/cs/history", get(history::read))
+        .route("/cs/history/configs", get(search::of_namespace))
         .route("/cs/history/previous", get(history::previous))
         .route("/console/namespaces", namespaces)
 }

@@ -26,7 +26,6 @@ struct Shown {
     /// 0 for the default, 2 for others.
     #[serde(rename = "type")]
     kind: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
     namespace_desc: Option<String>,
 }
 
@@ -38,15 +37,15 @@ impl Shown {
             quota: QUOTA,
             config_count: index.count(id),
             kind: if id.is_empty() { 0 } else { 2 },
-            namespace_desc: None,
+            namespace_desc: namespace.description.clone(),
         }
     }
 }
 
-fn default_namespace(name: &str) -> Namespace {
+fn default_namespace(name: &str, description: Option<&str>) -> Namespace {
     Namespace {
         name: name.into(),
-        description: Some("Public Namespace".into()),
+        description: description.map(Into::into),
     }
 }
 
@@ -62,7 +61,7 @@ pub(super) async fn list(
     if parameters.is("show", "all") {
         let id: Arc<str> = normal_tenant(&parameters.required("namespaceId")?).into();
         let namespace = match &*id {
-            "" => default_namespace("Public"),
+            "" => default_namespace("Public", Some("Public Namespace")),
             id => {
                 let namespace = state.namespaces().get(id).cloned();
                 namespace.ok_or_else(|| Refusal::internal(format!("no namespace {id}")))?
@@ -73,15 +72,13 @@ pub(super) async fn list(
         return app.json(&shown);
     }
     let index = state.index();
-    let mut shown = vec![Shown::new(index, &"".into(), &default_namespace("public"))];
+    let mut shown = vec![Shown::new(
+        index,
+        &"".into(),
+        &default_namespace("public", None),
+    )];
     let others = state.namespaces().iter();
-    shown.extend(others.map(|(id, namespace)| {
-        let description = namespace.description.clone();
-        Shown {
-            namespace_desc: description.filter(|_| parameters.is("withDesc", "true")),
-            ..Shown::new(index, id, namespace)
-        }
-    }));
+    shown.extend(others.map(|(id, namespace)| Shown::new(index, id, namespace)));
     app.json(&RestResult::success(shown))
 }
 

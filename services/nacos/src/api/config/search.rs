@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::checks;
 use crate::app::App;
@@ -12,6 +12,8 @@ use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
 use crate::store::access::permission::{Action, Resource};
+use crate::store::conditional::DataKeys;
+use crate::store::config::content::{Content, Kind};
 use crate::store::config::key::{Key, normal_tenant};
 use crate::store::config::state::Config;
 use crate::store::pattern::is_like;
@@ -80,10 +82,22 @@ struct Item {
     app_name: Option<Arc<str>>,
     #[serde(rename = "type")]
     kind: Option<&'static str>,
+    encrypted_data_key: Arc<str>,
+}
+
+/// The data key of a content. As in Nacos, it is empty if the content is not encrypted.
+fn data_key(data_keys: &DataKeys, key: &Key, content: &Content) -> Arc<str> {
+    data_keys.get(key, content).cloned().unwrap_or_default()
+}
+
+/// The configurations and their data keys at one moment. Clients read and change the state while a search runs.
+fn copy_state(app: &App) -> (crate::store::config::State, DataKeys) {
+    let state = app.shared.state();
+    (state.config.clone(), state.data_keys.clone())
 }
 
 impl Item {
-    fn new(key: &Key, config: &Config) -> Self {
+    fn new(key: &Key, config: &Config, data_keys: &DataKeys) -> Self {
         Self {
             id: config.id.to_string(),
             data_id: key.data_id().into(),
@@ -93,6 +107,7 @@ impl Item {
             tenant: key.tenant().into(),
             app_name: config.description.app_name.clone(),
             kind: Some(config.kind.name()),
+            encrypted_data_key: data_key(data_keys, key, &config.content),
         }
     }
 }
@@ -136,6 +151,8 @@ pub(super) struct Filter<'a> {
     group: String,
     app_name: Option<String>,
     tags: Vec<String>,
+    /// `None`: all types.
+    kinds: Option<Vec<Kind>>,
     content: String,
     /// Whether a `*` stands for any text.
     has_stars: bool,
@@ -162,6 +179,7 @@ impl<'a> Filter<'a> {
             group: text("group"),
             app_name: Some(text("appName")).filter(|name| !name.is_empty()),
             tags: tags.map(str::to_owned).collect(),
+            kinds: parameters.given("types").map(|names| Kind::listed(&names)),
             content: text("content"),
             has_stars,
             all,
@@ -221,6 +239,7 @@ impl<'a> Filter<'a> {
             .all(is_any)
             && self.app_name.is_none()
             && self.tags.is_empty()
+            && self.kinds.is_none()
             && !self.tenant.contains('*');
         is_all.then(|| self.all.index().count(&self.tenant))
     }
@@ -245,6 +264,7 @@ impl<'a> Filter<'a> {
                 || own_tags
                     .split(',')
                     .any(|tag| self.tags.iter().any(|is| is == tag)))
+            && (self.kinds.as_ref()).is_none_or(|kinds| kinds.contains(&config.kind))
             && (self.content.is_empty() || self.is_like(&self.content, &config.content.text))
     }
 }
@@ -265,14 +285,13 @@ pub(super) fn page(app: &App, parameters: &Parameters, is_blur: bool) -> Result<
             "serialize page error, dataId={data_id}, group={group};caused: pageNo and pageSize must be greater than zero"
         )));
     }
-    // Clients read and change the state meanwhile.
-    let state = app.shared.state().config.clone();
+    let (state, data_keys) = copy_state(app);
     let filter = Filter::new(parameters, is_blur, &state)?;
     let page = (number as usize, size as usize);
     if parameters.is("withContent", "false") {
         return app.json(&filter.page(page, Brief::new));
     }
-    let page = filter.page(page, Item::new);
+    let page = filter.page(page, |key, config| Item::new(key, config, &data_keys));
     let bytes: usize = page.page_items.iter().map(|item| item.content.len()).sum();
     if bytes > MAX_PAGE_BYTES {
         return Err(Refusal::illegal(format!(
@@ -282,6 +301,40 @@ pub(super) fn page(app: &App, parameters: &Parameters, is_blur: bool) -> Result<
     app.json(&page)
 }
 
+/// All configurations of a namespace, without their contents.
+pub(super) async fn of_namespace(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Listed<'a> {
+        #[serde(flatten)]
+        brief: Brief<'a>,
+        last_modified: u64,
+        content: Option<()>,
+        encrypted_data_key: Option<()>,
+    }
+
+    /// Makes each item while the answer is written, so that no list is kept beside the answer.
+    struct List<'a>(Filter<'a>);
+
+    impl Serialize for List<'_> {
+        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            to.collect_seq(self.0.find().map(|(key, config)| Listed {
+                brief: Brief::new(key, config),
+                last_modified: config.modified_ms,
+                content: None,
+                encrypted_data_key: None,
+            }))
+        }
+    }
+
+    checks::tenant(&parameters.required("tenant")?)?;
+    let state = app.shared.state().config.clone();
+    app.json(&List(Filter::new(&parameters, false, &state)?))
+}
+
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Detail<'a> {
@@ -289,8 +342,6 @@ struct Detail<'a> {
     item: Item,
     #[serde(flatten)]
     advanced: Advanced<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    encrypted_data_key: Option<Arc<str>>,
 }
 
 /// Who made a configuration, when, and what describes it.
@@ -329,17 +380,13 @@ impl<'a> Advanced<'a> {
 /// As in Nacos, nothing at all if there is no such configuration.
 pub(super) fn detail(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
     let key = checks::key(parameters, Action::Read)?;
-    let (configs, data_keys) = {
-        let state = app.shared.state();
-        (state.config.clone(), state.data_keys.clone())
-    };
+    let (configs, data_keys) = copy_state(app);
     let Some(config) = configs.config(&key) else {
         return Ok(().into_response());
     };
     app.json(&Detail {
-        item: Item::new(&key, config),
+        item: Item::new(&key, config, &data_keys),
         advanced: Advanced::new(config),
-        encrypted_data_key: data_keys.get(&key, &config.content).cloned(),
     })
 }
 
@@ -347,11 +394,20 @@ pub(super) async fn catalog(
     State(app): State<Arc<App>>,
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    struct Shown<'a> {
+        #[serde(flatten)]
+        advanced: Advanced<'a>,
+        r#type: &'static str,
+    }
     let key = checks::key(&parameters, Action::Read)?;
     let published = app.shared.state().config.get(&key).cloned();
     let config = published.as_ref().and_then(|it| it.main.as_ref());
-    let advanced = config.map(Advanced::new);
-    app.json(&RestResult::new(200, None, advanced))
+    let shown = config.map(|config| Shown {
+        advanced: Advanced::new(config),
+        r#type: config.kind.name(),
+    });
+    app.json(&RestResult::new(200, None, shown))
 }
 
 /// The content that some clients get first.
@@ -362,10 +418,11 @@ pub(super) fn beta(app: &App, parameters: &Parameters) -> Result<Response, Refus
         #[serde(flatten)]
         item: Item,
         beta_ips: String,
+        modify_time: u64,
     }
     let key = checks::key(parameters, Action::Read)?;
-    let published = app.shared.state().config.get(&key).cloned();
-    let beta = published.as_ref().and_then(|it| it.beta.as_ref());
+    let (configs, data_keys) = copy_state(app);
+    let beta = configs.get(&key).and_then(|it| it.beta.as_ref());
     let shown = beta.map(|beta| Shown {
         item: Item {
             id: "0".into(),
@@ -376,10 +433,12 @@ pub(super) fn beta(app: &App, parameters: &Parameters) -> Result<Response, Refus
             tenant: key.tenant().into(),
             app_name: beta.app_name.clone(),
             kind: None,
+            encrypted_data_key: data_key(&data_keys, &key, &beta.variant.content),
         },
         beta_ips: beta.ips.clone(),
+        modify_time: beta.variant.modified_ms,
     });
-    // The message is Nacos's.
+    // The message is that of Nacos 1.
     app.json(&RestResult::new(200, Some("stop beta ok"), shown))
 }
 

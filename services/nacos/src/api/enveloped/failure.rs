@@ -24,6 +24,7 @@ impl Code {
     pub(super) const BAD_NAMESPACE: Self =
         Self(22_000, StatusCode::BAD_REQUEST, "illegal namespace");
     const NO_NAMESPACE: Self = Self(22_001, StatusCode::NOT_FOUND, "namespace not exist");
+    const BAD_STATE: Self = Self(23_000, StatusCode::BAD_REQUEST, "illegal state");
     const FAILED: Self = Self(30_000, StatusCode::INTERNAL_SERVER_ERROR, "server error");
 
     /// The code of an import or a copy, which is the same in v1.
@@ -43,10 +44,11 @@ impl Code {
 }
 
 /// v1 has status 400 or 500 for most refusals, so only its texts tell them apart: how one begins, and what it contains.
-const BY_TEXT: [(&str, &str, Code); 16] = [
+const BY_TEXT: &[(&str, &str, Code)] = &[
     ("Required ", "is not present", Code::MISSING),
     ("Param '", "is required", Code::MISSING),
     ("Cas publish fail", "", Code::CONFLICT),
+    ("Illegal state: ", "", Code::BAD_STATE),
     ("no namespace", "", Code::NO_NAMESPACE),
     ("no matched ip", "", Code::NO_INSTANCE),
     ("no ips found", "", Code::NO_INSTANCE),

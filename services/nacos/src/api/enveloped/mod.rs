@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{FromRequest, Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use hyper::service::Service;
@@ -79,9 +79,14 @@ async fn serve(
         .map_err(Refusal::internal)?;
     match shape.filter(|_| head.status.is_success()) {
         Some(shape) => {
-            let data = shape(&Reply { asked, head, body })?;
+            let reply = Reply { asked, head, body };
+            let data = shape(&reply)?;
             let envelope = json!({ "code": 0, "message": "success", "data": data });
-            Ok(app.json(&envelope).into_response())
+            // The other headers describe a content: its type, its digest, its data key.
+            let mut headers = reply.head.headers;
+            headers.remove(header::CONTENT_TYPE);
+            headers.remove(header::CONTENT_LENGTH);
+            Ok((headers, app.json(&envelope)).into_response())
         }
         None => Err(Failure::of_v1(head.status, &body, route)),
     }

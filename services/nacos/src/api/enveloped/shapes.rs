@@ -118,6 +118,8 @@ pub(super) fn content(reply: &Reply) -> Data {
         "resultCode": 200,
         "errorCode": 0,
         "success": true,
+        "message": null,
+        "requestId": null,
         "content": text(reply)?,
         "md5": reply.header("content-md5"),
         "contentType": reply.header("config-type"),
@@ -140,9 +142,17 @@ fn configuration(of_v1: &Value, more: &str) -> Value {
     shown
 }
 
+/// The further fields of a single configuration or beta.
+const DETAILS: &str = "content desc configTags createUser createIp encryptedDataKey";
+
 pub(super) fn configuration_in_full(reply: &Reply) -> Data {
-    let more = "content desc configTags createUser createIp encryptedDataKey";
-    Ok(configuration(&same(reply)?, more))
+    Ok(configuration(&same(reply)?, DETAILS))
+}
+
+pub(super) fn all_configurations(reply: &Reply) -> Data {
+    Ok(items(&same(reply)?)
+        .map(|item| configuration(item, ""))
+        .collect())
 }
 
 pub(super) fn configurations(reply: &Reply) -> Data {
@@ -155,7 +165,7 @@ pub(super) fn beta(reply: &Reply) -> Data {
         return Err(Code::NOT_FOUND.because("the configuration has no beta"));
     }
     let rule = json!({ "type": "beta", "version": "1.0.0", "expr": beta["betaIps"], "priority": i32::MAX });
-    let mut shown = configuration(&beta, "content");
+    let mut shown = configuration(&beta, DETAILS);
     (shown["grayName"], shown["grayRule"]) = ("beta".into(), rule.to_string().into());
     Ok(shown)
 }
@@ -166,14 +176,23 @@ pub(super) fn listeners(reply: &Reply) -> Data {
     Ok(shown)
 }
 
+/// The configurations to which one client listens.
+pub(super) fn listened(reply: &Reply) -> Data {
+    let mut shown = listeners(reply)?;
+    shown["queryType"] = "ip".into();
+    Ok(shown)
+}
+
 fn record(of_v1: &Value) -> Value {
-    let mut shown = configuration(of_v1, "content srcIp srcUser opType");
+    let mut shown = configuration(
+        of_v1,
+        "content srcIp srcUser opType publishType grayName extInfo encryptedDataKey",
+    );
     let date = of_v1["lastModifiedTime"].as_str().unwrap_or_default();
     let date = OffsetDateTime::parse(&date.replace("+0000", "Z"), &Iso8601::DEFAULT);
     let ms = date.map(|date| (date.unix_timestamp_nanos() / 1_000_000) as i64);
     let ms = ms.unwrap_or_default();
     (shown["createTime"], shown["modifyTime"]) = (ms.into(), ms.into());
-    shown["publishType"] = "formal".into();
     shown
 }
 
@@ -185,10 +204,12 @@ pub(super) fn changes(reply: &Reply) -> Data {
     Ok(each_on_page(same(reply)?, record))
 }
 
-/// In v3 the default namespace has an id.
+/// In v3 the default namespace has an id, and the others have the type 1.
 fn with_id(mut namespace: Value) -> Value {
     if namespace["namespace"] == "" {
         namespace["namespace"] = DEFAULT_NAMESPACE.into();
+    } else {
+        namespace["type"] = 1.into();
     }
     namespace
 }

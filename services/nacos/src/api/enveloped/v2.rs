@@ -6,6 +6,7 @@ pub(super) type Route = super::route::Route<Shape>;
 
 const CONFIG: &str = "dataId group namespaceId>tenant";
 pub(super) const PUBLICATION: &str = "content tag type appName desc use effect schema configTags>config_tags srcUser>src_user encryptedDataKey";
+const SEARCH: &str = "dataId group tenant appName config_tags types config_detail>content";
 pub(super) const PAGE: &str = "pageNo pageSize";
 pub(super) const SERVICE: &str = "namespaceId groupName serviceName";
 pub(super) const SETTINGS: &str = "protectThreshold metadata selector";
@@ -35,6 +36,9 @@ pub(super) fn routes() -> Vec<Route> {
         route("GET cs/config", "GET cs/configs", &[CONFIG, "tag"], to::text),
         route("POST cs/config", "POST cs/configs", &[CONFIG, PUBLICATION], to::same),
         route("DELETE cs/config", "DELETE cs/configs", &[CONFIG, "tag"], to::same),
+        bare("GET cs/config/searchDetail?search=accurate", "GET cs/configs?search=accurate", &[SEARCH, PAGE]),
+        bare("GET cs/config/searchDetail", "GET cs/configs?search=blur", &[SEARCH, PAGE]),
+        route("GET cs/history/configs", "GET cs/history/configs", &["namespaceId>tenant"], to::same),
         route("GET cs/history", "GET cs/history", &[CONFIG, "nid"], to::same),
         route("GET cs/history/list", "GET cs/history?search=accurate", &[CONFIG, PAGE], to::same),
         route("GET cs/history/previous", "GET cs/history/previous", &[CONFIG, "id"], to::same),
@@ -62,9 +66,11 @@ pub(super) fn routes() -> Vec<Route> {
         route("POST console/namespace", "POST console/namespaces?customNamespaceId=", &[NEW_NAMESPACE], to::namespace_added),
         route("PUT console/namespace", "PUT console/namespaces", &[NAMESPACE], to::same),
         route("DELETE console/namespace", "DELETE console/namespaces", &["namespaceId"], to::same),
-        route("GET console/namespace/list", "GET console/namespaces?withDesc=true", &[], to::data),
+        route("GET console/namespace/list", "GET console/namespaces", &[], to::data),
         route("GET console/health/liveness", "GET console/health/liveness", &[], to::ok),
         route("GET console/health/readiness", "GET console/health/readiness", &[], to::ok),
-        route("GET core/cluster/node/list", "GET core/cluster/nodes", &[], to::data),
+        route("GET core/cluster/node/list", "GET core/cluster/nodes", &["address>keyword state"], to::data),
+        route("GET core/cluster/node/self", "GET core/cluster/self", &[], to::data),
+        route("GET core/cluster/node/self/health", "GET core/cluster/health", &[], to::data),
     ]
 }

@@ -7,7 +7,7 @@ use super::v2::{
 };
 
 const CONFIG: &str = "dataId groupName>group namespaceId>tenant";
-const SEARCH: &str = "appName configTags>config_tags configDetail>content";
+const SEARCH: &str = "appName configTags>config_tags configDetail>content type>types";
 const CHECKS: &str = "clusterName checkPort useInstancePort4Check healthChecker metadata";
 const SERVICES: &str = "namespaceId serviceNameParam groupNameParam ignoreEmptyService>hasIpCount";
 const PERMISSION: &str = "role resource action";
@@ -17,7 +17,7 @@ pub(super) fn routes() -> Vec<Route> {
     let exact_list = "GET cs/configs?search=accurate&withContent=false&dataId=&group=&pageNo=1&pageSize=100";
     let list = "GET cs/configs?search=blur&withContent=false&dataId=&group=&pageNo=1&pageSize=100";
     vec![
-        route("GET client/cs/config", "GET cs/configs", &[CONFIG], to::content),
+        route("GET client/cs/config", "GET cs/configs", &[CONFIG, "tag"], to::content),
         route("POST client/ns/instance?heartBeat=true", "PUT ns/instance/beat", &[SERVICE, INSTANCE], to::beat),
         route("POST client/ns/instance", "POST ns/instance", &[SERVICE, INSTANCE], to::text),
         route("DELETE client/ns/instance", "DELETE ns/instance", &[SERVICE, INSTANCE], to::text),
@@ -35,6 +35,8 @@ pub(super) fn routes() -> Vec<Route> {
         route("POST admin/cs/config/import", "POST cs/configs?import=true", &["namespaceId>namespace policy src_user charset"], to::data),
         route("POST admin/cs/config/clone", "POST cs/configs?clone=true", &["namespaceId>tenant policy src_user"], to::data),
         bare("GET admin/cs/config/export", "GET cs/configs?exportV2=true", &[CONFIG, "appName ids"]),
+        route("GET admin/cs/listener", "GET cs/listener", &["ip all namespaceId>tenant"], to::listened),
+        route("GET admin/cs/history/configs", "GET cs/history/configs", &["namespaceId>tenant"], to::all_configurations),
         route("GET admin/cs/history", "GET cs/history", &[CONFIG, "nid"], to::change),
         route("GET admin/cs/history/list", "GET cs/history?search=accurate", &[CONFIG, PAGE], to::changes),
         route("GET admin/cs/history/previous", "GET cs/history/previous", &[CONFIG, "id"], to::change),
@@ -64,9 +66,10 @@ pub(super) fn routes() -> Vec<Route> {
         route("POST admin/core/namespace", "POST console/namespaces?customNamespaceId=", &[NEW_NAMESPACE], to::namespace_added),
         route("PUT admin/core/namespace", "PUT console/namespaces", &[NAMESPACE], to::same),
         route("DELETE admin/core/namespace", "DELETE console/namespaces", &["namespaceId"], to::same),
-        route("GET admin/core/namespace/list", "GET console/namespaces?withDesc=true", &[], to::namespaces),
+        route("GET admin/core/namespace/list", "GET console/namespaces", &[], to::namespaces),
         route("GET admin/core/namespace/check", "GET console/namespaces?checkNamespaceIdExist=true", &["namespaceId>customNamespaceId"], to::count),
-        route("GET admin/core/cluster/node/list", "GET core/cluster/nodes", &[], to::data),
+        route("GET admin/core/cluster/node/list", "GET core/cluster/nodes", &["address>keyword state"], to::data),
+        route("GET admin/core/cluster/node/self", "GET core/cluster/self", &[], to::data),
         route("GET admin/core/state", "GET console/server/state", &[], to::same),
         route("GET admin/core/state/liveness", "GET console/health/liveness", &[], to::ok),
         route("GET admin/core/state/readiness", "GET console/health/readiness", &[], to::ok),
@@ -76,14 +79,15 @@ pub(super) fn routes() -> Vec<Route> {
         route("POST auth/user", "POST auth/users", &[], to::message),
         route("PUT auth/user", "PUT auth/users", &["newPassword"], to::message),
         route("DELETE auth/user", "DELETE auth/users", &[], to::message),
-        route("GET auth/user/list", "GET auth/users?pageNo=1&pageSize=100", &[PAGE], to::same),
+        route("GET auth/user/list", "GET auth/users?pageNo=1&pageSize=100", &[PAGE, "search"], to::same),
         route("GET auth/user/search", "GET auth/users/search", &[], to::same),
         route("POST auth/role", "POST auth/roles", &["role"], to::message),
         route("DELETE auth/role", "DELETE auth/roles", &["role"], to::message),
-        route("GET auth/role/list", "GET auth/roles?pageNo=1&pageSize=100", &[PAGE], to::same),
+        route("GET auth/role/list", "GET auth/roles?pageNo=1&pageSize=100", &[PAGE, "search role"], to::same),
         route("GET auth/role/search", "GET auth/roles/search", &["role"], to::same),
+        route("GET auth/permission", "GET auth/permissions", &[PERMISSION], to::data),
         route("POST auth/permission", "POST auth/permissions", &[PERMISSION], to::message),
         route("DELETE auth/permission", "DELETE auth/permissions", &[PERMISSION], to::message),
-        route("GET auth/permission/list", "GET auth/permissions?pageNo=1&pageSize=100", &[PAGE, "role"], to::same),
+        route("GET auth/permission/list", "GET auth/permissions?pageNo=1&pageSize=100", &[PAGE, "search role"], to::same),
     ]
 }

@@ -7,7 +7,7 @@ mod fields;
 pub(crate) mod fuzzing;
 mod instances;
 mod loose;
-mod operator;
+pub(super) mod operator;
 mod services;
 
 use std::sync::Arc;
@@ -61,9 +61,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
             "/operator/switches",
             get(operator::switches).put(operator::set_switch),
         );
-    Router::new()
-        .nest("/ns", ns)
-        .route("/core/cluster/nodes", get(operator::nodes))
+    Router::new().nest("/ns", ns)
 }
 
 impl From<Rejection> for Refusal {

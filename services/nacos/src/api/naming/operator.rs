@@ -14,7 +14,6 @@ use crate::app::App;
 use crate::app::subscribers::Totals;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
-use crate::http::responses::RestResult;
 use crate::options::Address;
 use crate::store::naming::service::HealthChecker;
 use crate::store::naming::state::Change;
@@ -97,23 +96,20 @@ pub(super) async fn servers(
     json(&Servers { servers })
 }
 
-/// All servers, for operators.
-pub(super) async fn nodes(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
-    json(&RestResult::success(list_servers(&app, false)))
-}
-
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Server {
+pub(crate) struct Server {
+    #[serde(skip)]
+    pub(crate) id: u32,
     ip: String,
     port: u16,
-    state: &'static str,
+    pub(crate) state: &'static str,
     extend_info: BTreeMap<&'static str, &'static str>,
-    address: String,
+    pub(crate) address: String,
     fail_access_cnt: u32,
 }
 
-fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
+pub(crate) fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
     let status = app.node.status();
     // Only the leader knows who is silent.
     let is_up = |id: u32| {
@@ -125,10 +121,11 @@ fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
     let members = status.members.list.iter();
     let all = members.filter_map(|member| {
         let clients: Address = app.addresses(member).clients.parse().ok()?;
-        Some((is_up(member.id.0), clients))
+        Some((is_up(member.id.0), member.id.0, clients))
     });
-    let wanted = all.filter(|(is_up, _)| *is_up || !only_healthy);
-    let servers = wanted.map(|(is_up, clients)| Server {
+    let wanted = all.filter(|(is_up, ..)| *is_up || !only_healthy);
+    let servers = wanted.map(|(is_up, id, clients)| Server {
+        id,
         address: clients.to_string(),
         ip: clients.host,
         port: clients.port,

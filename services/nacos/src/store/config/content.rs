@@ -87,6 +87,16 @@ impl Kind {
         known.unwrap_or(Self::Text)
     }
 
+    /// The types whose names are in a list with commas.
+    pub(crate) fn listed(names: &str) -> Vec<Self> {
+        let is_listed = |kind: &Self| {
+            names
+                .split(',')
+                .any(|name| name.trim().eq_ignore_ascii_case(kind.name()))
+        };
+        Self::ALL.into_iter().filter(is_listed).collect()
+    }
+
     /// From the last part of the name of a configuration.
     pub(crate) fn of_file(data_id: &str) -> Self {
         match data_id.rsplit_once('.').map_or("", |(_, last)| last) {
