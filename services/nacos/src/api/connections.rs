@@ -9,6 +9,7 @@ use axum::response::Response;
 use axum::routing::get;
 use serde_json::{Map, Value, json};
 
+use super::enveloped;
 use crate::app::App;
 use crate::app::connections::connection::{Connection, Setup};
 use crate::error::Refusal;
@@ -38,7 +39,10 @@ pub(super) fn routes(context_path: &str) -> Router<Arc<App>> {
             let answer = async move |State(app): State<Arc<App>>,
                                      parameters: Parameters|
                         -> Result<Response, Refusal> {
-                let data = handler(&app, &parameters)?;
+                let data = match handler(&app, &parameters) {
+                    Ok(data) => data,
+                    Err(refusal) => return Ok(enveloped::refuse(&app, refusal)),
+                };
                 match is_bare {
                     true => app.json(&data),
                     false => app.json(&json!({"code": 0, "message": "success", "data": data})),
@@ -149,6 +153,8 @@ fn subscriber(connection: &Connection, setup: &Setup) -> Value {
         "clientId": connection.id(),
         "appName": setup.app_name(),
         "agent": setup.version,
+        "app": setup.app_name(),
+        "addr": setup.client.ip,
         "address": setup.client.ip,
         "ip": setup.client.ip,
         "port": connection.peer.port(),
@@ -198,10 +204,19 @@ fn publishers(app: &App, parameters: &Parameters) -> Data {
     let all = describe(app.connections.all(), |connection, _| {
         instances(connection, &service)
     });
-    Ok(all.flatten().collect())
+    at_address(parameters, all.flatten())
 }
 
 fn subscribers(app: &App, parameters: &Parameters) -> Data {
     let connections = app.connections.subscribed_to(&service(parameters)?);
-    Ok(describe(connections, subscriber).collect())
+    at_address(parameters, describe(connections, subscriber))
+}
+
+/// Keeps the clients that have the `ip` and the `port` of the request.
+fn at_address(parameters: &Parameters, clients: impl Iterator<Item = Value>) -> Data {
+    let (ip, port) = (parameters.given("ip"), parameters.number::<i64>("port")?);
+    let is_wanted = |it: &Value| {
+        ip.as_deref().is_none_or(|ip| it["ip"] == ip) && port.is_none_or(|port| it["port"] == port)
+    };
+    Ok(clients.filter(is_wanted).collect())
 }

@@ -28,6 +28,8 @@ const MAX_PLAIN: usize = 1024;
 const MAX_DATAGRAM: usize = 65_507;
 /// Subscriptions that have ended are looked for so often.
 const SWEEP: Duration = Duration::from_secs(1);
+/// Operators see so much of the name of a subscriber's application.
+const MAX_APP_CHARS: usize = 64;
 /// Further clients ask more often instead.
 const MAX_SUBSCRIPTIONS: usize = 100_000;
 
@@ -68,6 +70,7 @@ pub(crate) struct Subscriber {
 #[derive(Debug)]
 struct Subscription {
     agent: Arc<str>,
+    app: String,
     asked: Instant,
     /// The revision of the service that it has got.
     revision: u64,
@@ -97,6 +100,8 @@ pub(crate) struct SubscriberView {
     agent: String,
     app: String,
     ip: String,
+    port: u16,
+    cluster: String,
     namespace_id: String,
     service_name: String,
 }
@@ -110,6 +115,8 @@ impl SubscriberView {
             agent: setup.version.clone(),
             app: setup.app_name().into(),
             ip: setup.client.ip.clone(),
+            port: connection.peer.port(),
+            cluster: connection.interests().clusters_of(service),
             namespace_id: service.namespace.to_string(),
             service_name: service.name.to_string(),
         })
@@ -127,7 +134,7 @@ impl Subscribers {
     pub(crate) fn subscribe(
         &self,
         subscriber: Subscriber,
-        agent: &str,
+        (agent, app): (&str, &str),
         state: &State,
         now: Instant,
     ) -> bool {
@@ -135,6 +142,7 @@ impl Subscribers {
         let service = ServiceKey::new(&request.namespace, &request.service);
         let subscription = Subscription {
             agent: agent.into(),
+            app: app.chars().take(MAX_APP_CHARS).collect(),
             asked: now,
             revision: revision(state, &service),
             unanswered: None,
@@ -165,8 +173,17 @@ impl Subscribers {
         }
     }
 
-    pub(crate) fn totals(&self) -> Totals {
-        self.lock().totals
+    pub(crate) fn count(&self) -> usize {
+        self.lock().count
+    }
+
+    pub(crate) fn totals(&self, resets: bool) -> Totals {
+        let totals = &mut self.lock().totals;
+        if resets {
+            std::mem::take(totals)
+        } else {
+            *totals
+        }
     }
 
     pub(crate) fn of(&self, service: &ServiceKey) -> Vec<SubscriberView> {
@@ -176,7 +193,9 @@ impl Subscribers {
         let views = subscribers.map(|(subscriber, subscription)| SubscriberView {
             addr_str: subscriber.addr.to_string(),
             agent: subscription.agent.to_string(),
-            app: String::new(),
+            app: subscription.app.clone(),
+            port: subscriber.addr.port(),
+            cluster: subscriber.request.clusters.clone(),
             ip: subscriber.addr.ip().to_string(),
             namespace_id: service.namespace.to_string(),
             service_name: service.name.to_string(),
@@ -360,7 +379,7 @@ mod tests {
             let now = self.at(ms);
             let is_taken = self
                 .subscribers
-                .subscribe(client(port), "", &self.state, now);
+                .subscribe(client(port), ("", ""), &self.state, now);
             assert!(is_taken);
         }
 
@@ -418,7 +437,7 @@ mod tests {
             .collect();
         assert_eq!(sent, [0, 1000, 3000]);
         let totals = Totals { sent: 1, failed: 1 };
-        assert_eq!(server.subscribers.totals(), totals);
+        assert_eq!(server.subscribers.totals(false), totals);
     }
 
     #[test]

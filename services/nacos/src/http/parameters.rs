@@ -37,6 +37,14 @@ const FORM: &str = "application/x-www-form-urlencoded";
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer(pub(crate) IpAddr);
 
+/// The version of Nacos's HTTP interface in the path of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Interface {
+    V1,
+    V2,
+    V3,
+}
+
 /// All that a client has sent.
 #[derive(Debug)]
 pub(crate) struct Parameters {
@@ -50,6 +58,8 @@ pub(crate) struct Parameters {
     pub(crate) user: Option<User>,
     /// It came by a route that is only for operators, and is passed on to one that clients use too.
     pub(crate) is_of_operator: bool,
+    /// All versions share a handler, which asks for the version where their meanings differ.
+    pub(crate) interface: Interface,
     /// Returned to the budget with the parameters.
     _memory: Option<OwnedSemaphorePermit>,
 }
@@ -66,6 +76,7 @@ impl Parameters {
             client: client(&head.headers, head.extensions.get::<Peer>()),
             user: None,
             is_of_operator: false,
+            interface: Interface::V1,
             headers: mem::take(&mut head.headers),
             body: Vec::new(),
             _memory: None,

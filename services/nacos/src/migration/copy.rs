@@ -203,15 +203,15 @@ async fn service(
                 ("healthy", &healthy),
             ];
             let names = [&names[..], &more].concat();
-            note(
-                write(
-                    servers,
-                    (Method::POST, "v1/ns/instance"),
-                    &names,
-                    &instance.parameters,
-                )
-                .await,
-            )?;
+            // A registration alone leaves the values that an operator has set here.
+            let is_known = present.is_some_and(|it| it.contains_key(address));
+            for method in [Method::POST]
+                .into_iter()
+                .chain(is_known.then_some(Method::PATCH))
+            {
+                let route = (method, "v1/ns/instance");
+                note(write(servers, route, &names, &instance.parameters).await)?;
+            }
         }
     }
     refusal.map_or(Ok(outcome), Err)

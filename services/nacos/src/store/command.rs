@@ -25,7 +25,7 @@ impl Change {
     /// The version that the cluster must have before this change is proposed.
     pub(crate) fn version(&self) -> Version {
         match self {
-            Self::Naming(change) if change.is_of_connections() => Version::GRPC,
+            Self::Naming(change) => change.version(),
             Self::Config(config::Change::Publish(it)) if it.kind == Kind::Toml => Version::GRPC,
             Self::PublishIf(_) | Self::Lock(_) => Version::GRPC,
             _ => Version::BASE,

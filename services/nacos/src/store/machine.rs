@@ -4,7 +4,6 @@ use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use ringraft::{Batch, CapturedState, Entry, Service, StateDigest, StateMachine};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::command::Change;
@@ -37,7 +36,41 @@ struct Version1 {
     servers: servers::State,
 }
 
+/// What a snapshot of version 3 has after the state of version 2.
+#[derive(Serialize, Deserialize)]
+struct Version3 {
+    naming: naming::state::Version3,
+}
+
+/// Begins a snapshot of version 3. Earlier servers refuse it, because no number of postcard is so long. [`Service::version`] stays 2: a
+/// later one would keep those servers from reading the snapshots that are written during a rolling upgrade.
+const VERSION_3: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x03";
+
 impl State {
+    /// Writes a snapshot in the latest version that all members read.
+    pub(super) fn write_to(&self, mut to: impl io::Write) -> io::Result<()> {
+        let written = if self.version < Version::OVERRIDES {
+            postcard::to_io(self, to)
+        } else {
+            to.write_all(VERSION_3)?;
+            let added = Version3 {
+                naming: self.naming.version3(),
+            };
+            postcard::to_io(&(self, added), to)
+        };
+        written.map_err(io::Error::other)?.flush()
+    }
+
+    /// Reads a snapshot of version 2 or 3.
+    pub(super) fn read_from(bytes: &[u8]) -> postcard::Result<Self> {
+        let Some(bytes) = bytes.strip_prefix(VERSION_3) else {
+            return postcard::from_bytes(bytes);
+        };
+        let (mut state, added): (Self, Version3) = postcard::from_bytes(bytes)?;
+        state.naming.restore_version3(added.naming);
+        Ok(state)
+    }
+
     /// Differs if the state does.
     pub(crate) fn digest(&self) -> u64 {
         let Self {
@@ -95,7 +128,7 @@ impl Machine {
 
     fn execute(&self, entry: &Entry<'_>, reply: &mut Vec<u8>) -> io::Result<()> {
         // An unreadable change has no answer, which its proposer reports.
-        let Ok(change) = postcard::from_bytes(entry.command) else {
+        let Ok(change) = postcard::from_bytes::<Change>(entry.command) else {
             return Ok(());
         };
         let time_ms = entry.time_us / 1_000;
@@ -105,6 +138,10 @@ impl Machine {
             .state
             .write()
             .unwrap_or_else(PoisonError::into_inner);
+        // The version decides whether a snapshot has the effect of this change.
+        if change.version() >= Version::OVERRIDES {
+            state.version = state.version.max(change.version());
+        }
         match change {
             Change::Config(change) => {
                 let (answer, news) = state.config.apply(change, time_ms);
@@ -160,10 +197,13 @@ impl Machine {
     }
 }
 
-fn read<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
+fn read<T>(
+    from: &mut dyn io::Read,
+    decode: impl Fn(&[u8]) -> postcard::Result<T>,
+) -> io::Result<T> {
     let mut bytes = Vec::new();
     from.read_to_end(&mut bytes)?;
-    postcard::from_bytes(&bytes).map_err(io::Error::other)
+    decode(&bytes).map_err(io::Error::other)
 }
 
 fn write(answer: &impl Serialize, reply: &mut Vec<u8>) -> io::Result<()> {
@@ -185,20 +225,16 @@ impl StateMachine for Machine {
 
     fn snapshot(&mut self) -> io::Result<CapturedState> {
         let state = self.shared.state().clone();
-        Ok(Box::new(move |to| {
-            let mut to = io::BufWriter::new(to);
-            postcard::to_io(&state, &mut to).map_err(io::Error::other)?;
-            io::Write::flush(&mut to)
-        }))
+        Ok(Box::new(move |to| state.write_to(io::BufWriter::new(to))))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.replace(read(from)?);
+        self.replace(read(from, State::read_from)?);
         Ok(())
     }
 
     fn migrate(&mut self, _: u16, from: &mut dyn io::Read) -> io::Result<()> {
-        let old: Version1 = read(from)?;
+        let old: Version1 = read(from, |bytes| postcard::from_bytes(bytes))?;
         self.replace(State {
             config: old.config,
             naming: old.naming.into(),

@@ -61,8 +61,9 @@ fn all_servers_have_the_same_state_whatever_fails() {
     Cluster::new(|| Machine::new(Arc::new(Shared::default())), command)
         .invariant(|machine| {
             let state = machine.state();
-            let bytes = postcard::to_stdvec(&*state).expect("memory takes it");
-            let restored: State = postcard::from_bytes(&bytes).expect("it was written");
+            let mut bytes = Vec::new();
+            state.write_to(&mut bytes).expect("memory takes it");
+            let restored = State::read_from(&bytes).expect("it was written");
             if restored.digest() != state.digest() {
                 return Err("the digest differs from that of a snapshot".into());
             }

@@ -13,6 +13,8 @@ impl Version {
     pub(crate) const BASE: Self = Self(0);
     /// Instances of connections, conditional publications and locks.
     pub(crate) const GRPC: Self = Self(1);
+    /// An operator's overrides of instances, and snapshots of version 3.
+    pub(crate) const OVERRIDES: Self = Self(2);
     /// What this server applies.
-    pub(crate) const OWN: Self = Self::GRPC;
+    pub(crate) const OWN: Self = Self::OVERRIDES;
 }

@@ -25,13 +25,19 @@ pub(crate) async fn run(app: Arc<App>) {
     let watch = app.node.watch();
     let (mut report_at, mut pause) = (Instant::now() + PATIENCE, PATIENCE);
     while app.shared.state().version < Version::OWN {
+        let has_grpc = app.shared.state().version >= Version::GRPC;
         if watch.state().role != Role::Leader {
             report_at = Instant::now() + PATIENCE;
-        } else if let Some(missing) = not_announced(&app) {
-            if report_at <= Instant::now() {
+        } else if let Some(missing) = not_announced(&app, Version::OWN) {
+            if !has_grpc && not_announced(&app, Version::GRPC).is_none() {
+                decide(&app.node, Version::GRPC).await;
+            } else if report_at <= Instant::now() {
+                let effect = match has_grpc {
+                    true => "changes of instances by operators do not outlast a reconnect",
+                    false => "registrations by gRPC, compare-and-set and locks are refused",
+                };
                 tracing::warn!(
-                    "registrations by gRPC, compare-and-set and locks are refused: {missing}. Start each once with this version, or \
-                     remove it from the list of servers"
+                    "{effect}: {missing}. Start each once with this version, or remove it from the list of servers"
                 );
                 pause = MAX_PAUSE.min(2 * pause);
                 report_at = Instant::now() + pause;
@@ -42,12 +48,12 @@ pub(crate) async fn run(app: Arc<App>) {
         sleep(PERIOD).await;
     }
     if pause > PATIENCE {
-        tracing::info!("registrations by gRPC, compare-and-set and locks are accepted now");
+        tracing::info!("all servers run this version: all its requests are accepted now");
     }
 }
 
 /// Names the members that hold the cluster's version back, if there are any.
-fn not_announced(app: &App) -> Option<String> {
+fn not_announced(app: &App, wanted: Version) -> Option<String> {
     let status = app.node.status();
     let version = |id: NodeId| {
         let peer = status.peers.iter().find(|peer| peer.id == id);
@@ -55,7 +61,7 @@ fn not_announced(app: &App) -> Option<String> {
     };
     let others = status.members.list.iter().filter(|it| it.id != status.id);
     let missing =
-        others.filter(|it| holds_back(version(it.id), status.open_seats.contains(&it.id)));
+        others.filter(|it| holds_back(wanted, version(it.id), status.open_seats.contains(&it.id)));
     let missing: Vec<String> = missing
         .map(|it| {
             format!(
@@ -68,8 +74,8 @@ fn not_announced(app: &App) -> Option<String> {
 }
 
 /// A founder that has never run holds no command back.
-fn holds_back(announced: Option<u8>, has_open_seat: bool) -> bool {
-    !has_open_seat && announced.is_none_or(|version| Version(version) < Version::OWN)
+fn holds_back(wanted: Version, announced: Option<u8>, has_open_seat: bool) -> bool {
+    !has_open_seat && announced.is_none_or(|version| Version(version) < wanted)
 }
 
 #[cfg(test)]
@@ -79,6 +85,7 @@ mod tests {
     #[test]
     fn a_server_that_has_run_holds_new_commands_back_until_it_announces_them() {
         let own = Version::OWN.0;
+        let holds_back = |announced, is_open| holds_back(Version::OWN, announced, is_open);
         assert!(holds_back(None, false) && holds_back(Some(own - 1), false));
         assert!(!holds_back(Some(own), false) && !holds_back(None, true));
     }

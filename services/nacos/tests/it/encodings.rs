@@ -136,7 +136,7 @@ fn instances_may_have_null_numbers_as_text_and_the_names_of_dubbo() {
         assert_eq!(answer.text, "ok");
         assert_eq!(
             (&host()["weight"], &host()["metadata"]),
-            (&json!(3.0), &json!({}))
+            (&json!(3.0), &json!({ "a": "1" }))
         );
     }
     let hosts = servers.get(0, "ns/instance/list", &[name]).json();

@@ -102,14 +102,14 @@ fn services_are_the_same_in_all_versions() {
         PUT /v3/admin/ns/instance/partial?S&AT=2&weight=5 => 200 0 "ok"
         GET /v3/admin/ns/instance/list?S => 200 0 [{"port":1},{"port":2,"enabled":false,"weight":5.0}]
         GET /v2/ns/instance?S&AT=2 => 200 0 {"serviceName":"G@@s","weight":5.0}
-        GET /v2/ns/instance?S&AT=3 => 404 21003 _
-        POST /v2/ns/instance?S&AT=3&weight=-1 => 400 20002 _
+        GET /v2/ns/instance?S&AT=3 => 404 20004 _
+        POST /v2/ns/instance?S&AT=3&weight=-1 => 400 21001 _
         POST /v2/ns/instance?S&port=3 => 400 10000 _
         POST /v2/ns/service?S => 400 21007 _
         PUT /v3/admin/ns/service?S&protectThreshold=0.5&metadata=a%3D1 => 200 0 "ok"
         GET /v3/admin/ns/service?S => 200 0 {"serviceName":"s","namespaceId":"dev","protectThreshold":0.5,"metadata":{"a":"1"},"clusterMap":{"DEFAULT":{"healthChecker":{"type":"TCP"}}}}
-        GET /v2/ns/service?serviceName=none => 404 21008 _
-        DELETE /v2/ns/service?serviceName=none => 404 21008 _
+        GET /v2/ns/service?serviceName=none => 400 21008 _
+        DELETE /v2/ns/service?serviceName=none => 400 21008 _
         GET /v2/ns/service/list?namespaceId=dev&groupName=G => 200 0 {"count":1,"services":["s"]}
         GET /v3/admin/ns/service/list?namespaceId=dev => 200 0 {"totalCount":1,"pagesAvailable":1,"pageItems":[{"name":"s","ipCount":2}]}
         GET /v3/admin/ns/service/subscribers?S => 200 0 {"totalCount":0}

@@ -21,6 +21,7 @@ mod logins;
 mod migration;
 mod monitoring;
 mod naming;
+mod naming_versions;
 #[path = "../histories/order.rs"]
 mod order;
 mod pages;

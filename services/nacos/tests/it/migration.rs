@@ -128,6 +128,9 @@ fn an_import_copies_what_differs_and_compares_both_servers() {
         "1 more instances of G/db",
     ];
     assert_says(import(&[]), true, &says);
+    let by_operator = "PUT ns/instance?serviceName=G@@db&namespaceId=dev&clusterName=c&ip=127.0.0.1&port=1&enabled=false&metadata=a%3D1";
+    change(&target, by_operator, "");
+    assert_says(import(&[]), true, &["updated G/db"]);
     assert_eq!(
         target
             .request(0, "GET cs/configs?dataId=b&group=G&tenant=dev", &[])

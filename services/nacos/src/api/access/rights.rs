@@ -57,6 +57,7 @@ pub(super) fn is_open(method: &Method, path: &str) -> bool {
         "/console/server/state" | "/ns/operator/metrics" | "/ns/operator/servers" => reads,
         "/console/health/liveness" | "/console/health/readiness" | "/cs/health" => reads,
         "/ns/raft/state" | "/ns/raft/leader" | "/ns/raft/peer" => reads,
+        "/ns/ops/metrics" => reads,
         "/ns/health/server" => true,
         _ => false,
     }
@@ -105,6 +106,7 @@ pub(super) fn need(method: &Method, path: &str) -> Need {
         | "/ns/catalog/services"
         | "/ns/catalog/instances" => Need::Permission,
         "/console/namespaces" | "/console/cluster" if method == Method::GET => Need::AnyUser,
+        "/ns/service/selector/types" => Need::AnyUser,
         "/console/session" | "/console/syntax" => Need::AnyUser,
         // The handler compares the names.
         "/auth/users" if method == Method::PUT => Need::AnyUser,

@@ -20,7 +20,15 @@ impl Code {
     const CONFLICT: Self = Self(20_005, StatusCode::CONFLICT, "resource conflict");
     pub(super) const NO_INSTANCE: Self = Self(21_003, StatusCode::NOT_FOUND, "instance not found");
     const SERVICE_EXISTS: Self = Self(21_007, StatusCode::BAD_REQUEST, "service already exist");
-    const NO_SERVICE: Self = Self(21_008, StatusCode::NOT_FOUND, "service not exist");
+    const NO_SERVICE: Self = Self(21_008, StatusCode::BAD_REQUEST, "service not exist");
+    const BAD_WEIGHT: Self = Self(21_001, StatusCode::BAD_REQUEST, "weight error");
+    const BAD_METADATA: Self = Self(21_002, StatusCode::BAD_REQUEST, "instance metadata error");
+    const BAD_INSTANCE: Self = Self(21_004, StatusCode::BAD_REQUEST, "instance error");
+    const BAD_SELECTOR: Self = Self(21_006, StatusCode::BAD_REQUEST, "selector error");
+    const SERVICE_IN_USE: Self = Self(21_009, StatusCode::BAD_REQUEST, "service delete failure");
+    /// Nacos has no code of its own for some refusals.
+    const OTHER_INVALID: Self = Self(30_000, StatusCode::BAD_REQUEST, "server error");
+    const OTHER_NOT_FOUND: Self = Self(30_000, StatusCode::NOT_FOUND, "server error");
     pub(super) const BAD_NAMESPACE: Self =
         Self(22_000, StatusCode::BAD_REQUEST, "illegal namespace");
     const NO_NAMESPACE: Self = Self(22_001, StatusCode::NOT_FOUND, "namespace not exist");
@@ -50,15 +58,22 @@ const BY_TEXT: &[(&str, &str, Code)] = &[
     ("Cas publish fail", "", Code::CONFLICT),
     ("Illegal state: ", "", Code::BAD_STATE),
     ("no namespace", "", Code::NO_NAMESPACE),
-    ("no matched ip", "", Code::NO_INSTANCE),
-    ("no ips found", "", Code::NO_INSTANCE),
-    ("instance not ", "", Code::NO_INSTANCE),
+    ("no matched ip", "", Code::NOT_FOUND),
+    ("no ips found", "", Code::NOT_FOUND),
+    ("instance not ", "", Code::NOT_FOUND),
+    ("instance format invalid", "weights", Code::BAD_WEIGHT),
     ("instance format invalid", "", Code::INVALID),
-    ("metadata format incorrect", "", Code::INVALID),
+    ("metadata format incorrect", "", Code::BAD_METADATA),
     ("serialize page error", "", Code::INVALID),
     ("A truncation error", "", Code::INVALID),
-    ("cluster ", "not found", Code::NOT_FOUND),
-    ("no service", "", Code::NO_SERVICE),
+    ("cluster ", "not found", Code::OTHER_NOT_FOUND),
+    ("not match any type of selector", "", Code::BAD_SELECTOR),
+    ("Service ", "is not empty", Code::SERVICE_IN_USE),
+    ("service not found, namespace", "", Code::BAD_INSTANCE),
+    ("service not found:", "", Code::OTHER_INVALID),
+    ("service or cluster not found", "", Code::OTHER_INVALID),
+    ("health check is still working", "", Code::OTHER_INVALID),
+    ("no service", "", Code::NOT_FOUND),
     ("service ", "not found", Code::NO_SERVICE),
     ("specified service", "not exist", Code::NO_SERVICE),
     ("specified service", "already exists", Code::SERVICE_EXISTS),
@@ -81,6 +96,9 @@ impl Failure {
             None => route.with_own_names(&String::from_utf8_lossy(body)),
         };
         let mut failure = Self::from(Refusal::new(status, text));
+        if route.path == "admin/ns/instance/list" && failure.code.0 == Code::NO_SERVICE.0 {
+            failure.code = Code::OTHER_NOT_FOUND;
+        }
         if route.is_for_clients() && status == StatusCode::NOT_FOUND {
             failure.code = failure.code.with_success();
         }

@@ -91,3 +91,8 @@ async fn serve(
         None => Err(Failure::of_v1(head.status, &body, route)),
     }
 }
+
+/// A refusal in the envelope, for a route that has no counterpart in v1.
+pub(super) fn refuse(app: &App, refusal: Refusal) -> Response {
+    Failure::from(refusal).answer(app)
+}

@@ -5,18 +5,10 @@ use axum::http::Method;
 use axum::http::request::Parts;
 
 use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::http::parameters::{Interface, Parameters};
 
 /// Every route passes these on.
 const CREDENTIALS: &str = "accessToken username password";
-/// Spring also takes `1` and `0` for these. The routes of v1 do not.
-const SWITCHES: [&str; 5] = [
-    "ephemeral",
-    "enabled",
-    "healthy",
-    "healthyOnly",
-    "useInstancePort4Check",
-];
 
 /// `S` makes the `data` of the answer.
 pub(super) struct Route<S> {
@@ -82,12 +74,11 @@ impl<S> Route<S> {
                 parameters.set(name, *value);
             }
         }
-        for name in SWITCHES {
-            if let Some(value) = parameters.first(name) {
-                parameters.set(name, switch(value).to_owned());
-            }
-        }
         parameters.is_of_operator = !self.is_for_clients();
+        parameters.interface = match self.path.split('/').next() {
+            Some("admin" | "client" | "auth") => Interface::V3,
+            _ => Interface::V2,
+        };
         let request = Request::builder().method(self.v1_method);
         let request = request.uri(format!("/{}", self.v1_path)).body(());
         Ok(request.map_err(Refusal::internal)?.into_parts().0)

@@ -10,29 +10,23 @@ use super::failure::{Code, Failure};
 use crate::api::config::ModifiedMs;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
-use crate::store::naming::names::{DEFAULT_NAMESPACE, group_name, short_name};
+use crate::store::naming::names::{DEFAULT_NAMESPACE, SEPARATOR, group_name, short_name};
 
 pub(super) type Data = Result<Value, Failure>;
 pub(super) type Shape = fn(&Reply) -> Data;
 
 /// What answers repeat of their request.
 pub(super) struct Asked {
-    namespace: String,
     page_number: u64,
     page_size: u64,
-    only_healthy: bool,
 }
 
 impl Asked {
     pub(super) fn of(parameters: &Parameters) -> Self {
         let number = |name| parameters.number(name).ok().flatten().unwrap_or(1_u64);
-        let namespace = parameters.given("namespaceId");
-        let only_healthy = parameters.first("healthyOnly").unwrap_or_default();
         Self {
-            namespace: namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE).into(),
             page_number: number("pageNo").max(1),
             page_size: number("pageSize").max(1),
-            only_healthy: only_healthy.eq_ignore_ascii_case("true"),
         }
     }
 }
@@ -244,56 +238,29 @@ pub(super) fn beat(reply: &Reply) -> Data {
 
 /// The hosts of a list for clients.
 pub(super) fn hosts(reply: &Reply) -> Data {
-    Ok(service_info(reply)?["hosts"].take())
+    Ok(same(reply)?["hosts"].take())
 }
 
+/// Unlike by gRPC, the name includes the group.
 pub(super) fn service_info(reply: &Reply) -> Data {
-    let list = same(reply)?;
-    let hosts = items(&list["hosts"]).map(|host| {
-        let names = "instanceId ip port weight healthy enabled ephemeral clusterName metadata";
-        let mut host = pick(host, names);
-        host["serviceName"] = list["name"].clone();
-        host
-    });
-    let name = list["name"].as_str().unwrap_or_default();
-    Ok(json!({
-        "name": name,
-        "groupName": group_name(name),
-        "clusters": list["clusters"],
-        "cacheMillis": list["cacheMillis"],
-        "hosts": hosts.collect::<Value>(),
-        "lastRefTime": list["lastRefTime"].as_u64().unwrap_or_default(),
-        "checksum": "",
-        "valid": true,
-    }))
+    let mut list = same(reply)?;
+    let names = ["groupName", "name"].map(|it| list[it].as_str().unwrap_or_default());
+    list["name"] = names.join(SEPARATOR).into();
+    Ok(list)
 }
 
 /// The instances of a cluster for operators, with the disabled ones.
 pub(super) fn instances(reply: &Reply) -> Data {
-    let page = same(reply)?;
-    let wanted = items(&page["list"]);
-    let wanted = wanted.filter(|it| !reply.asked.only_healthy || it["healthy"] == true);
-    Ok(wanted.cloned().collect())
+    Ok(same(reply)?["list"].take())
+}
+
+pub(super) fn counted_instances(reply: &Reply) -> Data {
+    Ok(pick(&same(reply)?, "count list>instances"))
 }
 
 pub(super) fn instance(reply: &Reply) -> Data {
     let names = "service>serviceName ip port clusterName weight healthy instanceId metadata";
     Ok(pick(&same(reply)?, names))
-}
-
-pub(super) fn service(reply: &Reply) -> Data {
-    let detail = same(reply)?;
-    let names = "name>serviceName groupName metadata protectThreshold selector";
-    let mut shown = pick(&detail["service"], names);
-    let clusters = items(&detail["clusters"]).map(|cluster| {
-        let names = "name>clusterName healthChecker defCkport>healthyCheckPort useIPPort4Check>useInstancePortForCheck metadata";
-        (cluster["name"].as_str().unwrap_or_default(), pick(cluster, names))
-    });
-    shown["clusterMap"] = clusters.collect();
-    // v2 has the first name, and v3 the second.
-    shown["namespace"] = reply.asked.namespace.as_str().into();
-    shown["namespaceId"] = reply.asked.namespace.as_str().into();
-    Ok(shown)
 }
 
 pub(super) fn service_names(reply: &Reply) -> Data {
@@ -309,16 +276,18 @@ pub(super) fn services(reply: &Reply) -> Data {
 pub(super) fn subscribers(reply: &Reply) -> Data {
     let list = same(reply)?;
     let subscribers = items(&list["subscribers"]).map(|subscriber| {
-        let mut shown = pick(subscriber, "namespaceId ip agent app>appName");
+        let mut shown = pick(
+            subscriber,
+            "namespaceId ip port addrStr>address agent app>appName",
+        );
         let name = subscriber["serviceName"].as_str().unwrap_or_default();
-        let address = subscriber["addrStr"].as_str().unwrap_or_default();
-        let port = address.rsplit(':').next().and_then(|it| it.parse().ok());
-        shown["port"] = port.unwrap_or(0_u16).into();
         shown["groupName"] = group_name(name).into();
         shown["serviceName"] = short_name(name).into();
         shown
     });
-    Ok(reply.page(&list["count"], subscribers.collect()))
+    let mut page = reply.page(&list["count"], subscribers.collect());
+    page["complete"] = list["complete"].clone();
+    Ok(page)
 }
 
 /// The first user.

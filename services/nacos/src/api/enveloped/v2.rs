@@ -9,7 +9,7 @@ pub(super) const PUBLICATION: &str = "content tag type appName desc use effect s
 const SEARCH: &str = "dataId group tenant appName config_tags types config_detail>content";
 pub(super) const PAGE: &str = "pageNo pageSize";
 pub(super) const SERVICE: &str = "namespaceId groupName serviceName";
-pub(super) const SETTINGS: &str = "protectThreshold metadata selector";
+pub(super) const SETTINGS: &str = "protectThreshold metadata selector ephemeral";
 pub(super) const INSTANCE: &str = "ip port clusterName ephemeral healthy weight enabled metadata";
 pub(super) const BATCH: &str = "consistencyType instances metadata";
 pub(super) const NEW_NAMESPACE: &str = "namespaceId>customNamespaceId namespaceName namespaceDesc";
@@ -49,18 +49,23 @@ pub(super) fn routes() -> Vec<Route> {
         route("DELETE ns/instance", "DELETE ns/instance", &[SERVICE, INSTANCE], to::text),
         bare("PATCH ns/instance", "PATCH ns/instance", &[SERVICE, INSTANCE, "cluster"]),
         bare("PUT ns/instance/beat", "PUT ns/instance/beat", &[SERVICE, INSTANCE, "beat"]),
-        route("GET ns/instance/list", "GET ns/instance/list", &[SERVICE, "clusterName>clusters healthyOnly"], to::service_info),
+        route("GET ns/instance/list", "GET ns/instance/list", &[SERVICE, "clusterName>clusters healthyOnly ip>clientIP port>udpPort app"], to::service_info),
         route("PUT ns/instance/metadata/batch", "PUT ns/instance/metadata/batch", &[SERVICE, BATCH], to::same),
         route("DELETE ns/instance/metadata/batch", "DELETE ns/instance/metadata/batch", &[SERVICE, BATCH], to::same),
+        route("GET ns/catalog/instances", "GET ns/catalog/instances", &[SERVICE, PAGE, "clusterName healthyOnly enabledOnly"], to::counted_instances),
+        route("PUT ns/health", "PUT ns/health/instance", &[SERVICE, INSTANCE], to::text),
         route("PUT ns/health/instance", "PUT ns/health/instance", &[SERVICE, INSTANCE], to::text),
-        route("GET ns/service", "GET ns/catalog/service", &[SERVICE], to::service),
+        route("GET ns/service", "GET ns/catalog/service", &[SERVICE], to::same),
         route("POST ns/service", "POST ns/service", &[SERVICE, SETTINGS], to::text),
         route("PUT ns/service", "PUT ns/service?protectThreshold=0", &[SERVICE, SETTINGS], to::text),
         route("DELETE ns/service", "DELETE ns/service", &[SERVICE], to::text),
         route("GET ns/service/list", "GET ns/service/list?pageNo=1&pageSize=20", &[SERVICE, PAGE, "selector"], to::service_names),
-        route("GET ns/operator/metrics", "GET ns/operator/metrics", &[], to::same),
+        route("GET ns/operator/metrics", "GET ns/operator/metrics", &["onlyStatus"], to::same),
         route("GET ns/operator/switches", "GET ns/operator/switches", &[], to::same),
-        route("PUT ns/operator/switches", "PUT ns/operator/switches", &["entry value"], to::text),
+        route("PUT ns/operator/switches", "PUT ns/operator/switches", &["entry value debug"], to::text),
+        route("GET ns/ops/metrics", "GET ns/operator/metrics", &["onlyStatus"], to::same),
+        route("GET ns/ops/switches", "GET ns/operator/switches", &[], to::same),
+        route("PUT ns/ops/switches", "PUT ns/operator/switches", &["entry value debug"], to::text),
 
         route("GET console/namespace", "GET console/namespaces?show=all", &["namespaceId"], to::same),
         route("POST console/namespace", "POST console/namespaces?customNamespaceId=", &[NEW_NAMESPACE], to::namespace_added),

@@ -9,7 +9,8 @@ use super::v2::{
 const CONFIG: &str = "dataId groupName>group namespaceId>tenant";
 const SEARCH: &str = "appName configTags>config_tags configDetail>content type>types";
 const CHECKS: &str = "clusterName checkPort useInstancePort4Check healthChecker metadata";
-const SERVICES: &str = "namespaceId serviceNameParam groupNameParam ignoreEmptyService>hasIpCount";
+const SERVICES: &str =
+    "namespaceId serviceNameParam groupNameParam withInstances ignoreEmptyService>hasIpCount";
 const PERMISSION: &str = "role resource action";
 
 #[rustfmt::skip]
@@ -41,7 +42,7 @@ pub(super) fn routes() -> Vec<Route> {
         route("GET admin/cs/history/list", "GET cs/history?search=accurate", &[CONFIG, PAGE], to::changes),
         route("GET admin/cs/history/previous", "GET cs/history/previous", &[CONFIG, "id"], to::change),
 
-        route("GET admin/ns/instance", "GET ns/instance", &[SERVICE, INSTANCE], to::instance),
+        route("GET admin/ns/instance", "GET ns/instance", &[SERVICE, INSTANCE], to::same),
         route("POST admin/ns/instance", "POST ns/instance", &[SERVICE, INSTANCE], to::text),
         route("PUT admin/ns/instance", "PUT ns/instance", &[SERVICE, INSTANCE], to::text),
         route("DELETE admin/ns/instance", "DELETE ns/instance", &[SERVICE, INSTANCE], to::text),
@@ -51,16 +52,17 @@ pub(super) fn routes() -> Vec<Route> {
         route("DELETE admin/ns/instance/metadata/batch", "DELETE ns/instance/metadata/batch", &[SERVICE, BATCH], to::same),
         route("PUT admin/ns/health/instance", "PUT ns/health/instance", &[SERVICE, INSTANCE], to::text),
         route("GET admin/ns/health/checkers", "GET ns/health/checkers", &[], to::same),
-        route("GET admin/ns/service", "GET ns/catalog/service", &[SERVICE], to::service),
+        route("GET admin/ns/service", "GET ns/catalog/service", &[SERVICE], to::same),
         route("POST admin/ns/service", "POST ns/service", &[SERVICE, SETTINGS], to::text),
         route("PUT admin/ns/service", "PUT ns/service?protectThreshold=0", &[SERVICE, SETTINGS], to::text),
         route("DELETE admin/ns/service", "DELETE ns/service", &[SERVICE], to::text),
         route("GET admin/ns/service/list", "GET ns/catalog/services?pageNo=1&pageSize=100", &[SERVICES, PAGE], to::services),
         route("GET admin/ns/service/subscribers", "GET ns/service/subscribers?pageNo=1&pageSize=100", &[SERVICE, PAGE], to::subscribers),
+        route("GET admin/ns/service/selector/types", "GET ns/service/selector/types", &[], to::data),
         route("PUT admin/ns/cluster", "PUT ns/cluster", &[SERVICE, CHECKS], to::text),
-        route("GET admin/ns/ops/metrics", "GET ns/operator/metrics", &[], to::same),
+        route("GET admin/ns/ops/metrics", "GET ns/operator/metrics", &["onlyStatus"], to::same),
         route("GET admin/ns/ops/switches", "GET ns/operator/switches", &[], to::same),
-        route("PUT admin/ns/ops/switches", "PUT ns/operator/switches", &["entry value"], to::text),
+        route("PUT admin/ns/ops/switches", "PUT ns/operator/switches", &["entry value debug"], to::text),
 
         route("GET admin/core/namespace", "GET console/namespaces?show=all", &["namespaceId"], to::namespace),
         route("POST admin/core/namespace", "POST console/namespaces?customNamespaceId=", &[NEW_NAMESPACE], to::namespace_added),

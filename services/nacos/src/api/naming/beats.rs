@@ -45,8 +45,7 @@ pub(super) struct Beat {
 struct Reply {
     client_beat_interval: u64,
     code: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    light_beat_enabled: Option<bool>,
+    light_beat_enabled: bool,
 }
 
 /// What this server knows of the instance that has sent a beat.
@@ -87,12 +86,13 @@ pub(super) async fn take(
             known = find(&app, &service, cluster, ip, port).0;
         }
     }
+    let light = app.shared.state().naming.switches.light_beat_enabled;
     match (known, &beat) {
         (Known::No, None) => {
             return json(&Reply {
                 client_beat_interval: interval,
                 code: NOT_FOUND,
-                light_beat_enabled: None,
+                light_beat_enabled: light,
             });
         }
         (Known::No, Some(beat)) => {
@@ -106,11 +106,10 @@ pub(super) async fn take(
         }
         (Known::IsPersistent, _) => {}
     }
-    let light = app.shared.state().naming.switches.light_beat_enabled;
     json(&Reply {
         client_beat_interval: interval,
         code: OK,
-        light_beat_enabled: Some(light),
+        light_beat_enabled: light,
     })
 }
 

@@ -1,6 +1,6 @@
 //! Services and instances for those who look at them: consoles and operators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -9,13 +9,16 @@ use serde::Serialize;
 
 use super::fields::Fields;
 use super::json;
-use super::services::{find, page};
+use super::services::{find, page, search};
 use crate::app::App;
 use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::http::parameters::{Interface, Parameters};
+use crate::store::access::permission::Action;
 use crate::store::naming::names::{Rejection, group_name, short_name};
-use crate::store::naming::service::{Metadata, Service};
-use crate::store::naming::views::{ClusterView, InstanceView, ServiceView};
+use crate::store::naming::service::{Cluster, Metadata, Service, ServiceKey};
+use crate::store::naming::views::{
+    ClusterView, HealthCheckerView, InstanceView, SelectorView, ServiceView,
+};
 
 pub(super) async fn service(
     State(app): State<Arc<App>>,
@@ -28,6 +31,14 @@ pub(super) async fn service(
     }
 
     let (key, service) = find(&app, &parameters)?;
+    if !Fields(&parameters).is_v1() {
+        return json(&Described::new(
+            &app,
+            &key.namespace,
+            (&key.name, &service),
+            false,
+        ));
+    }
     let clusters = service.clusters.iter();
     let clusters = clusters.map(|(name, cluster)| ClusterView::new(&key.name, name, cluster));
     json(&Detail {
@@ -47,13 +58,30 @@ pub(super) async fn instances(
     }
 
     let fields = Fields(&parameters);
-    let cluster = fields.required("clusterName")?;
-    let (key, service) = find(&app, &parameters)?;
-    if !service.clusters.contains_key(cluster) {
-        let why = format!("cluster {cluster} is not found!");
-        return Err(Rejection::failed(why).into());
-    }
-    let all = service.of_clusters(&[cluster]);
+    let (key, service, cluster) = if parameters.interface == Interface::V2 {
+        let key = fields.service(Action::Read)?;
+        let service = app.shared.state().naming.services.get(&key).cloned();
+        (key, service.unwrap_or_default(), fields.get("clusterName"))
+    } else {
+        let cluster = fields.required("clusterName")?;
+        let (key, service) = find(&app, &parameters)?;
+        if !service.clusters.contains_key(cluster) {
+            let why = format!("cluster {cluster} is not found!");
+            return Err(Rejection::failed(why).into());
+        }
+        (key, service, Some(cluster))
+    };
+    // In v2, `false` asks for the other instances.
+    let only = |name| {
+        Ok::<_, Rejection>(
+            fields
+                .flag(name)?
+                .filter(|it| *it || parameters.interface == Interface::V2),
+        )
+    };
+    let (healthy, enabled) = (only("healthyOnly")?, only("enabledOnly")?);
+    let mut all = service.of_clusters(cluster.as_slice());
+    all.retain(|(_, it)| healthy != Some(!it.is_healthy) && enabled != Some(!it.is_enabled));
     let page = &all[fields.page(all.len())?];
     let list = page
         .iter()
@@ -70,8 +98,8 @@ pub(super) async fn services(
 ) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
-    struct Page<'a> {
-        service_list: Vec<Line<'a>>,
+    struct Page<T> {
+        service_list: Vec<T>,
         count: usize,
     }
 
@@ -80,12 +108,13 @@ pub(super) async fn services(
         fields.text("serviceNameParam"),
         fields.text("groupNameParam"),
     );
-    let (instance, only_used) = (fields.text("instance"), fields.is_set("hasIpCount"));
+    let (instance, only_used) = (fields.text("instance"), fields.is_on("hasIpCount")?);
+    let (has_name, has_group) = (search(name), search(group));
     let state = app.shared.state().naming.clone();
     let is_wanted = |full: &str, service: &Service| {
         let mut instances = service.instances.keys();
-        short_name(full).contains(name)
-            && group_name(full).contains(group)
+        has_name(short_name(full))
+            && has_group(group_name(full))
             && (!only_used || !service.instances.is_empty())
             && (instance.is_empty()
                 || instances.any(|key| {
@@ -95,13 +124,101 @@ pub(super) async fn services(
     let is_filtered = only_used || [name, group, instance].iter().any(|it| !it.is_empty());
     let (page, count) = page(&state, fields, None, is_filtered.then_some(is_wanted))?;
     let page = page.iter();
-    if fields.is_set("withInstances") {
+    if !fields.is_on("withInstances")? {
+        let service_list = page.map(|it| Line::new(it, fields.is_v1())).collect();
+        return json(&Page {
+            service_list,
+            count,
+        });
+    }
+    if fields.is_v1() {
         return json(&page.map(Detail::new).collect::<Vec<_>>());
     }
+    let namespace = fields.listed_namespace()?;
+    let service_list = page
+        .map(|it| Described::new(&app, namespace, *it, true))
+        .collect();
     json(&Page {
-        service_list: page.map(Line::new).collect(),
+        service_list,
         count,
     })
+}
+
+/// The clusters with instances or settings. v1 also shows those that once had an instance.
+fn used_clusters(service: &Service) -> impl Iterator<Item = (&Arc<str>, &Arc<Cluster>)> {
+    let used: HashSet<_> = service.instances.keys().map(|key| &key.cluster).collect();
+    service
+        .clusters
+        .iter()
+        .filter(move |(name, it)| used.contains(name) || ***it != Cluster::default())
+}
+
+/// A service in v2 and v3.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Described<'a> {
+    /// v2 has this field, and v3 the next one.
+    namespace: &'a str,
+    namespace_id: &'a str,
+    group_name: &'a str,
+    service_name: &'a str,
+    ephemeral: bool,
+    protect_threshold: f32,
+    metadata: &'a Metadata,
+    selector: SelectorView<'a>,
+    cluster_map: BTreeMap<&'a str, DescribedCluster<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DescribedCluster<'a> {
+    cluster_name: &'a str,
+    health_checker: HealthCheckerView<'a>,
+    healthy_check_port: i32,
+    use_instance_port_for_check: bool,
+    metadata: &'a Metadata,
+    hosts: Option<Vec<InstanceView<'a>>>,
+}
+
+impl<'a> Described<'a> {
+    fn new(
+        app: &App,
+        namespace: &'a str,
+        (name, service): (&'a str, &'a Service),
+        with_hosts: bool,
+    ) -> Self {
+        let mut hosts = BTreeMap::<_, Vec<_>>::new();
+        for (key, instance) in service.instances.iter().take_while(|_| with_hosts) {
+            hosts
+                .entry(&key.cluster)
+                .or_default()
+                .push(InstanceView::new(name, key, instance));
+        }
+        let clusters = used_clusters(service).map(|(cluster_name, cluster)| DescribedCluster {
+            cluster_name,
+            health_checker: HealthCheckerView(&cluster.checker),
+            healthy_check_port: cluster.check_port,
+            use_instance_port_for_check: cluster.checks_instance_port,
+            metadata: &cluster.metadata,
+            hosts: with_hosts.then(|| hosts.remove(cluster_name).unwrap_or_default()),
+        });
+        let ephemeral = app
+            .shared
+            .state()
+            .naming
+            .is_ephemeral(&ServiceKey::new(namespace, name));
+        Self {
+            namespace,
+            namespace_id: namespace,
+            group_name: group_name(name),
+            service_name: short_name(name),
+            ephemeral,
+            protect_threshold: service.protect_threshold,
+            metadata: &service.metadata,
+            selector: SelectorView(service.selector.as_deref()),
+            cluster_map: clusters.map(|it| (it.cluster_name, it)).collect(),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -112,20 +229,24 @@ struct Line<'a> {
     cluster_count: usize,
     ip_count: usize,
     healthy_instance_count: usize,
-    /// Whether the protect threshold is reached, as text.
+    /// Whether the protect threshold is reached, as text. As in Nacos, that includes a threshold of 0.
     trigger_flag: String,
 }
 
 impl<'a> Line<'a> {
-    fn new((name, service): &(&'a str, &'a Service)) -> Self {
+    fn new((name, service): &(&'a str, &'a Service), is_v1: bool) -> Self {
         let (healthy, all) = (service.healthy(), service.instances.len());
         Self {
             name: short_name(name),
             group_name: group_name(name),
-            cluster_count: service.clusters.len(),
+            cluster_count: if is_v1 {
+                service.clusters.len()
+            } else {
+                used_clusters(service).count()
+            },
             ip_count: all,
             healthy_instance_count: healthy,
-            trigger_flag: service.is_protected(healthy, all).to_string(),
+            trigger_flag: (healthy as f32 / all as f32 <= service.protect_threshold).to_string(),
         }
     }
 }

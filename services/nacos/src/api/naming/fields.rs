@@ -1,7 +1,7 @@
 //! The parameters of a naming request. Nacos takes the first value of each, and treats an empty one like none.
 
 use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::http::parameters::{Interface, Parameters};
 use crate::store::access::permission::{Action, Resource};
 use crate::store::naming::names::{
     self, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, Rejection, check_cluster, check_namespace, number,
@@ -34,6 +34,35 @@ impl<'a> Fields<'a> {
     /// Whether a parameter is `true`, in any case.
     pub(super) fn is_set(self, name: &str) -> bool {
         self.text(name).eq_ignore_ascii_case("true")
+    }
+
+    /// v1 keeps some answers of Nacos 1.4. `docs/nacos-naming.md` lists them.
+    pub(super) fn is_v1(self) -> bool {
+        self.0.interface == Interface::V1
+    }
+
+    /// A boolean parameter. v1 takes `1` and every unknown word as false.
+    pub(super) fn flag(self, name: &str) -> Result<Option<bool>, Rejection> {
+        let read = |text: &str| match text {
+            _ if names::is_true(text) => Ok(true),
+            _ if self.is_v1() => Ok(false),
+            "1" => Ok(true),
+            _ if ["false", "no", "off", "0"]
+                .iter()
+                .any(|it| text.eq_ignore_ascii_case(it)) =>
+            {
+                Ok(false)
+            }
+            _ => Err(Rejection::invalid(format_args!(
+                "Param '{name}' is illegal, the value should be true or false."
+            ))),
+        };
+        self.unless_null(name).map(read).transpose()
+    }
+
+    /// A boolean parameter that is false by default.
+    pub(super) fn is_on(self, name: &str) -> Result<bool, Rejection> {
+        Ok(self.flag(name)?.unwrap_or(false))
     }
 
     pub(super) fn port(self) -> Result<i32, Rejection> {
@@ -81,6 +110,13 @@ impl<'a> Fields<'a> {
     /// The part of `count` items that the client wants: the page `pageNo`, from 1, of those with `pageSize`.
     pub(super) fn page(self, count: usize) -> Result<std::ops::Range<usize>, Rejection> {
         let field = |name, default| self.get(name).map_or(Ok(default), number::<i64>);
+        for name in ["pageNo", "pageSize"] {
+            if self.0.interface == Interface::V3 && field(name, 1)? < 1 {
+                return Err(Rejection::invalid(format_args!(
+                    "Param '{name}' is illegal, the value should be positive."
+                )));
+            }
+        }
         let page = field("pageNo", 1)?.max(1);
         let size = field("pageSize", i64::MAX)?.max(0);
         let at = |page: i64| usize::try_from(page.saturating_mul(size)).unwrap_or(usize::MAX);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::State;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
@@ -14,57 +14,79 @@ use super::loose::{self, metadata};
 use crate::app::App;
 use crate::app::subscribers::Subscriber;
 use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::http::parameters::{Interface, Parameters};
 use crate::store::access::permission::Action;
 use crate::store::naming::clock::now_ms;
+use crate::store::naming::hosts::{HostsCache, Query};
 use crate::store::naming::names::{
     DEFAULT_CLUSTER, DEFAULT_NAMESPACE, Rejection, check_cluster, check_ip, check_weight,
-    full_name, is_true, number,
+    full_name, number,
 };
+use crate::store::naming::overrides::{Edit, Merge};
 use crate::store::naming::service::{HealthChecker, InstanceKey, Metadata};
-use crate::store::naming::state::{Answer, Change, Description, Selection};
-use crate::store::naming::views::{ListRequest, instance_id};
+use crate::store::naming::state::{Answer, Change, Description, IfMissing, Selection};
+use crate::store::naming::views::{InstanceView, ListRequest, instance_id};
 
 pub(super) async fn register(
     State(app): State<Arc<App>>,
     parameters: Parameters,
 ) -> Result<&'static str, Refusal> {
-    put(&app, &parameters, false).await
+    let fields = Fields(&parameters);
+    let service = fields.service(Action::Write)?;
+    let (instance, description) = (key(&app, fields)?, description(fields)?);
+    if !fields.is_v1() && u16::try_from(instance.port).is_err() {
+        let why = "Param 'port' is illegal, the value should be between 0 and 65535.";
+        return Err(Rejection::invalid(why).into());
+    }
+    let change = match fields.is_v1() && !instance.is_ephemeral {
+        true => Change::Register {
+            service,
+            instance,
+            description,
+            must_exist: false,
+        },
+        false => Change::Replace {
+            service,
+            instance,
+            description,
+            moves: !fields.is_v1(),
+        },
+    };
+    app.change_naming(change).await
 }
 
-/// Java's clients mean an instance that exists; others register it in this way, too.
+/// Replaces the operator's values. In v1, clients other than Java's also register in this way.
 pub(super) async fn update(
     State(app): State<Arc<App>>,
     parameters: Parameters,
 ) -> Result<&'static str, Refusal> {
-    let must_exist = is_java(&parameters);
-    put(&app, &parameters, must_exist).await
-}
-
-async fn put(
-    app: &App,
-    parameters: &Parameters,
-    must_exist: bool,
-) -> Result<&'static str, Refusal> {
-    let fields = Fields(parameters);
-    let is_enabled = fields
-        .unless_null("enabled")
-        .or_else(|| fields.get("enable"));
-    let weight = fields.unless_null("weight").map_or(Ok(1.0), number)?;
-    check_weight(weight)?;
-    let change = Change::Register {
+    let fields = Fields(&parameters);
+    let change = Change::Update {
         service: fields.service(Action::Write)?,
-        instance: key(app, fields)?,
-        description: Description {
-            weight,
-            is_healthy: fields.unless_null("healthy").is_none_or(is_true),
-            is_enabled: is_enabled.is_none_or(is_true),
-            metadata: metadata(fields.text("metadata"))?,
-            app: fields.get("app").unwrap_or("DEFAULT").to_owned(),
+        instance: key(&app, fields)?,
+        description: description(fields)?,
+        if_missing: match fields.is_v1() {
+            true if is_java(&parameters) => IfMissing::Reject,
+            true => IfMissing::Register,
+            false => IfMissing::Ignore,
         },
-        must_exist,
     };
     app.change_naming(change).await
+}
+
+fn description(fields: Fields<'_>) -> Result<Description, Rejection> {
+    let weight = fields.unless_null("weight").map_or(Ok(1.0), number)?;
+    check_weight(weight)?;
+    Ok(Description {
+        weight,
+        is_healthy: fields.flag("healthy")?.unwrap_or(true),
+        is_enabled: fields
+            .flag("enabled")?
+            .or(fields.flag("enable")?)
+            .unwrap_or(true),
+        metadata: metadata(fields.text("metadata"))?,
+        app: fields.get("app").unwrap_or("DEFAULT").to_owned(),
+    })
 }
 
 /// The instance that a request names.
@@ -79,9 +101,7 @@ fn key(app: &App, fields: Fields<'_>) -> Result<InstanceKey, Rejection> {
         cluster: fields.cluster()?.into(),
         ip: ip.into(),
         port: fields.port()?,
-        is_ephemeral: fields
-            .unless_null("ephemeral")
-            .map_or_else(by_default, is_true),
+        is_ephemeral: fields.flag("ephemeral")?.unwrap_or_else(by_default),
     })
 }
 
@@ -101,15 +121,24 @@ pub(super) async fn patch(
     let fields = Fields(&parameters);
     let weight = fields.unless_null("weight").map(number).transpose()?;
     weight.map_or(Ok(()), check_weight)?;
-    let change = Change::Patch {
+    let merge = if fields.is_v1() {
+        Merge::ReplaceAll
+    } else {
+        Merge::Replace
+    };
+    let change = Change::Edit {
         service: fields.service(Action::Write)?,
-        cluster: fields.cluster()?.to_owned(),
-        ip: fields.required("ip")?.to_owned(),
-        port: fields.port()?,
-        metadata: fields.unless_null("metadata").map(metadata).transpose()?,
-        app: fields.get("app").map(str::to_owned),
-        weight,
-        is_enabled: fields.unless_null("enabled").map(is_true),
+        of: Selection::EitherKind(key(&app, fields)?),
+        edit: Edit {
+            weight,
+            is_enabled: fields.flag("enabled")?,
+            app: fields.get("app").map(str::to_owned),
+            metadata: fields
+                .unless_null("metadata")
+                .map(metadata)
+                .transpose()?
+                .map(|it| (merge, it)),
+        },
     };
     app.change_naming(change).await
 }
@@ -120,8 +149,15 @@ pub(super) async fn deregister(
 ) -> Result<&'static str, Refusal> {
     let fields = Fields(&parameters);
     let (service, instance) = (fields.service(Action::Write)?, key(&app, fields)?);
-    app.change_naming(Change::Deregister { service, instance })
-        .await
+    let names_cluster = fields
+        .get("clusterName")
+        .or(fields.get("cluster"))
+        .is_some();
+    let change = match fields.is_v1() && names_cluster {
+        true => Change::Deregister { service, instance },
+        false => Change::DeregisterAddress { service, instance },
+    };
+    app.change_naming(change).await
 }
 
 pub(super) async fn read(
@@ -143,8 +179,10 @@ pub(super) async fn read(
 
     let fields = Fields(&parameters);
     let service = fields.service(Action::Read)?;
-    // Nacos ignores `cluster` here.
-    let cluster = fields.get("clusterName").unwrap_or(DEFAULT_CLUSTER);
+    let cluster = fields
+        .get("clusterName")
+        .or(fields.get("cluster"))
+        .unwrap_or(DEFAULT_CLUSTER);
     let (ip, port) = (fields.required("ip")?, fields.port()?);
     let name = &*service.name;
     let of_service = app.shared.state().naming.services.get(&service).cloned();
@@ -157,6 +195,9 @@ pub(super) async fn read(
     let Some((key, instance)) = of_service.find(cluster, ip, port) else {
         return Err(Rejection::failed("no matched ip found!").into());
     };
+    if parameters.interface == Interface::V3 {
+        return json(&InstanceView::new(name, &key, instance));
+    }
     json(&Detail {
         service: name,
         ip,
@@ -179,7 +220,7 @@ pub(super) async fn list(
         namespace: service.namespace.to_string(),
         service: service.name.to_string(),
         clusters: fields.text("clusters").to_owned(),
-        healthy_only: fields.is_set("healthyOnly"),
+        healthy_only: fields.is_on("healthyOnly")?,
         env: fields.text("env").to_owned(),
         wants_full_names: is_java(&parameters),
         is_check: fields.is_set("isCheck"),
@@ -192,16 +233,34 @@ pub(super) async fn list(
         let subscriber = Subscriber { addr, request };
         let agent = parameters.header("user-agent").unwrap_or_default();
         let subscribers = &app.naming.subscribers;
-        if subscribers.subscribe(subscriber, agent, &state, Instant::now()) {
+        if subscribers.subscribe(
+            subscriber,
+            (agent, fields.text("app")),
+            &state,
+            Instant::now(),
+        ) {
             cache_millis = state.switches.default_push_cache_millis;
         }
     }
-    json(&request.answer(&state, cache_millis, now_ms()))
+    if fields.is_v1() {
+        return json(&request.answer(&state, cache_millis, now_ms()));
+    }
+    let query = Query {
+        service: &service,
+        clusters: &request.clusters,
+        healthy_only: request.healthy_only,
+    };
+    let list = query.answer(&state, &HostsCache::default(), now_ms());
+    Ok(app.body(list.into_bytes())?.into_response())
 }
 
 /// Where a client wants to hear of changes. It may name another address than that of its connection.
 fn subscriber(fields: Fields<'_>, port: i64) -> Option<SocketAddr> {
     let port = u16::try_from(port).ok().filter(|port| *port > 0)?;
+    // v2 calls them `ip` and `port`, which scripts also send. Nacos pushes only to its own clients.
+    if !fields.is_v1() && !fields.0.header("user-agent")?.starts_with("Nacos-") {
+        return None;
+    }
     let named = fields.get("clientIP").and_then(|ip| ip.parse().ok());
     let ip = named.or_else(|| fields.0.client.parse().ok())?;
     Some(SocketAddr::new(ip, port))
@@ -234,8 +293,9 @@ pub(super) async fn set_health(
     parameters: Parameters,
 ) -> Result<&'static str, Refusal> {
     let fields = Fields(&parameters);
-    let is_healthy = fields.get("healthy").or_else(|| fields.get("valid"));
-    let is_healthy = is_healthy.map_or_else(|| fields.required("healthy"), Ok)?;
+    let is_healthy = fields.flag("healthy")?.or(fields.flag("valid")?);
+    let is_healthy =
+        is_healthy.ok_or_else(|| Rejection::invalid("Param 'healthy' is required."))?;
     let (service, cluster) = (fields.service(Action::Write)?, fields.cluster()?);
     let (ip, port) = (fields.required("ip")?, fields.port()?);
     let of_service = app.shared.state().naming.services.get(&service).cloned();
@@ -254,10 +314,10 @@ pub(super) async fn set_health(
     let found = of_service
         .as_ref()
         .and_then(|of| of.find(cluster, ip, port));
-    let Some((_, instance)) = found else {
+    let Some((_, instance)) = found.filter(|(key, _)| fields.is_v1() || !key.is_ephemeral) else {
         return Ok("ok");
     };
-    let health = vec![(instance.registration, is_true(is_healthy))];
+    let health = vec![(instance.registration, is_healthy)];
     app.change_naming(Change::SetHealth(health)).await
 }
 
@@ -265,20 +325,25 @@ pub(super) async fn set_metadata(
     State(app): State<Arc<App>>,
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
-    change_metadata(&app, &parameters, false).await
+    change_metadata(&app, &parameters, Merge::Add).await
 }
 
 pub(super) async fn remove_metadata(
     State(app): State<Arc<App>>,
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
-    change_metadata(&app, &parameters, true).await
+    let merge = if Fields(&parameters).is_v1() {
+        Merge::Hide
+    } else {
+        Merge::Remove
+    };
+    change_metadata(&app, &parameters, merge).await
 }
 
 async fn change_metadata(
     app: &App,
     parameters: &Parameters,
-    removes: bool,
+    merge: Merge,
 ) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     struct Updated {
@@ -286,16 +351,17 @@ async fn change_metadata(
     }
 
     let fields = Fields(parameters);
-    let change = Change::SetMetadata {
+    let change = Change::Edit {
         service: fields.service(Action::Write)?,
         of: selection(fields)?,
-        metadata: metadata(fields.required("metadata")?)?,
-        removes,
+        edit: Edit {
+            metadata: Some((merge, metadata(fields.required("metadata")?)?)),
+            ..Edit::default()
+        },
     };
-    let changed = match app.propose(change).await? {
+    let changed = match app.propose_naming(change).await? {
         Answer::Changed(changed) => changed,
-        Answer::Rejected(rejection) => return Err(rejection.into()),
-        Answer::Done | Answer::Found(_) | Answer::Overtaken => Vec::new(),
+        _ => Vec::new(),
     };
     let updated = changed.iter().map(|key| {
         let kind = if key.is_ephemeral {
@@ -322,29 +388,45 @@ fn selection(fields: Fields<'_>) -> Result<Selection, Rejection> {
         ephemeral: Option<bool>,
     }
 
-    match fields.text("consistencyType") {
-        "ephemeral" => return Ok(Selection::All { is_ephemeral: true }),
-        "persist" => {
-            return Ok(Selection::All {
-                is_ephemeral: false,
-            });
+    let kind = match fields.unless_null("consistencyType") {
+        None => None,
+        Some("ephemeral") => Some(true),
+        Some("persist") => Some(false),
+        Some(_) => {
+            let why =
+                "Param 'consistencyType' is illegal, the value should be ephemeral or persist.";
+            return Err(Rejection::invalid(why));
         }
+    };
+    // Nacos takes a list that it cannot read for all instances.
+    let named: Vec<Named> = serde_json::from_str(fields.unless_null("instances").unwrap_or("[]"))
+        .map_err(|why| {
+        Rejection::invalid(format_args!("Param 'instances' is illegal, {why}"))
+    })?;
+    match kind {
+        Some(is_ephemeral) if named.is_empty() => return Ok(Selection::All { is_ephemeral }),
+        None if named.is_empty() && !fields.is_v1() => return Ok(Selection::Every),
         _ => {}
     }
-    // Nacos ignores a list that it cannot read.
-    let named: Vec<Named> = serde_json::from_str(fields.text("instances")).unwrap_or_default();
-    let keys = named.into_iter().map(|named| {
+    let mut keys = Vec::new();
+    for named in named {
         let cluster = match named.cluster_name.as_deref().unwrap_or_default() {
             "" => DEFAULT_CLUSTER,
             cluster => cluster,
         };
         check_cluster(cluster)?;
-        Ok(InstanceKey {
-            cluster: cluster.into(),
-            ip: named.ip.into(),
+        let (cluster, ip): (Arc<str>, Arc<str>) = (cluster.into(), named.ip.into());
+        // Java's clients send `ephemeral: true` unless they are told otherwise, and Nacos 2 does not read it.
+        let kind = kind.or(named.ephemeral.filter(|_| fields.is_v1()));
+        let kinds = [true, false]
+            .into_iter()
+            .filter(|it| kind.is_none_or(|kind| kind == *it));
+        keys.extend(kinds.map(|is_ephemeral| InstanceKey {
+            cluster: cluster.clone(),
+            ip: ip.clone(),
             port: named.port,
-            is_ephemeral: named.ephemeral.unwrap_or(true),
-        })
-    });
-    Ok(Selection::These(keys.collect::<Result<_, Rejection>>()?))
+            is_ephemeral,
+        }));
+    }
+    Ok(Selection::These(keys))
 }

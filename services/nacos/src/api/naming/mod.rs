@@ -11,17 +11,22 @@ pub(super) mod operator;
 mod services;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, put};
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::app::App;
 use crate::error::Refusal;
 use crate::store::naming::names::Rejection;
 use crate::store::naming::state::{Answer, Change};
+
+/// How long an operator's change waits for a new cluster to find out its version.
+const VERSION_WAIT: Duration = Duration::from_millis(300);
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     let instance = get(instances::read)
@@ -49,11 +54,18 @@ pub(crate) fn routes() -> Router<Arc<App>> {
         .route("/service/list", get(services::list))
         .route("/service/names", any(services::names))
         .route("/service/subscribers", get(services::subscribers))
+        .route("/service/selector/types", get(services::selector_types))
         .route("/service/checksum", put(services::checksum))
         .route("/cluster", put(services::put_cluster))
         .route("/catalog/service", get(catalog::service))
         .route("/catalog/instances", any(catalog::instances))
         .route("/catalog/services", get(catalog::services))
+        .route("/ops/metrics", get(operator::metrics))
+        .route("/ops/push/state", any(operator::pushes))
+        .route(
+            "/ops/switches",
+            get(operator::switches).put(operator::set_switch),
+        )
         .route("/operator/metrics", get(operator::metrics))
         .route("/operator/push/state", any(operator::pushes))
         .route("/operator/servers", get(operator::servers))
@@ -74,9 +86,29 @@ impl From<Rejection> for Refusal {
 impl App {
     /// Makes a change whose success is all that its client wants to know.
     async fn change_naming(&self, change: Change) -> Result<&'static str, Refusal> {
+        self.propose_naming(change).await.map(|_| "ok")
+    }
+
+    /// Makes a change, or during a rolling upgrade the nearest one that all members apply.
+    async fn propose_naming(&self, mut change: Change) -> Result<Answer, Refusal> {
+        let version = change.version();
+        if self.shared.state().version < version {
+            let is_of_client = matches!(
+                change,
+                Change::Replace { .. } | Change::DeregisterAddress { .. }
+            );
+            if is_of_client
+                || timeout(VERSION_WAIT, self.until_version(version))
+                    .await
+                    .is_err()
+            {
+                let state = self.shared.state().naming.clone();
+                change = state.downgrade(change)?;
+            }
+        }
         match self.propose(change).await? {
             Answer::Rejected(rejection) => Err(rejection.into()),
-            _ => Ok("ok"),
+            answer => Ok(answer),
         }
     }
 }

@@ -16,12 +16,15 @@ use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::options::Address;
 use crate::store::naming::service::HealthChecker;
-use crate::store::naming::state::Change;
+use crate::store::naming::state::{Change, State as NamingState};
 use crate::store::naming::switches;
 use crate::store::naming::views::{HealthCheckerView, SwitchesView};
 
 /// Nacos's figures of this server, without those of its machine.
-pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+pub(super) async fn metrics(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
     struct Metrics<'a> {
@@ -36,6 +39,8 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Ref
         /// The leader watches over all instances.
         responsible_service_count: usize,
         responsible_instance_count: usize,
+        #[serde(flatten)]
+        clients: Option<Clients>,
     }
 
     let state = app.shared.state().naming.clone();
@@ -53,11 +58,17 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Ref
         Some(_) => "UP",
     };
     let share = |count| if is_leader { count } else { 0 };
+    let shown = match status.is_member {
+        true => by_operator.unwrap_or(by_itself),
+        false => "DOWN",
+    };
+    let only_status = Fields(&parameters).flag("onlyStatus")?;
+    if only_status == Some(true) {
+        return json(&BTreeMap::from([("status", shown)]));
+    }
     json(&Metrics {
-        status: match status.is_member {
-            true => by_operator.unwrap_or(by_itself),
-            false => "DOWN",
-        },
+        status: shown,
+        clients: only_status.map(|_| Clients::count(&app, &state, is_leader)),
         reason: status.why_not_member(),
         service_count: services,
         instance_count: instances,
@@ -65,6 +76,37 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Ref
         responsible_service_count: share(services),
         responsible_instance_count: share(instances),
     })
+}
+
+/// The connections and subscriptions of this server, and the instances of the cluster that no connection holds.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Clients {
+    subscribe_count: usize,
+    client_count: usize,
+    connection_based_client_count: usize,
+    ephemeral_ip_port_client_count: usize,
+    persistent_ip_port_client_count: usize,
+    responsible_client_count: usize,
+}
+
+impl Clients {
+    fn count(app: &App, state: &NamingState, is_leader: bool) -> Self {
+        let (connections, subscriptions) = app.connections.counts();
+        let ephemeral = state
+            .ephemeral
+            .len()
+            .saturating_sub(state.holds.instance_count());
+        let by_address = ephemeral + state.persistent.len();
+        Self {
+            subscribe_count: subscriptions + app.naming.subscribers.count(),
+            client_count: connections + by_address,
+            connection_based_client_count: connections,
+            ephemeral_ip_port_client_count: ephemeral,
+            persistent_ip_port_client_count: state.persistent.len(),
+            responsible_client_count: connections + if is_leader { by_address } else { 0 },
+        }
+    }
 }
 
 pub(super) async fn switches(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
@@ -77,6 +119,10 @@ pub(super) async fn set_switch(
     parameters: Parameters,
 ) -> Result<&'static str, Refusal> {
     let fields = Fields(&parameters);
+    if !fields.is_v1() && fields.is_on("debug")? && app.node.status().members.list.len() > 1 {
+        let why = "a switch cannot be set on one server alone: leave out 'debug' to set it on all";
+        return Err(Refusal::illegal(why));
+    }
     let entry = fields.required("entry")?.to_owned();
     let value = switches::plain_value(&entry, fields.text("value"))?.to_owned();
     app.change_naming(Change::SetSwitch { entry, value }).await
@@ -136,23 +182,34 @@ pub(crate) fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
     servers.collect()
 }
 
-/// How many pushes were answered since the start of this server.
-pub(super) async fn pushes(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+/// How many pushes were answered since the start of this server, or since the last `reset`.
+pub(super) async fn pushes(
+    State(app): State<Arc<App>>,
+    parameters: Parameters,
+) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     struct Pushes {
         succeed: u64,
         total: u64,
         ratio: f64,
         reset: bool,
+        /// The times of pushes are not measured. Nacos has -1 for an unknown time.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        detail: Option<BTreeMap<&'static str, i8>>,
     }
 
-    let Totals { sent, failed } = app.naming.subscribers.totals();
+    let fields = Fields(&parameters);
+    let reset = fields.is_set("reset");
+    let Totals { sent, failed } = app.naming.subscribers.totals(reset);
     let succeed = sent.saturating_sub(failed);
     json(&Pushes {
         succeed,
         total: sent,
         ratio: succeed as f64 / sent.max(1) as f64,
-        reset: false,
+        reset,
+        detail: fields
+            .is_set("detail")
+            .then(|| [("avgPushCost", -1), ("maxPushCost", -1)].into()),
     })
 }
 

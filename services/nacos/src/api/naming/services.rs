@@ -14,13 +14,13 @@ use crate::app::App;
 use crate::app::subscribers::SubscriberView;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
+use crate::http::responses::RestResult;
 use crate::store::access::permission::Action;
-use crate::store::naming::names::{
-    DEFAULT_GROUP, Rejection, check_cluster, is_true, number, short_name,
-};
+use crate::store::naming::names::{DEFAULT_GROUP, Rejection, check_cluster, number, short_name};
 use crate::store::naming::service::{Cluster, HealthChecker, Service, ServiceKey};
 use crate::store::naming::state::{Change, Settings, State as NamingState};
 use crate::store::naming::views::{self, ServiceView};
+use crate::store::pattern::is_like;
 
 pub(super) async fn create(
     State(app): State<Arc<App>>,
@@ -29,8 +29,11 @@ pub(super) async fn create(
     let fields = Fields(&parameters);
     let service = fields.service(Action::Write)?;
     let settings = settings(fields, fields.get("protectThreshold").unwrap_or("0"))?;
-    app.change_naming(Change::CreateService { service, settings })
-        .await
+    let change = match fields.is_on("ephemeral")? {
+        true => Change::CreateEphemeralService { service, settings },
+        false => Change::CreateService { service, settings },
+    };
+    app.change_naming(change).await
 }
 
 pub(super) async fn update(
@@ -63,6 +66,11 @@ fn settings(fields: Fields<'_>, protect_threshold: &str) -> Result<Settings, Rej
 
 /// The expression of a label selector.
 fn selector(text: &str) -> Result<Option<String>, Rejection> {
+    // Nacos decodes this parameter twice, and some clients encode it twice.
+    let decoded = form_urlencoded::parse(text.as_bytes())
+        .next()
+        .filter(|_| text.starts_with('%'));
+    let text = decoded.as_ref().map_or(text, |(decoded, _)| decoded);
     let selector: serde_json::Value = serde_json::from_str(text).map_err(Rejection::failed)?;
     let expression = selector["expression"].as_str().unwrap_or_default();
     match selector["type"].as_str() {
@@ -72,12 +80,16 @@ fn selector(text: &str) -> Result<Option<String>, Rejection> {
     }
 }
 
+pub(super) async fn selector_types() -> Result<Response, Refusal> {
+    json(&RestResult::success(["none", "label"]))
+}
+
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
     parameters: Parameters,
 ) -> Result<&'static str, Refusal> {
     let service = Fields(&parameters).service(Action::Write)?;
-    app.change_naming(Change::RemoveService(service)).await
+    app.change_naming(Change::RemoveEmptyService(service)).await
 }
 
 /// The service that a request names, and its key.
@@ -154,10 +166,18 @@ pub(super) async fn list(
     fields.required("pageSize")?;
     let group = Some(fields.get("groupName").unwrap_or(DEFAULT_GROUP)).filter(|it| *it != "*");
     let state = app.shared.state().naming.clone();
-    let label = fields.unless_null("selector").map(label).transpose()?;
-    let filter = label
-        .flatten()
-        .map(|label| move |_: &str, it: &Service| label.selects(it));
+    fields.listed_namespace()?;
+    let expression = fields
+        .unless_null("selector")
+        .map(selector)
+        .transpose()?
+        .flatten();
+    let label = expression.as_deref().and_then(label);
+    if !fields.is_v1() && label.is_none() && expression.is_some_and(|it| !it.trim().is_empty()) {
+        let why = "Param 'selector' is illegal, a list takes SERVICE.metadata.KEY = 'VALUE' or INSTANCE.metadata.KEY = 'VALUE'";
+        return Err(Rejection::invalid(why).into());
+    }
+    let filter = label.map(|label| move |_: &str, it: &Service| label.selects(it));
     let (page, count) = page(&state, fields, group, filter)?;
     let names = page
         .iter()
@@ -186,23 +206,25 @@ impl Label {
     }
 }
 
-fn label(text: &str) -> Result<Option<Label>, Rejection> {
-    let Some(expression) = selector(text)? else {
-        return Ok(None);
-    };
+fn label(expression: &str) -> Option<Label> {
     let expression: String = expression.split_whitespace().collect();
-    let Some((term, value)) = expression.split_once('=') else {
-        return Ok(None);
-    };
+    let (term, value) = expression.split_once('=')?;
     let is_of_instance = term.starts_with("INSTANCE.");
-    if !is_of_instance && !term.starts_with("SERVICE.") {
-        return Ok(None);
-    }
-    Ok(Some(Label {
+    (is_of_instance || term.starts_with("SERVICE.")).then(|| Label {
         is_of_instance,
         key: term.rsplit('.').next().unwrap_or_default().to_owned(),
         value: value.replace('\'', ""),
-    }))
+    })
+}
+
+/// Tells whether a name contains `part`. Nacos takes a regular expression; `.*`, `\.`, `^` and `$` have that meaning here too.
+pub(super) fn search(part: &str) -> impl Fn(&str) -> bool {
+    let (start, rest) = part.strip_prefix('^').map_or(("*", part), |it| ("", it));
+    let (end, rest) = rest.strip_suffix('$').map_or(("*", rest), |it| ("", it));
+    let pieces: Vec<_> = rest.split(".*").collect();
+    let pattern = [start, &pieces.join("*").replace("\\.", "."), end].concat();
+    let is_plain = rest == part && !part.contains(".*") && !part.contains("\\.");
+    move |name| name.contains(part) || (!is_plain && is_like(&pattern, name))
 }
 
 /// The names that contain `expr`, by namespace.
@@ -213,11 +235,14 @@ pub(super) async fn names(
     #[derive(Serialize)]
     struct Names<'a> {
         services: BTreeMap<&'a str, BTreeSet<&'a str>>,
+        /// Nacos 2 has the full names under this key.
+        #[serde(rename = "META-INF/services")]
+        full_names: BTreeMap<&'a str, BTreeSet<&'a str>>,
         count: usize,
     }
 
     let fields = Fields(&parameters);
-    let (namespace, part) = (fields.get("namespaceId"), fields.text("expr"));
+    let (namespace, is_wanted) = (fields.get("namespaceId"), search(fields.text("expr")));
     let state = app.shared.state().naming.clone();
     let mut services = BTreeMap::<_, BTreeSet<_>>::new();
     if let Some(namespace) = namespace {
@@ -226,13 +251,19 @@ pub(super) async fn names(
     for key in state.services.keys() {
         if namespace.is_none_or(|only| *only == *key.namespace) {
             let of_namespace = services.entry(&key.namespace).or_default();
-            if key.name.contains(part) {
-                of_namespace.insert(short_name(&key.name));
+            if is_wanted(&key.name) {
+                of_namespace.insert(&*key.name);
             }
         }
     }
-    let count = services.len();
-    json(&Names { services, count })
+    let short = services
+        .iter()
+        .map(|(namespace, names)| (*namespace, names.iter().copied().map(short_name).collect()));
+    json(&Names {
+        services: short.collect(),
+        count: services.len(),
+        full_names: services,
+    })
 }
 
 /// Who hears from this server when a service changes.
@@ -244,6 +275,8 @@ pub(super) async fn subscribers(
     struct Page<'a> {
         subscribers: &'a [SubscriberView],
         count: usize,
+        /// False if other servers may have further subscribers, which Nacos adds for `aggregation`.
+        complete: bool,
     }
 
     let fields = Fields(&parameters);
@@ -251,6 +284,7 @@ pub(super) async fn subscribers(
     json(&Page {
         subscribers: &all[fields.page(all.len())?],
         count: all.len(),
+        complete: app.node.status().members.list.len() == 1,
     })
 }
 
@@ -260,15 +294,18 @@ pub(super) async fn put_cluster(
     parameters: Parameters,
 ) -> Result<&'static str, Refusal> {
     let fields = Fields(&parameters);
+    let service = fields.service(Action::Write)?;
     let name = fields.required("clusterName")?;
     check_cluster(name)?;
     let cluster = Cluster {
         check_port: number(fields.required("checkPort")?)?,
-        checks_instance_port: is_true(fields.required("useInstancePort4Check")?),
+        checks_instance_port: fields
+            .required("useInstancePort4Check")
+            .and(fields.is_on("useInstancePort4Check"))?,
         checker: HealthChecker::parse(fields.required("healthChecker")?)?,
         metadata: metadata(fields.text("metadata"))?.into(),
     };
-    let (service, name) = (fields.service(Action::Write)?, name.to_owned());
+    let name = name.to_owned();
     let change = Change::PutCluster {
         service,
         name,

@@ -170,6 +170,18 @@ impl Interests {
         self.subscriptions.keys().map(|(service, _)| service)
     }
 
+    /// The clusters of the client's first subscription to a service.
+    pub(crate) fn clusters_of(&self, service: &ServiceKey) -> String {
+        let first = self
+            .subscriptions
+            .range((service.clone(), Arc::from(""))..)
+            .next();
+        let first = first.filter(|((key, _), _)| key == service);
+        first
+            .map(|((_, clusters), _)| clusters.to_string())
+            .unwrap_or_default()
+    }
+
     /// Notes that the client has read a configuration, which ends the repetitions of a push.
     pub(crate) fn note_read(&mut self, listened: &Listened, md5: &str) {
         if let Some(listener) = self.listeners.get_mut(listened).filter(|it| it.md5 != md5) {

@@ -119,6 +119,13 @@ impl Connections {
         self.registry().by_number.values().cloned().collect()
     }
 
+    /// The number of connections, and of their subscriptions to services.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        let registry = self.registry();
+        let subscriptions = registry.subscribers.values().map(|(all, _)| all.len());
+        (registry.by_number.len(), subscriptions.sum())
+    }
+
     pub(crate) fn send_all_away(&self) {
         for connection in self.all() {
             connection.end(Ending::SentAway);

@@ -89,6 +89,10 @@ impl Holds {
         self.runs.get(&holder.run)?.get(&holder.connection)
     }
 
+    pub(crate) fn instance_count(&self) -> usize {
+        self.holders.len()
+    }
+
     pub(crate) fn is_held(&self, place: &Place) -> bool {
         self.holders.contains_key(place)
     }

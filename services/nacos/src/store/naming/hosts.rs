@@ -1,4 +1,4 @@
-//! The instances of a service as clients of gRPC see them: Nacos's `serviceInfo`.
+//! The instances of a service as clients of gRPC, v2 and v3 see them: Nacos's `serviceInfo`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -79,12 +79,11 @@ impl Query<'_> {
             .unwrap_or_default();
         let clusters = self.clusters.split(',').filter(|name| !name.is_empty());
         let mut all = service.of_clusters(&clusters.collect::<Vec<_>>());
-        all.retain(|(_, instance)| instance.is_enabled);
+        all.retain(|(_, instance)| {
+            instance.is_enabled && (instance.is_healthy || !self.healthy_only)
+        });
         let healthy = all.iter().filter(|(_, it)| it.is_healthy).count();
-        // Unlike Nacos 1, later versions protect no service for which nobody has set a threshold.
-        let is_protected =
-            service.protect_threshold > 0.0 && service.is_protected(healthy, all.len());
-        all.retain(|(_, instance)| instance.is_healthy || is_protected || !self.healthy_only);
+        let is_protected = service.is_protected(healthy, all.len());
         let hosts = all.into_iter().map(|(key, instance)| {
             let place = (self.service.clone(), key.clone());
             let own_id = state.holds.claims(&place).find_map(|it| it.id.clone());

@@ -3,9 +3,11 @@
 pub(crate) mod claims;
 pub(crate) mod clock;
 mod counts;
+mod edits;
 pub(crate) mod holds;
 pub(crate) mod hosts;
 pub(crate) mod names;
+pub(crate) mod overrides;
 pub(crate) mod service;
 #[cfg(test)]
 pub(crate) mod simulation;

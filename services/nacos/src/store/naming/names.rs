@@ -30,6 +30,10 @@ pub(crate) struct Rejection {
 }
 
 impl Rejection {
+    pub(crate) fn no_instance() -> Self {
+        Self::invalid("instance not found")
+    }
+
     /// The request itself is wrong. In Nacos an `IllegalArgumentException`.
     pub(crate) fn invalid(why: impl Display) -> Self {
         let text = format!("caused: {why};");
@@ -68,11 +72,14 @@ pub(crate) fn full_name(service: &str, group: &str) -> Result<String, Rejection>
         return Err(Rejection::invalid(why));
     }
     limit("groupName", group, MAX_GROUP)?;
-    limit("serviceName", name, MAX_SERVICE)?;
+    if name.len() > MAX_SERVICE && name.encode_utf16().nth(MAX_SERVICE).is_some() {
+        // Java counts units of UTF-16.
+        limit("serviceName", name, MAX_SERVICE)?;
+    }
     // As in Nacos 2: Dubbo's names have `$`, `/` and `*`.
-    if !full.chars().all(|c| c.is_ascii_graphic()) {
+    if full.chars().any(|c| c == ' ' || c.is_control()) {
         return Err(Rejection::invalid(format_args!(
-            "dom name can only have these characters: ASCII without spaces, current: {full}"
+            "dom name can only have these characters: all but spaces and control characters, current: {full}"
         )));
     }
     Ok(full)
@@ -191,7 +198,7 @@ mod tests {
         assert_eq!(full_name("a", "").unwrap(), "DEFAULT_GROUP@@a");
         assert_eq!(full_name("a", "g").unwrap(), "g@@a");
         assert_eq!(full_name("h@@a", "g").unwrap(), "h@@a");
-        for wrong in ["", "g@@", "@@a", "@@", "ä", "a b", &"a".repeat(513)] {
+        for wrong in ["", "g@@", "@@a", "@@", "a\n", "a b", &"a".repeat(513)] {
             assert_eq!(full_name(wrong, "g").unwrap_err().status, 400, "{wrong}");
         }
         assert_eq!((group_name("g@@a"), short_name("g@@a")), ("g", "a"));

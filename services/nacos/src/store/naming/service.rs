@@ -226,8 +226,8 @@ impl Service {
         healthy.filter(|instance| instance.is_healthy).count()
     }
 
-    /// So few instances are healthy that clients get all.
+    /// So few instances are healthy that clients get all. A service without a threshold is never protected.
     pub(crate) fn is_protected(&self, healthy: usize, all: usize) -> bool {
-        healthy as f32 / all as f32 <= self.protect_threshold
+        self.protect_threshold > 0.0 && healthy as f32 / all as f32 <= self.protect_threshold
     }
 }

@@ -6,8 +6,9 @@ use ringraft::sim::Rng;
 
 use super::claims::Claim;
 use super::holds::{Hold, Holder};
+use super::overrides::{Edit, Merge};
 use super::service::{Cluster, InstanceKey, ServiceKey};
-use super::state::{Change, Description, Selection, Settings};
+use super::state::{Change, Description, IfMissing, Selection, Settings};
 
 fn pick<T: Clone>(random: &mut Rng, from: &[T]) -> T {
     from[random.below(from.len() as u64) as usize].clone()
@@ -28,7 +29,40 @@ pub(crate) fn change(random: &mut Rng) -> Change {
         run: random.below(2),
         connection: random.below(2),
     };
-    match random.below(28) {
+    match random.below(36) {
+        28 | 29 => Change::Update {
+            service,
+            instance,
+            description: description(metadata),
+            if_missing: pick(
+                random,
+                &[IfMissing::Register, IfMissing::Reject, IfMissing::Ignore],
+            ),
+        },
+        30 | 31 => {
+            let merge = pick(
+                random,
+                &[Merge::ReplaceAll, Merge::Add, Merge::Remove, Merge::Hide],
+            );
+            let edit = Edit {
+                metadata: Some((merge, metadata)),
+                ..Edit::default()
+            };
+            let of = pick(random, &[Selection::Every, Selection::EitherKind(instance)]);
+            Change::Edit { service, of, edit }
+        }
+        32 => Change::Replace {
+            service,
+            instance,
+            description: description(metadata),
+            moves: random.below(2) == 0,
+        },
+        33 => Change::DeregisterAddress { service, instance },
+        34 => Change::CreateEphemeralService {
+            service,
+            settings: settings(metadata),
+        },
+        35 => Change::RemoveEmptyService(service),
         20..=25 => {
             let claims = (0..random.below(3)).map(|_| {
                 let key = InstanceKey {

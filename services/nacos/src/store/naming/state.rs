@@ -6,18 +6,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::claims::Claim;
 use super::counts::Counts;
 use super::holds::{Hold, Holder, Holds, Order, Run};
 use super::names::{Rejection, SEPARATOR, usable_weight};
+use super::overrides::{Edit, Overrides, Registered};
 use super::service::{Cluster, Instance, InstanceKey, Metadata, Service, ServiceKey};
 pub(crate) use super::service::{Description, Place};
 use super::switches::Switches;
 use crate::digest::{Sum, hash};
 use crate::store::indexed_map::Named;
+use crate::store::version::Version;
 
 /// The fields of a service that its owner sets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,7 +29,7 @@ pub(crate) struct Settings {
     pub(crate) selector: Option<String>,
 }
 
-/// Whose metadata a change concerns.
+/// The instances that a change concerns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Selection {
     /// All ephemeral or all persistent instances.
@@ -35,6 +37,18 @@ pub(crate) enum Selection {
         is_ephemeral: bool,
     },
     These(Vec<InstanceKey>),
+    Every,
+    /// This instance, or else the one of the other kind at its address.
+    EitherKind(InstanceKey),
+}
+
+/// What the update of a missing instance does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum IfMissing {
+    Register,
+    Reject,
+    /// Succeeds if the service exists.
+    Ignore,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,7 +60,7 @@ pub(crate) enum Change {
         /// It is an update of an instance that must exist.
         must_exist: bool,
     },
-    /// Changes the fields that are given.
+    /// Changes the fields that are given. `Edit` replaces this change and `SetMetadata` once the cluster has overrides.
     Patch {
         service: ServiceKey,
         cluster: String,
@@ -97,11 +111,53 @@ pub(crate) enum Change {
     Release(Vec<Holder>),
     /// A server has not reported its run for too long: all its connections count as closed.
     ExpireRun(Run),
+    /// Replaces all values of an operator.
+    Update {
+        service: ServiceKey,
+        instance: InstanceKey,
+        description: Description,
+        if_missing: IfMissing,
+    },
+    /// Changes some values of an operator.
+    Edit {
+        service: ServiceKey,
+        of: Selection,
+        edit: Edit,
+    },
+    /// A registration that also sets the health of a known instance.
+    Replace {
+        service: ServiceKey,
+        instance: InstanceKey,
+        description: Description,
+        /// The address leaves the other clusters.
+        moves: bool,
+    },
+    /// Removes this instance, or else those with its address in other clusters.
+    DeregisterAddress {
+        service: ServiceKey,
+        instance: InstanceKey,
+    },
+    CreateEphemeralService {
+        service: ServiceKey,
+        settings: Settings,
+    },
+    /// Removes a service, unless it has instances.
+    RemoveEmptyService(ServiceKey),
 }
 
 impl Change {
-    pub(crate) fn is_of_connections(&self) -> bool {
-        matches!(self, Self::Hold(_) | Self::Release(_) | Self::ExpireRun(_))
+    /// The version that the cluster must have before this change is proposed.
+    pub(crate) fn version(&self) -> Version {
+        match self {
+            Self::Hold(_) | Self::Release(_) | Self::ExpireRun(_) => Version::GRPC,
+            Self::Update { .. }
+            | Self::Edit { .. }
+            | Self::Replace { .. }
+            | Self::DeregisterAddress { .. }
+            | Self::CreateEphemeralService { .. }
+            | Self::RemoveEmptyService(_) => Version::OVERRIDES,
+            _ => Version::BASE,
+        }
     }
 }
 
@@ -126,13 +182,19 @@ pub(crate) struct State {
     /// The last registration or revision that was given out.
     last: u64,
     pub(crate) holds: Holds,
+    /// The instances in `services` already show these values. Stored in [`Version3`], like the next field.
+    #[serde(skip)]
+    pub(super) overrides: Overrides,
+    /// The services that were created for ephemeral instances.
+    #[serde(skip)]
+    created_ephemeral: OrdSet<ServiceKey>,
     #[serde(skip)]
     pub(crate) ephemeral: OrdMap<u64, Place>,
     #[serde(skip)]
     pub(crate) persistent: OrdMap<u64, Place>,
     #[serde(skip)]
     pub(super) counts: Counts,
-    /// Of the heads of all services, and of all instances.
+    /// Covers the heads of all services, all instances, and `created_ephemeral`.
     #[serde(skip)]
     sum: Sum,
     /// The services that the current change has changed. Empty between two changes.
@@ -151,6 +213,10 @@ pub(crate) struct Version1 {
     switches: Arc<Switches>,
     last: u64,
 }
+
+/// What a snapshot of version 3 adds.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Version3(Overrides, OrdSet<ServiceKey>);
 
 impl From<Version1> for State {
     fn from(stored: Version1) -> Self {
@@ -183,12 +249,32 @@ impl From<Stored> for State {
             persistent,
             sum,
             holds,
+            overrides: Overrides::default(),
+            created_ephemeral: OrdSet::new(),
             changed: Vec::new(),
         }
     }
 }
 
 impl State {
+    pub(crate) fn version3(&self) -> Version3 {
+        Version3(self.overrides.clone(), self.created_ephemeral.clone())
+    }
+
+    /// Completes a state that was just read from a snapshot.
+    pub(crate) fn restore_version3(&mut self, Version3(overrides, services): Version3) {
+        services.iter().for_each(|service| self.sum.add(service));
+        (self.overrides, self.created_ephemeral) = (overrides, services);
+    }
+
+    /// Whether a service has an ephemeral instance, or is empty and was created for such instances.
+    pub(crate) fn is_ephemeral(&self, key: &ServiceKey) -> bool {
+        match self.services.get(key).filter(|it| !it.instances.is_empty()) {
+            Some(service) => service.instances.keys().any(|key| key.is_ephemeral),
+            None => self.created_ephemeral.contains(key),
+        }
+    }
+
     pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<&Arc<Service>> {
         self.services.get(&ServiceKey::new(namespace, name))
     }
@@ -211,7 +297,12 @@ impl State {
 
     /// Differs if the state does.
     pub(crate) fn digest(&self) -> u64 {
-        hash(&(self.sum, &self.switches, self.last, self.holds.sum))
+        let digest = hash(&(self.sum, &self.switches, self.last, self.holds.sum));
+        match self.overrides.all.is_empty() {
+            // Servers without overrides have the same digest.
+            true => digest,
+            false => hash(&(digest, self.overrides.sum)),
+        }
     }
 
     /// Makes a change of the time `time_ms`, and lists the services that it has changed. The same changes in the same order have the same
@@ -221,6 +312,7 @@ impl State {
         change: Change,
         time_ms: u64,
     ) -> (Answer, Vec<ServiceKey>) {
+        self.overrides.expire(time_ms);
         let answer = self.change(change, time_ms);
         let changed = std::mem::take(&mut self.changed);
         (answer.unwrap_or_else(Answer::Rejected), changed)
@@ -242,7 +334,38 @@ impl State {
                 if must_exist {
                     self.check_exists(&service, &instance)?;
                 }
-                self.register(service, instance, description, time_ms);
+                self.register((service, instance), description, None, time_ms);
+            }
+            Change::Replace {
+                service,
+                instance,
+                description,
+                moves,
+            } => {
+                let (place, is_healthy) = ((service, instance), description.is_healthy);
+                if moves {
+                    self.deregister_elsewhere(&place, time_ms);
+                }
+                let mut instance = self.described(&place, description, None, time_ms);
+                if instance.is_healthy != is_healthy && !self.holds.is_held(&place) {
+                    instance.is_healthy = is_healthy;
+                }
+                self.put(place.0, place.1, instance);
+            }
+            Change::Update {
+                service,
+                instance,
+                description,
+                if_missing,
+            } => {
+                return self.update_instance((service, instance), description, if_missing, time_ms);
+            }
+            Change::Edit { service, of, edit } => {
+                let changed = self.edit_instances(&service, &of, &edit)?;
+                if changed.is_empty() && matches!(of, Selection::EitherKind(_)) {
+                    return Err(Rejection::no_instance());
+                }
+                return Ok(Answer::Changed(changed));
             }
             Change::Patch {
                 service,
@@ -256,7 +379,7 @@ impl State {
             } => {
                 let of_service = self.services.get(&service);
                 let found = of_service.and_then(|of| of.find(&cluster, &ip, port));
-                let (key, old) = found.ok_or_else(|| Rejection::invalid("instance not found"))?;
+                let (key, old) = found.ok_or_else(Rejection::no_instance)?;
                 let mut instance = old.renewed();
                 if let Some(metadata) = metadata {
                     instance.metadata = Arc::new(metadata);
@@ -270,7 +393,16 @@ impl State {
                 instance.is_enabled = is_enabled.unwrap_or(instance.is_enabled);
                 self.put(service, key, instance);
             }
-            Change::Deregister { service, instance } => self.remove(&(service, instance)),
+            Change::Deregister { service, instance } => {
+                self.deregister(&(service, instance), time_ms)
+            }
+            Change::DeregisterAddress { service, instance } => {
+                let place = (service, instance);
+                if self.instance(&place).is_none() {
+                    self.deregister_elsewhere(&place, time_ms);
+                }
+                self.deregister(&place, time_ms);
+            }
             Change::SetMetadata {
                 service,
                 of,
@@ -284,7 +416,7 @@ impl State {
                     .filter_map(|id| self.ephemeral.get(id))
                     .cloned()
                     .collect();
-                places.iter().for_each(|place| self.remove(place));
+                places.iter().for_each(|place| self.remove(place, time_ms));
                 return Ok(Answer::Found(places.len() as u32));
             }
             Change::CreateService { service, settings } => {
@@ -295,6 +427,16 @@ impl State {
                     )));
                 }
                 self.edit(service, |of| settings.set(of));
+            }
+            Change::CreateEphemeralService { service, settings } => {
+                let key = service.clone();
+                self.change(Change::CreateService { service, settings }, time_ms)?;
+                self.sum.add(&key);
+                self.created_ephemeral.insert(key);
+            }
+            Change::RemoveEmptyService(service) => {
+                self.check_empty(&service)?;
+                return self.change(Change::RemoveService(service), time_ms);
             }
             Change::UpdateService { service, settings } => {
                 if !self.services.contains_key(&service) {
@@ -316,10 +458,7 @@ impl State {
                     .into_iter()
                     .flat_map(|of| of.instances.keys());
                 if keys.any(|key| self.holds.is_held(&(service.clone(), key.clone()))) {
-                    return Err(Rejection::invalid(format_args!(
-                        "Service {} is not empty, can't be delete. Please unregister instance first",
-                        service.name
-                    )));
+                    self.check_empty(&service)?;
                 }
                 drop(keys);
                 self.remove_service(&service);
@@ -356,11 +495,13 @@ impl State {
                 Order::Superseded => {}
                 Order::Unknown => return Ok(Answer::Overtaken),
             },
-            Change::Release(holders) => holders.into_iter().for_each(|holder| self.release(holder)),
+            Change::Release(holders) => holders
+                .into_iter()
+                .for_each(|holder| self.release(holder, time_ms)),
             Change::ExpireRun(run) => {
                 let connections = self.holds.runs.get(&run).cloned().unwrap_or_default();
                 for &connection in connections.keys() {
-                    self.release(Holder { run, connection });
+                    self.release(Holder { run, connection }, time_ms);
                 }
             }
         }
@@ -373,11 +514,25 @@ impl State {
             let place = (service.clone(), key.clone());
             if !self.holds.is_held(&place) {
                 // It may be there by HTTP, and unhealthy.
-                self.remove(&place);
-                self.register(place.0, place.1, claim.description.clone(), time_ms);
+                self.remove(&place, time_ms);
+                self.register(
+                    place,
+                    claim.description.clone(),
+                    claim.id.as_deref(),
+                    time_ms,
+                );
                 continue;
             }
             let own = self.holds.claim(hold.holder, &place);
+            if let Some(old) = self.overrides.get(&place) {
+                let is_same_process = old.belongs_to(&Registered::of_claim(own.unwrap_or(claim)));
+                let is_known = self.holds.claims(&place).any(|other| other == claim);
+                let is_move = own.is_none() && is_same_process && is_known;
+                if own != Some(claim) && !is_move {
+                    self.show_claim(place, claim, is_same_process);
+                }
+                continue;
+            }
             // A client that moves repeats its claim, also if an earlier process has left another one at its address.
             let same = || self.holds.claims(&place).find(|other| *other == claim);
             let before = own
@@ -392,33 +547,78 @@ impl State {
         let claims = hold.claims.clone();
         for (key, claim) in self.holds.replace(hold).iter() {
             if claims.get(key).is_none() {
-                self.withdraw((service.clone(), key.clone()), claim);
+                let place = (service.clone(), key.clone());
+                self.overrides.update(&place, |it| {
+                    it.is_deregistered |= it.client == Registered::of_claim(claim)
+                });
+                self.withdraw(place, claim, time_ms);
             }
         }
     }
 
-    fn release(&mut self, holder: Holder) {
+    /// Gives an instance with an override the values of a claim. The override stays only for the same process.
+    fn show_claim(&mut self, place: Place, claim: &Claim, is_same_process: bool) {
+        match is_same_process {
+            true => self
+                .overrides
+                .update(&place, |it| it.client = Registered::of_claim(claim)),
+            false => drop(self.overrides.remove(&place)),
+        }
+        let since = self.instance(&place).map_or(0, |old| old.registered_at);
+        let mut instance = self.described(
+            &place,
+            claim.description.clone(),
+            claim.id.as_deref(),
+            since,
+        );
+        instance.is_healthy = claim.description.is_healthy;
+        self.put(place.0, place.1, instance);
+    }
+
+    fn release(&mut self, holder: Holder, time_ms: u64) {
         let held = self.holds.release(holder).unwrap_or_default();
         for (service, (_, claims)) in &held.services {
             for (key, claim) in claims.iter() {
-                self.withdraw((service.clone(), key.clone()), claim);
+                self.withdraw((service.clone(), key.clone()), claim, time_ms);
             }
         }
     }
 
     /// After the end of a hold, the instance is as a remaining holder describes it, or goes.
-    fn withdraw(&mut self, place: Place, claim: &Claim) {
+    fn withdraw(&mut self, place: Place, claim: &Claim, time_ms: u64) {
         if self.holds.claims(&place).any(|other| other == claim) {
             return;
+        }
+        if let Some(old) = self.overrides.get(&place) {
+            let is_owner = |other: &&Claim| old.client == Registered::of_claim(other);
+            return match self.holds.claims(&place).max_by_key(is_owner).cloned() {
+                Some(other) if is_owner(&&other) => {}
+                Some(other) => self.show_claim(place, &other, false),
+                None => self.remove(&place, time_ms),
+            };
         }
         let remaining = self.holds.claims(&place).next().zip(self.instance(&place));
         match remaining.map(|(other, old)| updated(old, claim, other)) {
             Some(instance) => self.put(place.0, place.1, instance),
-            None => self.remove(&place),
+            None => self.remove(&place, time_ms),
         }
     }
 
-    fn check_exists(&self, service: &ServiceKey, instance: &InstanceKey) -> Result<(), Rejection> {
+    pub(super) fn check_empty(&self, service: &ServiceKey) -> Result<(), Rejection> {
+        match self.services.get(service) {
+            Some(it) if !it.instances.is_empty() => Err(Rejection::invalid(format_args!(
+                "Service {} is not empty, can't be delete. Please unregister instance first",
+                service.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_exists(
+        &self,
+        service: &ServiceKey,
+        instance: &InstanceKey,
+    ) -> Result<(), Rejection> {
         let ServiceKey { namespace, name } = service;
         let InstanceKey { ip, port, .. } = instance;
         let Some(of_service) = self.services.get(service) else {
@@ -435,15 +635,27 @@ impl State {
     }
 
     /// Adds an instance, or replaces it. The health of a known one stays: beats and checks know it better than the client.
-    fn register(
+    pub(super) fn register(
         &mut self,
-        service: ServiceKey,
-        key: InstanceKey,
+        place: Place,
         description: Description,
+        id: Option<&str>,
         time_ms: u64,
     ) {
-        let of_service = self.services.get(&service);
-        let old = of_service.and_then(|of| of.instances.get(&key));
+        let instance = self.described(&place, description, id, time_ms);
+        self.put(place.0, place.1, instance);
+    }
+
+    /// Makes the instance of a registration, and resumes or drops its override. `id` is the client's own id of the instance.
+    fn described(
+        &mut self,
+        place: &Place,
+        description: Description,
+        id: Option<&str>,
+        time_ms: u64,
+    ) -> Instance {
+        let of_service = self.services.get(&place.0);
+        let old = of_service.and_then(|of| of.instances.get(&place.1));
         let asks_for_number = description
             .metadata
             .get("preserved.instance.id.generator")
@@ -453,7 +665,7 @@ impl State {
             None if asks_for_number => Some(of_service.map_or(0, |of| free_number(of))),
             None => None,
         };
-        let instance = Instance {
+        let mut instance = Instance {
             registration: 0,
             weight: usable_weight(description.weight),
             is_healthy: old.map_or(description.is_healthy, |old| old.is_healthy),
@@ -463,7 +675,8 @@ impl State {
             number,
             registered_at: time_ms,
         };
-        self.put(service, key, instance);
+        self.overrides.resume(place, &mut instance, id);
+        instance
     }
 
     fn set_metadata(
@@ -482,6 +695,8 @@ impl State {
                     .collect()
             }
             Selection::These(keys) => keys,
+            // No server proposes these with this change.
+            Selection::Every | Selection::EitherKind(_) => Vec::new(),
         };
         let mut changed = Vec::new();
         for key in keys {
@@ -529,7 +744,7 @@ impl State {
     }
 
     /// Puts an instance in its place.
-    fn put(&mut self, service: ServiceKey, key: InstanceKey, mut instance: Instance) {
+    pub(super) fn put(&mut self, service: ServiceKey, key: InstanceKey, mut instance: Instance) {
         if instance.registration == 0 {
             self.last += 1;
             instance.registration = self.last;
@@ -554,11 +769,41 @@ impl State {
         }
     }
 
+    /// Removes an instance with its override, unless a connection holds it.
+    fn deregister(&mut self, place: &Place, time_ms: u64) {
+        self.remove(place, time_ms);
+        if self
+            .overrides
+            .get(place)
+            .is_some_and(|it| it.lost_at.is_some())
+        {
+            self.overrides.remove(place);
+        }
+    }
+
+    /// Deregisters the address of an instance in the other clusters.
+    fn deregister_elsewhere(&mut self, (service, key): &Place, time_ms: u64) {
+        let clusters = self.services.get(service).map(|it| it.clusters.clone());
+        for cluster in clusters
+            .iter()
+            .flat_map(OrdMap::keys)
+            .filter(|it| **it != key.cluster)
+        {
+            let other = InstanceKey {
+                cluster: cluster.clone(),
+                ..key.clone()
+            };
+            self.deregister(&(service.clone(), other), time_ms);
+        }
+    }
+
     /// Removes an instance, unless a connection holds it.
-    fn remove(&mut self, place @ (service, key): &Place) {
+    fn remove(&mut self, place @ (service, key): &Place, time_ms: u64) {
         if self.instance(place).is_none() || self.holds.is_held(place) {
             return;
         }
+        self.overrides
+            .update(place, |it| it.lost_at = Some(time_ms));
         let mut old = None;
         self.edit(service.clone(), |of| old = of.instances.remove(key));
         if let Some(old) = old {
@@ -572,9 +817,13 @@ impl State {
             return;
         };
         self.counts.remove(service);
+        if self.created_ephemeral.remove(service).is_some() {
+            self.sum.remove(service);
+        }
         self.changed.push(service.clone());
         self.sum.remove(&(service, removed.head()));
         for (key, instance) in &removed.instances {
+            self.overrides.remove(&(service.clone(), key.clone()));
             self.sum.remove(&(service, key, instance));
             self.places(key).remove(&instance.registration);
         }
@@ -614,7 +863,18 @@ impl State {
             switches: self.switches.clone(),
             last: self.last,
         };
-        let rebuilt = Self::from(Stored(rebuilt, self.holds.runs.clone().into()));
+        let mut rebuilt = Self::from(Stored(rebuilt, self.holds.runs.clone().into()));
+        rebuilt.restore_version3(Version3(
+            self.overrides.all.clone().into(),
+            self.created_ephemeral.clone(),
+        ));
+        for (place, it) in &self.overrides.all {
+            if it.lost_at.is_some() == self.instance(place).is_some() {
+                return Err(format!(
+                    "the override of {place:?} is wrong about its instance: {it:?}"
+                ));
+            }
+        }
         if let Some(place) = self.holds.places().find(|it| self.instance(it).is_none()) {
             return Err(format!("{place:?} is held, and missing"));
         }
@@ -643,7 +903,8 @@ impl Settings {
     }
 }
 
-/// An instance with the fields that its client has changed between two claims. The others stay as an operator may have set them.
+/// An instance with the fields that its client has changed between two claims. The others stay: before overrides, an
+/// operator changed the instance itself.
 fn updated(old: &Instance, before: &Claim, now: &Claim) -> Instance {
     let (before, now, mut instance) = (&before.description, &now.description, old.renewed());
     if now.weight != before.weight {
@@ -668,252 +929,4 @@ fn free_number(service: &Service) -> u32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::names::DEFAULT_CLUSTER;
-    use super::*;
-
-    fn service(name: &str) -> ServiceKey {
-        ServiceKey::new("public", name)
-    }
-
-    fn key(port: i32, is_ephemeral: bool) -> InstanceKey {
-        InstanceKey {
-            cluster: DEFAULT_CLUSTER.into(),
-            ip: "127.0.0.1".into(),
-            port,
-            is_ephemeral,
-        }
-    }
-
-    fn register(port: i32, is_ephemeral: bool) -> Change {
-        Change::Register {
-            service: service("g@@s"),
-            instance: key(port, is_ephemeral),
-            description: Description {
-                weight: 1.0,
-                is_healthy: true,
-                is_enabled: true,
-                metadata: BTreeMap::from([("a".into(), "1".into())]),
-                app: "DEFAULT".into(),
-            },
-            must_exist: false,
-        }
-    }
-
-    /// Makes a change, and checks the state after it.
-    fn apply(state: &mut State, change: Change) -> Answer {
-        let answer = state.apply(change, 7);
-        state.check().unwrap();
-        answer
-    }
-
-    fn registration(state: &State, port: i32) -> u64 {
-        let place = (service("g@@s"), key(port, true));
-        state.instance(&place).unwrap().registration
-    }
-
-    #[test]
-    fn an_expiry_does_not_remove_what_was_registered_again() {
-        let mut state = State::default();
-        apply(&mut state, register(1, true));
-        let first = registration(&state, 1);
-        apply(&mut state, register(1, true));
-        let expired = apply(&mut state, Change::Expire(vec![first]));
-        assert_eq!(expired, Answer::Found(0));
-        let second = registration(&state, 1);
-        let expired = apply(&mut state, Change::Expire(vec![second]));
-        assert_eq!(expired, Answer::Found(1));
-        assert!(state.ephemeral.is_empty());
-    }
-
-    #[test]
-    fn an_expiry_does_not_remove_what_has_sent_a_beat() {
-        let mut state = State::default();
-        apply(&mut state, register(1, true));
-        let registered = registration(&state, 1);
-        apply(&mut state, Change::SetHealth(vec![(registered, false)]));
-        assert_eq!(registration(&state, 1), registered);
-        apply(&mut state, Change::SetHealth(vec![(registered, true)]));
-        let expired = apply(&mut state, Change::Expire(vec![registered]));
-        assert_eq!(expired, Answer::Found(0));
-    }
-
-    #[test]
-    fn an_ephemeral_and_a_persistent_instance_may_have_the_same_address() {
-        let mut state = State::default();
-        apply(&mut state, register(1, true));
-        apply(&mut state, register(1, false));
-        let removal = Change::Deregister {
-            service: service("g@@s"),
-            instance: key(1, true),
-        };
-        apply(&mut state, removal.clone());
-        assert_eq!(apply(&mut state, removal), Answer::Done);
-        assert_eq!((state.ephemeral.len(), state.persistent.len()), (0, 1));
-    }
-
-    #[test]
-    fn an_update_needs_its_instance() {
-        let mut state = State::default();
-        let mut update = register(1, true);
-        let Change::Register { must_exist, .. } = &mut update else {
-            unreachable!()
-        };
-        *must_exist = true;
-        let answer = apply(&mut state, update.clone());
-        assert!(matches!(answer, Answer::Rejected(_)));
-        apply(&mut state, register(1, true));
-        assert_eq!(apply(&mut state, update), Answer::Done);
-    }
-
-    #[test]
-    fn metadata_changes_by_key() {
-        let mut state = State::default();
-        apply(&mut state, register(1, true));
-        let change = |of, text: &str, removes| Change::SetMetadata {
-            service: service("g@@s"),
-            of,
-            metadata: super::super::names::metadata(text).unwrap(),
-            removes,
-        };
-        let all = Selection::All { is_ephemeral: true };
-        apply(&mut state, change(all, "b=2,c=3", false));
-        let these = Selection::These(vec![key(1, true), key(2, true)]);
-        let changed = apply(&mut state, change(these, "b=2", true));
-        assert_eq!(changed, Answer::Changed(vec![key(1, true)]));
-        let instance = state.instance(&(service("g@@s"), key(1, true))).unwrap();
-        let keys: Vec<_> = instance.metadata.keys().collect();
-        assert_eq!(keys, ["a", "c"]);
-    }
-
-    #[test]
-    fn an_empty_service_is_removed_only_if_nobody_has_changed_it() {
-        let mut state = State::default();
-        apply(&mut state, register(1, true));
-        let seen = state.service("public", "g@@s").unwrap().revision;
-        let removal = Change::Deregister {
-            service: service("g@@s"),
-            instance: key(1, true),
-        };
-        apply(&mut state, removal);
-        let remove = |revision| Change::RemoveEmpty(vec![(service("g@@s"), revision)]);
-        apply(&mut state, remove(seen));
-        assert_eq!(state.services.len(), 1);
-        let seen = state.service("public", "g@@s").unwrap().revision;
-        apply(&mut state, remove(seen));
-        assert_eq!(state.services.len(), 0);
-    }
-
-    fn holder(run: Run) -> Holder {
-        Holder { run, connection: 1 }
-    }
-
-    fn hold(run: Run, sequence: u64, ports: &[i32], weight: f64) -> Change {
-        let Change::Register { description, .. } = register(0, true) else {
-            unreachable!()
-        };
-        let claim = Claim {
-            description: Description {
-                weight,
-                ..description
-            },
-            id: None,
-        };
-        let claims = ports.iter().map(|port| (key(*port, true), claim.clone()));
-        Change::Hold(Hold {
-            holder: holder(run),
-            sequence,
-            service: service("g@@s"),
-            claims: claims.collect(),
-        })
-    }
-
-    fn ports(state: &State) -> Vec<i32> {
-        let instances = &state.service("public", "g@@s").unwrap().instances;
-        instances.keys().map(|key| key.port).collect()
-    }
-
-    #[test]
-    fn a_client_that_moves_changes_nothing_for_subscribers() {
-        let mut state = State::default();
-        apply(&mut state, hold(1, 1, &[1, 2], 1.0));
-        let before = state.services.clone();
-        apply(&mut state, hold(2, 1, &[1, 2], 1.0));
-        apply(&mut state, Change::ExpireRun(1));
-        assert_eq!(state.services, before);
-        apply(&mut state, hold(2, 2, &[2, 3], 1.0));
-        assert_eq!(ports(&state), [2, 3]);
-        apply(&mut state, Change::Release(vec![holder(2)]));
-        assert!(ports(&state).is_empty());
-        assert_eq!(state.holds, Holds::default());
-    }
-
-    #[test]
-    fn an_instance_is_as_its_remaining_holder_describes_it() {
-        let mut state = State::default();
-        let place = (service("g@@s"), key(1, true));
-        apply(&mut state, hold(1, 1, &[1], 1.0));
-        apply(&mut state, hold(2, 1, &[1], 2.0));
-        assert_eq!(state.instance(&place).unwrap().weight, 2.0);
-        apply(&mut state, Change::Release(vec![holder(2)]));
-        assert_eq!(state.instance(&place).unwrap().weight, 1.0);
-    }
-
-    #[test]
-    fn a_late_hold_does_not_undo_a_later_one() {
-        let mut state = State::default();
-        apply(&mut state, hold(1, 2, &[1], 1.0));
-        assert_eq!(apply(&mut state, hold(1, 1, &[], 1.0)), Answer::Done);
-        assert_eq!(ports(&state), [1]);
-        apply(&mut state, hold(1, 4, &[], 1.0));
-        assert_eq!(apply(&mut state, hold(1, 3, &[1], 1.0)), Answer::Overtaken);
-        assert!(ports(&state).is_empty());
-    }
-
-    #[test]
-    fn an_instance_that_an_operator_has_disabled_stays_disabled() {
-        let mut state = State::default();
-        apply(&mut state, hold(1, 1, &[1], 1.0));
-        let mut update = register(1, true);
-        let Change::Register { description, .. } = &mut update else {
-            unreachable!()
-        };
-        description.is_enabled = false;
-        apply(&mut state, update);
-        apply(&mut state, hold(2, 1, &[1], 1.0));
-        apply(&mut state, hold(2, 2, &[1], 3.0));
-        let instance = state.instance(&(service("g@@s"), key(1, true))).unwrap();
-        assert_eq!((instance.is_enabled, instance.weight), (false, 3.0));
-    }
-
-    #[test]
-    fn only_its_connection_removes_a_held_instance() {
-        let mut state = State::default();
-        apply(&mut state, hold(1, 1, &[1], 1.0));
-        let (service, instance) = (service("g@@s"), key(1, true));
-        let refused = apply(&mut state, Change::RemoveService(service.clone()));
-        assert!(matches!(refused, Answer::Rejected(_)));
-        apply(&mut state, Change::Deregister { service, instance });
-        let expiry = Change::Expire(vec![registration(&state, 1)]);
-        apply(&mut state, expiry);
-        assert_eq!(ports(&state), [1]);
-    }
-
-    #[test]
-    fn a_snapshot_has_the_whole_state() {
-        let mut state = State::default();
-        apply(&mut state, hold(1, 1, &[7], 1.0));
-        for port in 0..3 {
-            apply(&mut state, register(port, port != 1));
-        }
-        let entry = "checkTimes";
-        let switch = |entry: &str, value: &str| Change::SetSwitch {
-            entry: entry.into(),
-            value: value.into(),
-        };
-        apply(&mut state, switch(entry, "2"));
-        let bytes = postcard::to_stdvec(&state).unwrap();
-        let read: State = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(read, state);
-    }
-}
+mod tests;

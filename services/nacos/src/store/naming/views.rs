@@ -1,5 +1,7 @@
 //! Services and instances as clients see them: Nacos's JSON, with its fields in its order.
 
+use std::fmt::Write;
+
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
@@ -18,7 +20,7 @@ pub(crate) struct ListRequest {
     pub(crate) clusters: String,
     pub(crate) healthy_only: bool,
     pub(crate) env: String,
-    /// Java's client since version 1.0.0, and those that pass for it, get names with the group.
+    /// Java's client since version 1.0.0, and those that pass for it, get `dom` with the group.
     pub(crate) wants_full_names: bool,
     /// Nacos answers such a request with an empty object, unless there is no instance.
     pub(crate) is_check: bool,
@@ -31,6 +33,7 @@ pub(crate) struct List<'a> {
     service: Option<&'a Service>,
     hosts: Vec<Host<'a>>,
     has_instances: bool,
+    is_protected: bool,
     cache_millis: u64,
     now_ms: u64,
 }
@@ -50,6 +53,9 @@ struct Host<'a> {
     cluster_name: &'a str,
     service_name: &'a str,
     ephemeral: bool,
+    instance_heart_beat_interval: u64,
+    instance_heart_beat_time_out: u64,
+    ip_delete_timeout: u64,
 }
 
 impl ListRequest {
@@ -86,8 +92,11 @@ impl ListRequest {
                 enabled: instance.is_enabled,
                 weight: instance.weight,
                 cluster_name: &key.cluster,
-                service_name: self.shown_name(),
+                service_name: &self.service,
                 ephemeral: key.is_ephemeral,
+                instance_heart_beat_interval: instance.beat_interval().unwrap_or(5000),
+                instance_heart_beat_time_out: instance.beat_timeout().as_millis() as u64,
+                ip_delete_timeout: instance.delete_timeout().as_millis() as u64,
             }));
         }
         List {
@@ -95,6 +104,7 @@ impl ListRequest {
             service,
             hosts,
             has_instances: !all.is_empty(),
+            is_protected,
             cache_millis,
             now_ms,
         }
@@ -112,31 +122,25 @@ impl Serialize for List<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let request = self.request;
         let mut map = to.serialize_map(None)?;
-        let Some(service) = self.service else {
-            map.serialize_entry("name", &request.service)?;
-            map.serialize_entry("clusters", &request.clusters)?;
-            map.serialize_entry("cacheMillis", &self.cache_millis)?;
-            map.serialize_entry("hosts", &self.hosts)?;
-            return map.end();
-        };
         if self.has_instances && request.is_check {
             return map.end();
         }
-        if self.has_instances {
-            map.serialize_entry("hosts", &self.hosts)?;
-        }
+        map.serialize_entry("hosts", &self.hosts)?;
         map.serialize_entry("dom", request.shown_name())?;
         map.serialize_entry("name", &request.service)?;
         map.serialize_entry("cacheMillis", &self.cache_millis)?;
         map.serialize_entry("lastRefTime", &self.now_ms)?;
-        map.serialize_entry("checksum", &checksum(service))?;
+        map.serialize_entry("checksum", &self.service.map(checksum).unwrap_or_default())?;
         map.serialize_entry("useSpecifiedURL", &false)?;
         map.serialize_entry("clusters", &request.clusters)?;
         map.serialize_entry("env", &request.env)?;
-        if !self.has_instances {
-            map.serialize_entry("hosts", &self.hosts)?;
+        if let Some(service) = self.service {
+            map.serialize_entry("metadata", &service.metadata)?;
         }
-        map.serialize_entry("metadata", &service.metadata)?;
+        map.serialize_entry("groupName", group_name(&request.service))?;
+        map.serialize_entry("allIPs", &false)?;
+        map.serialize_entry("reachProtectionThreshold", &self.is_protected)?;
+        map.serialize_entry("valid", &true)?;
         map.end()
     }
 }
@@ -149,7 +153,16 @@ pub(crate) fn checksum(service: &Service) -> String {
 pub(crate) fn instance_id(service: &str, key: &InstanceKey, instance: &Instance) -> String {
     match instance.number {
         Some(number) => number.to_string(),
-        None => format!("{}#{}#{}#{service}", key.ip, key.port, key.cluster),
+        None => {
+            // `format!` would grow the text three times, for each host of a list.
+            let mut id = String::with_capacity(
+                key.ip.len() + key.cluster.len() + service.len() + "#65535##".len(),
+            );
+            id.push_str(&key.ip);
+            write!(id, "#{}#", key.port).expect("a string takes any text");
+            id.extend([&*key.cluster, "#", service]);
+            id
+        }
     }
 }
 
@@ -247,7 +260,7 @@ impl<'a> ClusterView<'a> {
             name,
             health_checker: HealthCheckerView(&cluster.checker),
             default_port: 80,
-            default_check_port: 80,
+            default_check_port: cluster.check_port,
             uses_instance_port: cluster.checks_instance_port,
             metadata: &cluster.metadata,
             sitegroup: "",
@@ -271,6 +284,7 @@ impl Serialize for SelectorView<'_> {
                 map.serialize_entry("expression", expression)?;
             }
         }
+        map.serialize_entry("contextType", self.0.map_or("NONE", |_| "CMDB"))?;
         map.end()
     }
 }
@@ -416,13 +430,17 @@ mod tests {
             json(&state(&[(80, true, true)], 0.0), &request()),
             "{\"hosts\":[{\"ip\":\"127.0.0.1\",\"port\":80,\"valid\":true,\"healthy\":true,\"marked\":false,\
              \"instanceId\":\"127.0.0.1#80#DEFAULT#g@@s\",\"metadata\":{\"a\":\"1\"},\"enabled\":true,\"weight\":1.0,\
-             \"clusterName\":\"DEFAULT\",\"serviceName\":\"s\",\"ephemeral\":true}],\"dom\":\"s\",\"name\":\"g@@s\",\
+             \"clusterName\":\"DEFAULT\",\"serviceName\":\"g@@s\",\"ephemeral\":true,\"instanceHeartBeatInterval\":5000,\
+             \"instanceHeartBeatTimeOut\":15000,\"ipDeleteTimeout\":30000}],\"dom\":\"s\",\"name\":\"g@@s\",\
              \"cacheMillis\":3000,\"lastRefTime\":5,\"checksum\":\"00000000000000000000000000000003\",\
-             \"useSpecifiedURL\":false,\"clusters\":\"\",\"env\":\"\",\"metadata\":{}}"
+             \"useSpecifiedURL\":false,\"clusters\":\"\",\"env\":\"\",\"metadata\":{},\
+             \"groupName\":\"g\",\"allIPs\":false,\"reachProtectionThreshold\":false,\"valid\":true}"
         );
         assert_eq!(
             json(&State::default(), &request()),
-            "{\"name\":\"g@@s\",\"clusters\":\"\",\"cacheMillis\":3000,\"hosts\":[]}"
+            "{\"hosts\":[],\"dom\":\"s\",\"name\":\"g@@s\",\"cacheMillis\":3000,\"lastRefTime\":5,\"checksum\":\"\",\
+             \"useSpecifiedURL\":false,\"clusters\":\"\",\"env\":\"\",\
+             \"groupName\":\"g\",\"allIPs\":false,\"reachProtectionThreshold\":false,\"valid\":true}"
         );
         let mut check = request();
         check.is_check = true;
@@ -438,8 +456,8 @@ mod tests {
             [(2, false), (1, true)]
         );
         assert_eq!(hosts(&state(&three, 0.7), &request), [(1, true), (2, true)]);
-        // Also with a threshold of 0, if none is healthy.
-        assert_eq!(hosts(&state(&three[1..2], 0.0), &request), [(2, true)]);
+        // Without a threshold, a dead instance is never shown as healthy.
+        assert_eq!(hosts(&state(&three[1..2], 0.0), &request), [(2, false)]);
         request.healthy_only = true;
         assert_eq!(hosts(&state(&three, 0.5), &request), [(1, true)]);
         request.clusters = "other".into();

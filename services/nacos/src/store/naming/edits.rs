@@ -1,0 +1,218 @@
+//! Applies an operator's edits to instances, as overrides (`overrides.rs`).
+
+use std::collections::HashSet;
+
+use super::claims::Claim;
+use super::names::{MAX_METADATA, Rejection};
+use super::overrides::{Edit, Merge, Override, Registered};
+use super::service::{Description, Instance, InstanceKey, Place, ServiceKey};
+use super::state::{Answer, Change, IfMissing, Selection, State};
+
+/// Limits the memory that one edit adds to all its instances. Results depend on both numbers: another value needs another command.
+const MAX_EDIT_BYTES: usize = 32 << 20;
+/// The memory of an entry of metadata, besides its texts.
+const ENTRY_BYTES: usize = 100;
+
+impl State {
+    /// The selected instances that exist, each once.
+    fn select(&self, service: &ServiceKey, selection: &Selection) -> Vec<InstanceKey> {
+        let Some(service) = self.services.get(service) else {
+            return Vec::new();
+        };
+        let (all, mut seen) = (service.instances.keys(), HashSet::new());
+        let exists = |key| service.instances.contains_key(key);
+        match selection {
+            Selection::Every => all.cloned().collect(),
+            Selection::All { is_ephemeral } => all
+                .filter(|key| key.is_ephemeral == *is_ephemeral)
+                .cloned()
+                .collect(),
+            Selection::These(keys) => keys
+                .iter()
+                .filter(|key| exists(*key) && seen.insert(*key))
+                .cloned()
+                .collect(),
+            Selection::EitherKind(key) if exists(key) => vec![key.clone()],
+            Selection::EitherKind(key) => {
+                Vec::from_iter(service.find(&key.cluster, &key.ip, key.port).map(|it| it.0))
+            }
+        }
+    }
+
+    /// Computes the results of an edit, and changes nothing.
+    fn edited(
+        &self,
+        service: &ServiceKey,
+        of: &Selection,
+        edit: &Edit,
+    ) -> Result<Vec<(Place, Override, Instance)>, Rejection> {
+        let keys = self.select(service, of);
+        let entries = edit.metadata.iter().flat_map(|(_, entries)| entries);
+        let bytes: usize = entries
+            .map(|(key, value)| key.len() + value.len() + ENTRY_BYTES)
+            .sum();
+        if bytes.saturating_mul(keys.len()) > MAX_EDIT_BYTES {
+            return Err(Rejection::invalid(format_args!(
+                "this metadata takes more than {MAX_EDIT_BYTES} bytes in {} instances: name fewer in 'instances'",
+                keys.len()
+            )));
+        }
+        let results = keys.into_iter().map(|key| {
+            let place = (service.clone(), key);
+            let mut instance = self.instance(&place).expect("selected instances exist").renewed();
+            let old = self.overrides.get(&place).cloned();
+            let mut new = old.unwrap_or_else(|| Override::between(self.registered(&place, &instance), &instance));
+            let limit = new.metadata_bytes().max(MAX_METADATA);
+            new.edit(edit);
+            if new.metadata_bytes() > limit {
+                return Err(Rejection::invalid(format_args!(
+                    "the metadata of {}:{} would exceed {MAX_METADATA} bytes: remove some keys first",
+                    place.1.ip, place.1.port
+                )));
+            }
+            new.apply_to(&mut instance);
+            if let Some(app) = &edit.app {
+                instance.app = app.as_str().into();
+            }
+            Ok((place, new, instance))
+        });
+        results.collect()
+    }
+
+    /// The client's values of an instance without an override.
+    fn registered(&self, place: &Place, instance: &Instance) -> Registered {
+        let is_shown = |claim: &&Claim| {
+            Registered::of_claim(claim) == Registered::of_instance(instance, claim.id.as_deref())
+        };
+        let claim = self.holds.claims(place).max_by_key(is_shown);
+        claim.map_or_else(
+            || Registered::of_instance(instance, None),
+            Registered::of_claim,
+        )
+    }
+
+    /// Edits all selected instances or none, and returns their keys.
+    pub(super) fn edit_instances(
+        &mut self,
+        service: &ServiceKey,
+        of: &Selection,
+        edit: &Edit,
+    ) -> Result<Vec<InstanceKey>, Rejection> {
+        let results = self.edited(service, of, edit)?.into_iter();
+        let keys = results.map(|(place, new, instance)| {
+            self.overrides.insert(&place, new);
+            self.put(place.0, place.1.clone(), instance);
+            place.1
+        });
+        Ok(keys.collect())
+    }
+
+    pub(super) fn update_instance(
+        &mut self,
+        place: Place,
+        description: Description,
+        if_missing: IfMissing,
+        time_ms: u64,
+    ) -> Result<Answer, Rejection> {
+        let (of, edit) = (
+            Selection::EitherKind(place.1.clone()),
+            replacement(&description),
+        );
+        if self.edit_instances(&place.0, &of, &edit)?.is_empty() {
+            match if_missing {
+                IfMissing::Register => {
+                    self.overrides.remove(&place);
+                    self.register(place, description, None, time_ms);
+                }
+                // The client may be between two connections.
+                IfMissing::Ignore if self.services.contains_key(&place.0) => {
+                    self.overrides.update(&place, |it| it.edit(&edit))
+                }
+                _ => self.check_exists(&place.0, &place.1)?,
+            }
+        }
+        Ok(Answer::Done)
+    }
+
+    /// The nearest change that servers without overrides apply, for a cluster in a rolling upgrade.
+    pub(crate) fn downgrade(&self, change: Change) -> Result<Change, Rejection> {
+        let register = |service, instance, description, must_exist| Change::Register {
+            service,
+            instance,
+            description,
+            must_exist,
+        };
+        let patch = |service: &ServiceKey, of: &Selection, edit: Edit| {
+            let patch =
+                self.edited(service, of, &edit)?
+                    .pop()
+                    .map(|((service, key), _, instance)| Change::Patch {
+                        service,
+                        cluster: key.cluster.to_string(),
+                        ip: key.ip.to_string(),
+                        port: key.port,
+                        metadata: edit.metadata.map(|_| (*instance.metadata).clone()),
+                        app: edit.app,
+                        weight: edit.weight,
+                        is_enabled: edit.is_enabled,
+                    });
+            Ok::<_, Rejection>(patch)
+        };
+        Ok(match change {
+            Change::Update {
+                service,
+                instance,
+                description,
+                if_missing,
+            } => {
+                let of = Selection::EitherKind(instance.clone());
+                let must_exist = if_missing != IfMissing::Register;
+                patch(&service, &of, replacement(&description))?
+                    .unwrap_or_else(|| register(service, instance, description, must_exist))
+            }
+            Change::Edit {
+                service,
+                of: of @ Selection::EitherKind(_),
+                edit,
+            } => patch(&service, &of, edit)?.ok_or_else(Rejection::no_instance)?,
+            Change::Edit { service, of, edit } => {
+                let results = self.edited(&service, &of, &edit)?.into_iter();
+                let (merge, metadata) = edit.metadata.unwrap_or((Merge::Add, Default::default()));
+                let of = Selection::These(results.map(|(place, ..)| place.1).collect());
+                Change::SetMetadata {
+                    service,
+                    of,
+                    metadata,
+                    removes: merge != Merge::Add,
+                }
+            }
+            Change::Replace {
+                service,
+                instance,
+                description,
+                ..
+            } => register(service, instance, description, false),
+            Change::DeregisterAddress { service, instance } => {
+                Change::Deregister { service, instance }
+            }
+            Change::CreateEphemeralService { service, settings } => {
+                Change::CreateService { service, settings }
+            }
+            Change::RemoveEmptyService(service) => {
+                self.check_empty(&service)?;
+                Change::RemoveService(service)
+            }
+            other => other,
+        })
+    }
+}
+
+/// The edit that replaces all values of an operator.
+fn replacement(description: &Description) -> Edit {
+    Edit {
+        weight: Some(description.weight),
+        is_enabled: Some(description.is_enabled),
+        app: Some(description.app.clone()).filter(|app| app != "DEFAULT"),
+        metadata: Some((Merge::Replace, description.metadata.clone())),
+    }
+}
