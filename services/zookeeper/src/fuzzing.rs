@@ -1,7 +1,11 @@
 //! Requests of clients, whatever bytes they have, against one state machine; and the same bytes as each other input of a server.
 //!
-//! Checked: none panics; every answer is made of complete packets; a change gets the next zxid; the tree stays consistent, and its
-//! snapshot is read as the same state. `fuzz/run zookeeper` makes the inputs, and a test replays those of `fuzz/corpus/zookeeper`.
+//! Checked: none panics; every answer is made of complete packets and fits its room; a query that waits for room sets no watch; a change gets
+//! the next zxid; the tree stays consistent, and its snapshot is read as the same state.
+//!
+//! `fuzz/run zookeeper` makes the inputs, and a test replays those of `fuzz/corpus/zookeeper`.
+
+use std::sync::atomic::Ordering;
 
 use ringraft::{NodeId, StateMachine};
 
@@ -10,14 +14,17 @@ use crate::auth::digest_md5::Challenge;
 use crate::auth::jaas;
 use crate::auth::principal::Names;
 use crate::migration::snapshot;
-use crate::protocol::jute::Input;
+use crate::protocol::jute::{Input, frame};
 use crate::protocol::records::{Edition, Ids, OwnedIds, op};
 use crate::protocol::update::Update;
 use crate::store::acl;
+use crate::store::answer::Room;
 use crate::store::command::{Command, Policy, Reply, Request};
+use crate::store::cost::Cost;
 use crate::store::machine::{Machine, Place};
 use crate::store::notifications::Shared;
 use crate::store::query::Query;
+use crate::store::query_batch::{self, End, Outcome};
 use crate::store::state::State;
 use crate::tls::key_store;
 
@@ -26,6 +33,7 @@ const SESSION: i64 = (1 << 56) | 1;
 
 struct Client {
     machine: Machine,
+    shared: Shared,
     index: u64,
     updates: u32,
     ids: OwnedIds,
@@ -46,6 +54,8 @@ impl Client {
 
     fn request(&mut self, operation: i32, body: &[u8]) {
         let ids = self.ids.get();
+        // Released servers have logged requests of any cost, so the state machine gets the refused ones too.
+        let _ = Cost::of(operation, body, ids);
         if Query::is(operation) {
             let (mut encoded, mut reply) = (Vec::new(), Vec::new());
             let query = Query {
@@ -56,9 +66,23 @@ impl Client {
                 operation,
                 body,
             };
-            query.write(&mut encoded);
+            // The room is so small that short inputs exceed it, and alternates between waiting and an error.
+            let room = Room {
+                bytes: 200,
+                is_limit: body.len().is_multiple_of(2),
+            };
+            query_batch::begin(&mut encoded, room);
+            frame(&mut encoded, |out| frame(out, |out| query.write(out)));
+            let watches = || self.shared.figures().watches.load(Ordering::Relaxed);
+            let before = watches();
             self.machine.query(&encoded, &mut reply);
-            return check_packets(&reply);
+            return match Outcome::read(&mut Input(&reply)) {
+                Some(Outcome::Answered(packets)) if packets.len() <= room.bytes => {
+                    check_packets(packets)
+                }
+                Some(Outcome::End(End::NoRoom)) if !room.is_limit => assert!(watches() <= before),
+                other => panic!("{other:?}"),
+            };
         }
         if !Update::is(operation) {
             return;
@@ -102,6 +126,9 @@ fn check_packets(mut packets: &[u8]) {
 /// Any answer is right, except that a login succeeds: no input knows the password.
 fn check_decoders(data: &[u8]) {
     let _ = http::Request::read(data);
+    for operation in [op::CREATE, op::SET_ACL, op::MULTI, op::MULTI_READ] {
+        let _ = Cost::of(operation, data, Ids::NONE);
+    }
     let _ = key_store::decode(data, "");
     let users = [("bob".into(), "no input has this".into())].into();
     assert!(
@@ -121,8 +148,10 @@ fn check_decoders(data: &[u8]) {
 /// Panics if something does not hold.
 pub fn check(data: &[u8]) {
     check_decoders(data);
+    let shared = Shared::default();
     let mut client = Client {
-        machine: Machine::new(Shared::default()),
+        machine: Machine::new(shared.clone()),
+        shared,
         index: 0,
         updates: 0,
         ids: Ids::NONE.into(),

@@ -71,6 +71,13 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
     for option in &config.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }
+    if config.longest_request() < config.max_request {
+        tracing::warn!(
+            "jute.maxbuffer is {}: this server takes requests of up to {} bytes",
+            config.max_request,
+            config.longest_request()
+        );
+    }
     if !config.has_node() && migration::has_data(&config.data_dir) {
         return Err(format!(
             "{} has data of ZooKeeper's own server, and this server would begin without it. Import it first \
@@ -86,7 +93,7 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
     let Some(setup) = own_address::settle(setup, stop)? else {
         return Ok(());
     };
-    let shared = Shared::default();
+    let shared = Shared::new(setup.settings.client_memory);
     let mut machine = Machine::new(shared.clone());
     machine.audits = audits;
     run(setup, machine, shared, metrics, stop)

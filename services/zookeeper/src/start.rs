@@ -58,6 +58,6 @@ pub(crate) fn node_config(config: &Config) -> Result<ringraft::Config, String> {
     node.group.max_entry_bytes = node
         .group
         .max_entry_bytes
-        .max(config.max_request + (64 << 10));
+        .max(config.longest_request() + (64 << 10));
     Ok(node)
 }

@@ -10,15 +10,17 @@ use ringraft::{Batch, Service, StateMachine};
 use test_support::ports::Ports;
 
 use crate::config::Config;
-use crate::protocol::jute::{Output, frame};
-use crate::protocol::records::{Ids, op};
+use crate::migration::snapshot;
+use crate::protocol::jute::{Input, Output, frame};
+use crate::protocol::records::{Edition, Ids, OwnedIds, WantedAcl, op};
 use crate::protocol::server_line::ServerLine;
 use crate::protocol::update::Update;
 use crate::start::start_node;
 use crate::store::acl;
-use crate::store::command::Policy;
+use crate::store::command::{Command, Policy, Request};
 use crate::store::machine::Machine;
 use crate::store::notifications::Shared;
+use crate::store::state::State;
 use crate::store::tree::Change;
 
 /// Changes a node 100 times on a new connection. Fails while there is no leader.
@@ -69,7 +71,9 @@ fn a_server_with_another_state_stops_and_the_others_go_on() {
                 policy: Policy::default(),
             };
             let path = "/zookeeper/quota";
-            let acl = vec![acl::world(acl::READ)];
+            let mut list = Vec::new();
+            list.list([acl::world(acl::READ)].iter(), |out, acl| acl.write(out));
+            let acl = WantedAcl::read(&mut Input(&list)).expect("a list");
             let update = Update::SetAcl {
                 path,
                 acl,
@@ -109,6 +113,62 @@ fn the_commands_of_a_comparison_through_the_log_change_nothing() {
     let replies = ringraft::TestLog::default().apply(&mut machine, [compare, other_digest]);
     assert_eq!(replies.expect("they are applied"), [[0_u8; 0]; 2]);
     assert_eq!(machine.digest().expect("it has one"), before);
+}
+
+/// Creates nodes for a client with 30 long ids, each with so many entries `auth`.
+fn with_long_lists(paths: &[&str], entries: i32) -> Machine {
+    let (mut machine, mut ids) = (Machine::new(Shared::default()), OwnedIds::from(Ids::NONE));
+    (0..30).for_each(|user| ids.add(&acl::digest(format!("{user:900}:").as_bytes())));
+    let commands = paths.iter().map(|path| {
+        let (mut body, mut command) = (Vec::new(), Vec::new());
+        body.string(path);
+        body.buffer(None);
+        body.list(0..entries, |out, n| {
+            out.int(acl::ALL);
+            out.string("auth");
+            out.string(&n.to_string());
+        });
+        body.int(if path.ends_with('/') { 2 } else { 0 });
+        let request = Request {
+            session: 0,
+            connection: 0,
+            number: 0,
+            ids: ids.get(),
+            policy: Policy {
+                edition: Edition::Second,
+                ..Policy::default()
+            },
+            xid: 1,
+            operation: op::CREATE,
+            body: &body,
+        };
+        Command::Update(request).write(&mut command);
+        command
+    });
+    let replies = ringraft::TestLog::default().apply(&mut machine, commands);
+    replies.expect("they are applied");
+    machine
+}
+
+#[test]
+fn a_logged_list_beyond_the_limits_is_stored_and_survives_a_snapshot() {
+    let (machine, mut bytes) = (with_long_lists(&["/a"], 1200), Vec::new());
+    machine.state().write(&mut bytes).expect("memory takes all");
+    assert!(bytes.len() > 32 << 20);
+    let state = State::read(&mut &bytes[..]).expect("a snapshot");
+    assert_eq!(state.tree.get("/a").map(|it| it.acl().len()), Some(36_000));
+    assert_eq!(state.digest(), machine.state().digest());
+}
+
+#[test]
+fn a_restore_refuses_a_long_list_that_many_nodes_share() {
+    let read = |nodes| {
+        let (machine, mut bytes) = (with_long_lists(&["/"].repeat(nodes), 1), Vec::new());
+        snapshot::write(machine.state(), &mut bytes).expect("memory takes all");
+        snapshot::read_alone(&bytes).map(drop)
+    };
+    assert_eq!(read(10), Ok(()));
+    assert!(read(100).is_err_and(|why| why.contains("share access lists")));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use common::secrets::Secrets;
 use self::digest_md5::Users;
 use self::jaas::Module;
 use self::principal::Names;
-use crate::store::acl::SASL_SUPER;
+use crate::store::access_list::SASL_SUPER;
 
 /// The largest tickets, those of Active Directory, have 48,000 bytes.
 const MAX_TOKEN: usize = 64 << 10;

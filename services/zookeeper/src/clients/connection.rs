@@ -10,15 +10,22 @@ use common::event_loop::Socket;
 use ringraft::{Index, NodeId};
 
 use crate::auth::Login;
+use crate::clients::lane::Lane;
 use crate::clients::latency::{Answered, Latency};
+use crate::clients::memory::{Account, Use};
+use crate::clients::pacing::Pace;
 use crate::protocol::jute::frame;
 use crate::protocol::records::{Id, Ids, OwnedIds, op};
+use crate::store::cost::{Cost, Excess};
 use crate::tls::subject;
 
-/// Requests under way, at most; then the connection is not read.
+/// No further request is taken with so many in flight, or so many bytes of them.
 const MAX_PENDING: usize = 1024;
-/// Bytes that wait to be sent, at most: a client that does not read is disconnected.
-pub(crate) const MAX_UNSENT: usize = 64 << 20;
+const MAX_PENDING_BYTES: usize = 4 << 20;
+/// A request in flight is charged so many times: the reply to a `multi` has up to four times its length.
+const PENDING_FACTOR: usize = 5;
+/// The memory of an event that waits, beside its packet.
+const EVENT_BYTES: usize = 64;
 /// Capacity that the buffers of an idle connection keep.
 const KEEP: usize = 4 << 10;
 
@@ -60,6 +67,10 @@ pub(crate) struct Asked {
     pub(crate) operation: i32,
     pub(crate) xid: i32,
     pub(crate) since: Instant,
+    /// The length of the request with the ids of its client.
+    pub(crate) bytes: usize,
+    /// A heavy change or `sync`. The state machine finds out which other queries are heavy.
+    pub(crate) is_heavy: bool,
 }
 
 /// A snapshot on its way from or to a client of the admin server. A worker has the other ends of the channels.
@@ -79,6 +90,8 @@ pub(crate) struct Connection {
     /// It was made while the server was cut off from the others: it has no session, and may only ask.
     pub(crate) is_read_only: bool,
     pub(crate) ids: OwnedIds,
+    /// Bytes of ids that were checked for events since the last sweep.
+    pub(super) checked_id_bytes: usize,
     pub(crate) login: Login,
     /// No request is taken until a worker has done something for the connection.
     pub(crate) awaits_worker: bool,
@@ -96,11 +109,20 @@ pub(crate) struct Connection {
     /// All of one kind: a change waits for earlier queries, which must not see it, and a query for earlier changes. A `sync` or
     /// `reconfig` is alone.
     pub(crate) pending: VecDeque<Asked>,
+    pending_bytes: usize,
+    /// The queries among `pending`.
+    pub(crate) lane: Lane,
+    pub(crate) account: Account,
+    pub(crate) pace: Pace,
+    /// The cost of the next request, kept while the request waits.
+    pub(crate) cost: Option<Result<Cost, Excess>>,
+    /// The socket was full at the last write.
+    pub(crate) is_blocked: bool,
     /// Nothing more is read, and the connection is closed when all is sent.
     pub(crate) is_closing: bool,
     /// It is closed at once: what the socket does not take is lost.
     pub(crate) is_cut: bool,
-    /// Something was received since the server has looked.
+    /// The client has sent or read something since the server has looked.
     pub(crate) is_alive: bool,
     pub(crate) since: Instant,
     /// Packets.
@@ -122,6 +144,11 @@ pub(crate) fn address(peer: SocketAddr) -> Id {
     Id::new("ip", &text)
 }
 
+/// The charge for requests in flight. It is rounded up, so that few requests change it.
+fn charge_for(pending_bytes: usize) -> usize {
+    (PENDING_FACTOR * pending_bytes).next_multiple_of(KEEP)
+}
+
 impl AsMut<Socket> for Connection {
     fn as_mut(&mut self) -> &mut Socket {
         &mut self.socket
@@ -129,7 +156,7 @@ impl AsMut<Socket> for Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(socket: Socket) -> Self {
+    pub(crate) fn new(socket: Socket, account: Account) -> Self {
         let mut ids = OwnedIds::from(Ids::NONE);
         ids.add(&address(socket.peer));
         Self {
@@ -138,6 +165,7 @@ impl Connection {
             is_admin: false,
             is_read_only: false,
             ids,
+            checked_id_bytes: 0,
             login: Login::New,
             awaits_worker: false,
             has_new_quorum: None,
@@ -147,6 +175,12 @@ impl Connection {
             events: VecDeque::new(),
             waiting: 0,
             pending: VecDeque::new(),
+            pending_bytes: 0,
+            lane: Lane::default(),
+            account,
+            pace: Pace::default(),
+            cost: None,
+            is_blocked: false,
             is_closing: false,
             is_cut: false,
             is_alive: false,
@@ -211,11 +245,87 @@ impl Connection {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        self.pending.len() < MAX_PENDING && self.unsent() < MAX_UNSENT / 4
+        self.pending.len() < MAX_PENDING && self.pending_bytes < MAX_PENDING_BYTES
+    }
+
+    /// Charges a request before it is taken. Returns false if the request has to wait for memory.
+    pub(crate) fn charge_request(&mut self, bytes: usize) -> bool {
+        (self.account).charge(Use::Requests, charge_for(self.pending_bytes + bytes))
+    }
+
+    pub(crate) fn push_pending(&mut self, asked: Asked) {
+        self.pending_bytes += asked.bytes;
+        self.pending.push_back(asked);
+    }
+
+    pub(crate) fn pop_pending(&mut self) -> Option<Asked> {
+        (self.pending.pop_front()).inspect(|asked| self.pending_bytes -= asked.bytes)
+    }
+
+    /// Reads once. Returns the number of new bytes, or `None` if there is no memory for them.
+    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        let (unread, capacity) = (self.unread(), self.socket.input.capacity());
+        let needed = unread + buffer.len();
+        let grown = if needed > capacity {
+            needed.max(2 * capacity)
+        } else {
+            capacity
+        };
+        let len = match self.account.charge(Use::Input, grown) {
+            true => buffer.len(),
+            // Pings and probes are read in any case.
+            false if unread < KEEP => KEEP - unread,
+            false => return Ok(None),
+        };
+        self.socket.read(&mut buffer[..len]).map(Some)
+    }
+
+    /// Bytes that were received and not taken.
+    pub(crate) fn unread(&self) -> usize {
+        self.socket.input.len() - self.socket.begin
+    }
+
+    /// Changes the charges to the memory that is in use.
+    pub(crate) fn settle(&mut self) {
+        self.account
+            .settle(Use::Input, self.socket.input.capacity());
+        let requests = charge_for(self.pending_bytes).max(self.lane.bytes.capacity());
+        self.account.settle(Use::Requests, requests);
+        self.settle_output();
+    }
+
+    pub(crate) fn settle_output(&mut self) {
+        let events = self.waiting + self.events.capacity() * EVENT_BYTES;
+        self.account
+            .settle(Use::Output, self.socket.out.capacity() + events);
+    }
+
+    /// Releases the capacity of the buffers that are mostly empty.
+    pub(crate) fn trim(&mut self) {
+        if self.socket.begin > self.unread() {
+            self.socket
+                .input
+                .drain(..std::mem::take(&mut self.socket.begin));
+        }
+        for buffer in [
+            &mut self.socket.input,
+            &mut self.socket.out,
+            &mut self.lane.bytes,
+        ] {
+            buffer.shrink_to(KEEP.max(2 * buffer.len()));
+        }
+        self.events.shrink_to(2 * self.events.len());
+        self.pending.shrink_to(2 * self.pending.len() + 4);
+        self.settle();
     }
 
     /// Adds a packet to what is to be sent.
     pub(crate) fn send(&mut self, packet: &[u8]) {
+        let out = &mut self.socket.out;
+        // Doubling a long buffer would take far more than was charged for the packet.
+        if out.len() + packet.len() > out.capacity().max(256 * KEEP) {
+            out.reserve_exact(packet.len() + out.len() / 8 + KEEP);
+        }
         self.socket.out.extend_from_slice(packet);
         self.packets_sent += 1;
     }
@@ -279,7 +389,8 @@ impl Connection {
 
     /// Sends what the socket takes. Returns whether all is sent.
     pub(crate) fn write(&mut self) -> io::Result<bool> {
-        if !self.socket.write()? {
+        self.is_blocked = !self.socket.write()?;
+        if self.is_blocked {
             return Ok(false);
         }
         if self.socket.out.capacity() > 16 * KEEP {

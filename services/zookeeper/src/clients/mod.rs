@@ -3,7 +3,10 @@
 pub(crate) mod connection;
 pub(crate) mod counters;
 pub(crate) mod held;
+pub(crate) mod lane;
 pub(crate) mod latency;
+pub(crate) mod memory;
+pub(crate) mod pacing;
 mod session_tracker;
 
 use std::collections::HashMap;
@@ -11,20 +14,26 @@ use std::collections::hash_map::Entry;
 use std::net::IpAddr;
 use std::time::Instant;
 
+use common::budget::SMALL_BYTES;
 use common::clients::{cut_off, cut_off_with};
 use common::event_loop::Slots;
 use ringraft::{Index, RequestError};
 
-use crate::clients::connection::{Asked, Attached, Connection, MAX_UNSENT, Pending, Phase};
+use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
 use crate::clients::counters::Counters;
 use crate::clients::held::HeldReply;
 use crate::clients::latency::Latency;
+use crate::clients::memory::Memory;
+use crate::clients::pacing::{LightRequests, Pace};
 use crate::clients::session_tracker::Leases;
 use crate::protocol::jute::{Input, Output};
 use crate::protocol::reconfiguration::Configured;
+use crate::protocol::records::Ids;
+use crate::store::access_list::AccessList;
 use crate::store::acl;
 use crate::store::command::Reply;
 use crate::store::notifications::News;
+use crate::store::query_batch::End;
 use crate::store::watches::ConnectionId;
 
 /// The low bits of a [`ConnectionId`]: the slot of the connection. The others tell its holders apart.
@@ -35,9 +44,20 @@ pub(crate) const MAX_CLIENTS: usize = (1 << SLOT_BITS) - 1;
 const PASSWORD: usize = 16;
 /// A reason for ending a connection.
 const EXPIRED: &str = "its session has expired";
+/// After so many checks, about three seconds, a connection that waits for memory gets that of another one.
+const MAX_STARVED_CHECKS: u32 = 60;
+/// Between two sweeps, the events of a connection may pass over so many bytes of its ids. The first bytes of the ids do not count.
+const MAX_CHECKED_ID_BYTES: usize = 32 << 20;
+const ORDINARY_ID_BYTES: usize = 2 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
+    pub(crate) memory: Memory,
+    /// A connection may be waiting for memory.
+    pub(crate) has_starved: bool,
+    pub(crate) light: LightRequests,
+    /// Operators share one pace, because each of their questions has its own connection.
+    operators: Pace,
     pub(crate) slots: Slots<Connection>,
     by_session: HashMap<i64, ConnectionId>,
     /// Connections from which something was received since the last call of [`take_alive`](Self::take_alive).
@@ -59,6 +79,13 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
+    pub(crate) fn new(memory: Memory) -> Self {
+        Self {
+            memory,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
@@ -117,6 +144,111 @@ impl Clients {
             Some(connection.attached()?.session)
         });
         alive.collect()
+    }
+
+    /// Records a sign of life of the connection that is being served.
+    pub(crate) fn note_alive(&mut self, connection: &mut Connection, at: usize) {
+        if !std::mem::replace(&mut connection.is_alive, true) {
+            self.heard.push(at);
+        }
+    }
+
+    /// Whether the connection that is being served has to pause. It is served again soon in that case.
+    pub(crate) fn pauses(&mut self, connection: &mut Connection, at: usize, now: Instant) -> bool {
+        let pace = match connection.phase {
+            Phase::New if connection.is_closing => &mut self.operators,
+            _ => &mut connection.pace,
+        };
+        let is_paused = pace.is_paused(&self.light, now);
+        if is_paused {
+            self.slots.retry_later(at);
+        }
+        is_paused
+    }
+
+    /// Ends the turn of a lane in a batch, in which `count` queries were answered. Returns whether the lane gets the next turn at once.
+    pub(crate) fn end_turn(
+        &mut self,
+        id: ConnectionId,
+        count: usize,
+        end: End,
+        room: usize,
+        now: Instant,
+    ) -> bool {
+        let Some((at, _)) = self.get(id) else {
+            return false;
+        };
+        self.slots.mark_ready(at);
+        let connection = self.slots.get_mut(at).expect("it was found above");
+        connection.settle_output();
+        match (end, connection.phase) {
+            (End::Done, _) => {}
+            (_, Phase::New) => self.operators.note_heavy(&self.light, now),
+            _ => connection.pace.note_heavy(&self.light, now),
+        }
+        if count > 0 {
+            connection.account.starved_checks = 0;
+        }
+        let goes_on = end == End::Done
+            && !connection.is_cut
+            && self.memory.has_window(connection.socket.unsent());
+        let lane = &mut connection.lane;
+        lane.remove(count);
+        lane.lacked_room = if end == End::NoRoom { room } else { 0 };
+        lane.is_scheduled = goes_on && !lane.is_empty();
+        lane.is_scheduled
+    }
+
+    /// Lets the connections that wait for memory try again, and frees memory for those that have waited for long.
+    pub(crate) fn check_memory(&mut self) {
+        if !std::mem::take(&mut self.has_starved) {
+            return;
+        }
+        let mut longest = 0;
+        for connection in self.slots.connections_mut() {
+            let account = &mut connection.account;
+            let lacks_room = connection.lane.lacked_room > 0 && connection.lane.is_scheduled;
+            let is_starved = std::mem::take(&mut account.is_starved) || lacks_room;
+            account.starved_checks = if is_starved {
+                account.starved_checks + 1
+            } else {
+                0
+            };
+            longest = longest.max(account.starved_checks);
+        }
+        self.has_starved = longest > 0;
+        self.wake(|connection| connection.account.starved_checks > 0);
+        if longest > MAX_STARVED_CHECKS
+            && let Some((at, _)) = self
+                .slots
+                .iter()
+                .max_by_key(|(_, it)| it.account.budget.used())
+        {
+            self.cut(
+                self.id(at),
+                "other clients wait for memory, and it has the most (maxClientMemory)",
+            );
+        }
+    }
+
+    /// Releases spare memory. Also writes to full sockets: the system reports room in one only when there is much, and a client that reads
+    /// slowly would seem dead until then.
+    pub(crate) fn sweep(&mut self) {
+        for connection in self.slots.connections_mut() {
+            connection.trim();
+            connection.checked_id_bytes = 0;
+        }
+        self.wake(|connection| connection.is_blocked || connection.unread() > 0);
+    }
+
+    fn wake(&mut self, which: impl Fn(&Connection) -> bool) {
+        let chosen = self
+            .slots
+            .iter()
+            .filter(|(_, connection)| which(connection));
+        for at in Vec::from_iter(chosen.map(|(at, _)| at)) {
+            self.slots.mark_ready(at);
+        }
     }
 
     /// Connections from this address.
@@ -202,21 +334,19 @@ impl Clients {
     pub(crate) fn hear(&mut self, index: Index, news: News, now: Instant) {
         self.leases.follow(&news, now);
         match news {
-            News::Event { to, frame, readers } => {
-                if let Some((at, connection)) = self.get(to)
-                    && readers.is_none_or(|list| {
-                        acl::check(&list, acl::READ, connection.ids.get()).is_ok()
-                    })
-                {
-                    let len = frame.len();
-                    connection.send_event(index, frame);
-                    let is_too_slow = connection.unsent() > MAX_UNSENT;
-                    self.counters.events.add(len as u64);
-                    self.slots.mark_ready(at);
-                    if is_too_slow {
-                        self.cut(to, "it does not read its events");
-                    }
+            News::Event {
+                to,
+                frame,
+                readers,
+                charge,
+            } => {
+                if readers.is_none_or(|list| self.may_read(to, &list)) {
+                    self.send_event(to, index, frame);
                 }
+                drop(charge);
+            }
+            News::EventLost { to } => {
+                self.cut(to, "there is no memory for its events (maxClientMemory)")
             }
             // The reply to the new connection comes afterwards.
             News::Connected { session, .. } => {
@@ -245,10 +375,47 @@ impl Clients {
         }
     }
 
+    /// Checks the right to an event. Ends a connection with so many ids and events that these checks would stall the event loop.
+    fn may_read(&mut self, id: ConnectionId, list: &AccessList) -> bool {
+        let Some((_, connection)) = self.get(id).filter(|(_, it)| !it.is_cut) else {
+            return false;
+        };
+        if acl::check(list, acl::READ, Ids::NONE).is_ok() {
+            return true;
+        }
+        connection.checked_id_bytes += connection.ids.size().saturating_sub(ORDINARY_ID_BYTES);
+        if connection.checked_id_bytes > MAX_CHECKED_ID_BYTES {
+            self.cut(id, "it has too many ids for the number of its events");
+            return false;
+        }
+        acl::check(list, acl::READ, connection.ids.get()).is_ok()
+    }
+
+    fn send_event(&mut self, to: ConnectionId, index: Index, frame: Vec<u8>) {
+        self.counters.events.add(frame.len() as u64);
+        let is_scarce = self.memory.budget.used() > self.memory.budget.limit() / 8 * 7;
+        let Some((at, connection)) = self.get(to).filter(|(_, it)| !it.is_cut) else {
+            return;
+        };
+        connection.send_event(index, frame);
+        connection.settle_output();
+        let own = &connection.account.budget;
+        let is_too_slow = own.used() > own.limit()
+            || is_scarce && connection.is_blocked && connection.unsent() > SMALL_BYTES;
+        self.slots.mark_ready(at);
+        if is_too_slow {
+            self.cut(to, "it does not read its events");
+        }
+    }
+
     /// Removes the oldest request of a connection, which is answered now.
     fn take_answered(&mut self, id: ConnectionId, now: Instant, zxid: i64) -> Option<Asked> {
-        let (_, connection) = self.get(id)?;
-        let asked = connection.pending.pop_front()?;
+        let (at, _) = self.get(id)?;
+        let connection = self.slots.get_mut(at)?;
+        let asked = connection.pop_pending()?;
+        if asked.is_heavy {
+            connection.pace.note_heavy(&self.light, now);
+        }
         // The others are questions of operators.
         if connection.phase != Phase::New {
             connection.answered(&asked, now, zxid);
@@ -409,12 +576,16 @@ mod tests {
         let stream = TcpStream::connect(addr).expect("a connection");
         let socket = Socket::from_std(stream).expect("connected");
         let (mut clients, now) = (Clients::default(), Instant::now());
-        let at = clients.slots.insert(Connection::new(socket));
+        let at = clients
+            .slots
+            .insert(Connection::new(socket, clients.memory.open_account()));
         let id = clients.id(at);
+        let budget = clients.memory.budget.clone();
         let event = |name: &[u8]| News::Event {
             to: id,
             frame: name.to_vec(),
             readers: None,
+            charge: budget.empty_charge(),
         };
         let ask = |clients: &mut Clients, kind| {
             let connection = clients.slots.get_mut(at).expect("connected");
@@ -423,6 +594,8 @@ mod tests {
                 operation: 0,
                 xid: 0,
                 since: now,
+                bytes: 0,
+                is_heavy: false,
             });
         };
         let sent = |clients: &mut Clients| {

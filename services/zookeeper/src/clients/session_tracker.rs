@@ -40,7 +40,7 @@ impl Leases {
             }
             News::Ended { session } => drop(self.0.remove(&session)),
             News::Replaced => self.0.clear(),
-            News::Event { .. } | News::Configured(_) => {}
+            News::Event { .. } | News::EventLost { .. } | News::Configured(_) => {}
         }
     }
 

@@ -21,6 +21,7 @@ use ringraft::Guard;
 pub use self::sources::Sources;
 use crate::auth;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
+use crate::store::notifications::CLIENT_MEMORY_BYTES;
 use crate::tls::{KeyStore, Protection, Suites, Tls, Versions};
 
 /// The options of a server.
@@ -44,7 +45,7 @@ pub struct Config {
     pub min_session_timeout: i32,
     /// The longest timeout of a session, in milliseconds.
     pub max_session_timeout: i32,
-    /// The longest request, in bytes.
+    /// The longest request, in bytes (`jute.maxbuffer`). The server takes 16 MiB less 64 KiB at most.
     pub max_request: usize,
     /// Connections from one address; 0: any number.
     pub max_connections: usize,
@@ -101,6 +102,8 @@ pub(crate) struct Settings {
     pub(crate) may_stand_alone: bool,
     /// A connection without a session is closed after this silence (`nio.sessionlessCnxnTimeout`).
     pub(crate) silence: Duration,
+    /// Bytes for the requests, replies, events and watches of all clients (`maxClientMemory`).
+    pub(crate) client_memory: usize,
     /// Changes are logged with those who have asked for them (`audit.enable`).
     pub(crate) audits: bool,
     /// `0.0.0.0` does not include IPv6 (`java.net.preferIPv4Stack`).
@@ -121,6 +124,7 @@ impl Default for Settings {
             admin: AdminSettings::default(),
             may_stand_alone: true,
             silence: Duration::from_secs(10),
+            client_memory: CLIENT_MEMORY_BYTES,
             audits: false,
             prefers_ipv4: false,
             limits: [0; 2],
@@ -188,7 +192,7 @@ pub struct PeerTls {
 
 /// The longest request unless `jute.maxbuffer` says otherwise.
 const MAX_REQUEST: usize = 0xf_ffff;
-/// The most that `jute.maxbuffer` may say: an entry of the log has up to 16 MiB, and holds more than the request.
+/// The longest request whatever `jute.maxbuffer` says: an entry of the log has up to 16 MiB, and holds more than the request.
 pub(crate) const LONGEST_REQUEST: usize = (16 << 20) - (64 << 10);
 /// The name of an ensemble without that option. The addresses cannot serve as one: each server may spell them in its own way.
 pub(crate) const DEFAULT_NAME: &str = "zookeeper";
@@ -275,6 +279,11 @@ impl Config {
         names.iter().any(|name| dir.join(name).exists())
     }
 
+    /// The longest request that the server takes, in bytes.
+    pub(crate) fn longest_request(&self) -> usize {
+        self.max_request.min(LONGEST_REQUEST)
+    }
+
     /// Refuses values with which the server would fail later.
     pub(crate) fn check(&self) -> Result<(), String> {
         let (tick, min, max) = (
@@ -299,12 +308,6 @@ impl Config {
                 "server.{id}: nobody can connect to {addr}. Only the line of this server, which is {} according to myid, may have a \
                  wildcard; write the address of server {id}",
                 self.id
-            ));
-        }
-        if self.max_request > LONGEST_REQUEST {
-            return Err(format!(
-                "jute.maxbuffer: {} is over the maximum of {LONGEST_REQUEST}",
-                self.max_request
             ));
         }
         Ok(())

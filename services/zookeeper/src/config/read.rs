@@ -52,6 +52,16 @@ impl Setup {
         setup.cluster_name = options.take_or("clusterName", DEFAULT_NAME);
         setup.listens_on_all_addresses = options.is_on("quorumListenOnAllIPs")?;
         setup.settings.take(options)?;
+        if let Some(bytes) = options.number::<usize>("maxClientMemory")? {
+            // Less would leave no room for the longest request beside the watches.
+            let least = 32 * setup.config.longest_request().max(1 << 20);
+            if bytes < least {
+                return Err(format!(
+                    "maxClientMemory: {bytes} is too little. It is in bytes, and at least {least} with this jute.maxbuffer"
+                ));
+            }
+            setup.settings.client_memory = bytes;
+        }
         security::take(options, &mut setup)?;
         refused::check(options, &setup)?;
         let config = &mut setup.config;

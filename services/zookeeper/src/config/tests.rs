@@ -280,8 +280,7 @@ fn numbers_with_which_the_server_would_fail_are_refused() {
         "minSessionTimeout=40001",
         "tickTime=0",
         "tickTime=-2000",
-        "jute.maxbuffer=16777216",
-        "jute.maxbuffer=18446744073709551615",
+        "maxClientMemory=551615",
     ] {
         let error = with(line).expect_err(line);
         let (key, _) = line.split_once('=').expect("an option");

@@ -23,6 +23,8 @@ const OPEN: i64 = -1;
 const CONTAINER: i64 = i64::MIN;
 /// The highest byte in the owner of a node with a time limit.
 const TTL: i64 = 0xff << 56;
+/// Bytes of long access lists for each byte of a snapshot that a client sends. The file has a list once, the log once for each node.
+const MAX_LIST_EXPANSION: u64 = 32;
 const WRONG_SUM: &str = "its checksum is wrong";
 /// What follows each part of a snapshot: a checksum of all before it, and the text `/`.
 const SEAL: usize = 13;
@@ -51,6 +53,13 @@ pub(crate) fn read_alone(bytes: &[u8]) -> Result<Data, String> {
         if last.long() != Ok(checksum::of(&bytes[..bytes.len() - SEAL])) {
             return Err(WRONG_SUM.into());
         }
+    }
+    let lists = data.nodes.values().map(|node| node.acl().counted_bytes);
+    let (lists, most) = (lists.sum::<u64>(), MAX_LIST_EXPANSION * bytes.len() as u64);
+    if lists > most {
+        return Err(format!(
+            "its nodes share access lists that take {lists} bytes here, and the limit for its size is {most}. Use `import`"
+        ));
     }
     data.finish()?;
     Ok(data)
@@ -154,7 +163,7 @@ pub(crate) fn write(state: &State, to: impl Write) -> io::Result<()> {
             CONFIG => Some(&[]),
             _ => node.data.as_deref(),
         });
-        out.long(lists[&**node.acl()]);
+        out.long(lists[&node.acl()[..]]);
         for value in [node.czxid, node.mzxid, node.ctime, node.mtime] {
             out.long(value);
         }

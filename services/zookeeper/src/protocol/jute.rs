@@ -59,6 +59,11 @@ impl<'a> Input<'a> {
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Vec<T>, Malformed> {
+        (0..self.count()?).map(|_| read(self)).collect()
+    }
+
+    /// Reads the number of items of a list.
+    pub(crate) fn count(&mut self) -> Result<usize, Malformed> {
         let count = match self.int()? {
             -1 => 0,
             count => usize::try_from(count).map_err(|_| Malformed)?,
@@ -67,7 +72,7 @@ impl<'a> Input<'a> {
         if count > self.0.len() {
             return Err(Malformed);
         }
-        (0..count).map(|_| read(self)).collect()
+        Ok(count)
     }
 }
 

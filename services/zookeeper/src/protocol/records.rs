@@ -1,5 +1,7 @@
 //! The records, operations and error codes of ZooKeeper's protocol.
 
+use std::sync::Arc;
+
 use crate::protocol::jute::{Input, Malformed, Output};
 
 /// The numbers of the operations.
@@ -110,7 +112,7 @@ pub(crate) struct Stat {
 }
 
 impl Stat {
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut impl Output) {
         for value in [self.czxid, self.mzxid, self.ctime, self.mtime] {
             out.long(value);
         }
@@ -124,11 +126,11 @@ impl Stat {
     }
 }
 
-/// Who a client is, or who may do something: a scheme, and a name in it.
+/// Who a client is, or who may do something: a scheme, and a name in it. A clone shares the text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Id {
-    pub(crate) scheme: Box<str>,
-    pub(crate) id: Box<str>,
+    pub(crate) scheme: Arc<str>,
+    pub(crate) id: Arc<str>,
 }
 
 impl Id {
@@ -177,6 +179,11 @@ impl<'a> Ids<'a> {
 
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.bytes(self.0);
+    }
+
+    /// Bytes that the ids add to each request.
+    pub(crate) fn size(self) -> usize {
+        self.0.len()
     }
 
     /// Each with its scheme and name.
@@ -236,8 +243,36 @@ impl Acl {
     }
 }
 
+/// The access list of a request as it is encoded, so that a refused request allocates nothing for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WantedAcl<'a> {
+    entries: &'a [u8],
+    pub(crate) count: usize,
+}
+
+impl<'a> WantedAcl<'a> {
+    pub(crate) fn read(input: &mut Input<'a>) -> Result<Self, Malformed> {
+        let (count, all) = (input.count()?, input.0);
+        for _ in 0..count {
+            Self::read_entry(input)?;
+        }
+        let entries = &all[..all.len() - input.0.len()];
+        Ok(Self { entries, count })
+    }
+
+    /// The permissions, the scheme and the name of each entry.
+    pub(crate) fn iter(self) -> impl Iterator<Item = (i32, &'a str, &'a str)> {
+        let mut input = Input(self.entries);
+        std::iter::from_fn(move || Self::read_entry(&mut input).ok())
+    }
+
+    fn read_entry(input: &mut Input<'a>) -> Result<(i32, &'a str, &'a str), Malformed> {
+        Ok((input.int()?, input.string()?, input.string()?))
+    }
+}
+
 /// Writes the header of a reply.
-pub(crate) fn reply_header(out: &mut Vec<u8>, xid: i32, zxid: i64, code: i32) {
+pub(crate) fn reply_header(out: &mut impl Output, xid: i32, zxid: i64, code: i32) {
     out.int(xid);
     out.long(zxid);
     out.int(code);

@@ -2,7 +2,7 @@
 
 use crate::protocol::jute::{Input, Malformed};
 use crate::protocol::reconfiguration::Reconfigure;
-use crate::protocol::records::{Acl, op};
+use crate::protocol::records::{WantedAcl, op};
 
 /// Lifetime of a node, and whether its name gets a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(crate) const MAX_TTL: i64 = (1 << 40) - 1;
 pub(crate) struct Create<'a> {
     pub(crate) path: &'a str,
     pub(crate) data: Option<&'a [u8]>,
-    pub(crate) acl: Vec<Acl>,
+    pub(crate) acl: WantedAcl<'a>,
     /// `None`: the flags mean nothing.
     pub(crate) mode: Option<Mode>,
     /// Whether the reply has the properties of the node.
@@ -51,7 +51,7 @@ pub(crate) enum Update<'a> {
     },
     SetAcl {
         path: &'a str,
-        acl: Vec<Acl>,
+        acl: WantedAcl<'a>,
         version: i32,
     },
     Check {
@@ -71,7 +71,21 @@ pub(crate) enum Update<'a> {
         servers: &'a str,
     },
     /// All or nothing.
-    Multi(Vec<Update<'a>>),
+    Multi(Parts<'a>),
+}
+
+/// The parts of a `multi` as they are encoded. Decoded, they would take five times the memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Parts<'a> {
+    encoded: &'a [u8],
+    pub(crate) count: usize,
+}
+
+impl<'a> Parts<'a> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = Update<'a>> {
+        let mut input = Input(self.encoded);
+        (0..self.count).map_while(move |_| Update::read_part(&mut input).ok()?)
+    }
 }
 
 impl<'a> Update<'a> {
@@ -101,17 +115,23 @@ impl<'a> Update<'a> {
         if operation != op::MULTI {
             return Self::read_one(operation, false, input);
         }
-        let mut parts = Vec::new();
-        loop {
-            let (operation, is_last, _) = (input.int()?, input.bool()?, input.int()?);
-            if is_last {
-                return Ok(Self::Multi(parts));
-            }
-            if !Self::is(operation) || [op::MULTI, op::SET_ACL, op::RECONFIG].contains(&operation) {
-                return Err(Malformed);
-            }
-            parts.push(Self::read_one(operation, true, input)?);
+        let (encoded, mut count) = (input.0, 0);
+        while Self::read_part(input)?.is_some() {
+            count += 1;
         }
+        Ok(Self::Multi(Parts { encoded, count }))
+    }
+
+    /// Returns `None` at the end of a `multi`.
+    fn read_part(input: &mut Input<'a>) -> Result<Option<Self>, Malformed> {
+        let (operation, is_last, _) = (input.int()?, input.bool()?, input.int()?);
+        if is_last {
+            return Ok(None);
+        }
+        if !Self::is(operation) || [op::MULTI, op::SET_ACL, op::RECONFIG].contains(&operation) {
+            return Err(Malformed);
+        }
+        Self::read_one(operation, true, input).map(Some)
     }
 
     fn read_one(operation: i32, is_part: bool, input: &mut Input<'a>) -> Result<Self, Malformed> {
@@ -121,7 +141,7 @@ impl<'a> Update<'a> {
         let path = input.string()?;
         Ok(match operation {
             op::CREATE | op::CREATE2 | op::CREATE_CONTAINER | op::CREATE_TTL => {
-                let (data, acl, flags) = (input.buffer()?, input.list(Acl::read)?, input.int()?);
+                let (data, acl, flags) = (input.buffer()?, WantedAcl::read(input)?, input.int()?);
                 let ttl = match operation {
                     op::CREATE_TTL => input.long()?,
                     _ => 0,
@@ -149,7 +169,7 @@ impl<'a> Update<'a> {
             },
             op::SET_ACL => Self::SetAcl {
                 path,
-                acl: input.list(Acl::read)?,
+                acl: WantedAcl::read(input)?,
                 version: input.int()?,
             },
             op::CHECK => Self::Check {
@@ -223,6 +243,6 @@ mod tests {
         let Ok(Update::Multi(parts)) = read(op::MULTI, &multi) else {
             panic!("a multi");
         };
-        assert_eq!(parts, [container]);
+        assert_eq!(Vec::from_iter(parts.iter()), [container]);
     }
 }

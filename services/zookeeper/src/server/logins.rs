@@ -9,6 +9,7 @@ use crate::auth::{self, Step};
 use crate::clients::connection::{Connection, address};
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Code, Edition, Id, SUPER, UNCHECKED, reply_header};
+use crate::store::access_list::SASL_SUPER;
 use crate::store::acl;
 
 /// The ids of a connection take no more: an entry of the log has 64 KiB beside its request.
@@ -176,7 +177,7 @@ pub(super) fn answer(
     edition: Option<Edition>,
 ) -> bool {
     let step = step.and_then(|step| match step.user.as_deref() {
-        Some(acl::SASL_SUPER) if edition == Some(Edition::First) => {
+        Some(SASL_SUPER) if edition == Some(Edition::First) => {
             Err("a server of an earlier version would not know the user super".into())
         }
         _ => Ok(step),

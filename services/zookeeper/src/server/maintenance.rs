@@ -90,9 +90,9 @@ impl Server {
     /// Whether clients may add more data.
     pub(super) fn check_memory(&mut self) {
         let figures = self.shared.figures();
-        let [nodes, bytes] =
-            [&figures.nodes, &figures.bytes].map(|figure| figure.load(Ordering::Relaxed));
-        let (used, most) = (bytes + nodes * NODE_BYTES, self.config.max_memory);
+        let [nodes, bytes, lists] = [&figures.nodes, &figures.bytes, &figures.acl_bytes]
+            .map(|figure| figure.load(Ordering::Relaxed));
+        let (used, most) = (bytes + lists + nodes * NODE_BYTES, self.config.max_memory);
         let is_full = most.is_some_and(|most| used > most);
         if is_full && !self.is_full {
             tracing::error!(
@@ -165,7 +165,7 @@ impl Server {
         }
     }
 
-    /// Removes the watches of connections that have ended, after their queries in the queue: those may still set watches.
+    /// Removes the watches of connections that have ended, after their queries in flight: those may still set watches.
     pub(super) fn forget_watches(&mut self) {
         for connection in self.clients.forgotten.drain(..) {
             self.queries

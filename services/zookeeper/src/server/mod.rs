@@ -8,9 +8,11 @@ mod logins;
 mod maintenance;
 mod members;
 mod operators;
+mod queries;
 mod read_only;
 mod reconfig;
 mod requests;
+mod traffic;
 mod transfers;
 mod workers;
 
@@ -19,21 +21,21 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use common::clients::{cut_off, due};
+use common::clients::due;
 use common::event_loop::{Service, Slots, Socket, Turn, Waker};
 use common::outbox::Outbox;
 use ringraft::{CompletionQueue, Consistency, Guard, Index, Node, RequestError, Role, Watch};
 
+use self::queries::QueryQueue;
 use self::workers::{Outcome, Workers};
 use crate::admin::metrics::Published;
 use crate::auth::Sasl;
-use crate::clients::connection::{Connection, Phase};
+use crate::clients::connection::Connection;
+use crate::clients::memory::Memory;
 use crate::clients::{Clients, MAX_CLIENTS};
 use crate::config::{Config, Settings, Setup};
-use crate::protocol::jute::Malformed;
 use crate::protocol::records::Edition;
 use crate::store::notifications::{News, Shared};
-use crate::store::query_batch::QueryQueue;
 
 /// Tags of the server's own requests, which no connection has.
 const IGNORED: u64 = u64::MAX;
@@ -119,6 +121,11 @@ impl Server {
             (parts.shared, waker.clone(), Workers::new(waker.clone()));
         shared.on_news(move || for_news.wake());
         let completions = node.completion_queue(move || waker.wake());
+        let memory = Memory::new(
+            shared.budget().clone(),
+            setup.config.max_request,
+            setup.config.longest_request(),
+        );
         Ok(Self {
             config: setup.config,
             settings: setup.settings,
@@ -132,11 +139,11 @@ impl Server {
             completions: completions
                 .ok_or_else(|| io::Error::other("the node has no queue left"))?,
             outbox: Outbox::new(OUTBOX_COMMANDS, OUTBOX_BYTES),
-            queries: QueryQueue::default(),
+            queries: QueryQueue::new(shared.budget()),
             node,
             shared,
             admin_listener: parts.admin_listener,
-            clients: Clients::default(),
+            clients: Clients::new(memory),
             has_asked: false,
             is_full: false,
             news: Vec::new(),
@@ -161,12 +168,11 @@ impl Server {
         let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
         let queue = self.completions.id();
         // The queries come first: they need one slot of the node, and commands may take all.
-        if let Some(batch) = self.queries.next_batch(&mut self.encoded)
+        if let Some(batch) = self.queries.next_batch(clients, &mut self.encoded)
             && let Err(error) = (self.node).read_to(queue, QUERY_BATCH, batch, Consistency::Stale)
         {
-            (self.queries).complete(Err(error.into()), &[], |id, result, reply| {
-                clients.complete(id, result, reply, now, zxid);
-            });
+            self.queries
+                .complete(clients, Err(error.into()), &[], now, zxid);
         }
         self.outbox.submit(&self.node, queue, |id, error| {
             clients.complete(id, Err(RequestError::Propose(error)), &[], now, zxid);
@@ -238,13 +244,12 @@ impl Service for Server {
         count += completions.drain(usize::MAX, |completion| {
             hear(clients);
             let zxid = shared.figures().zxid.load(Ordering::Relaxed);
-            let mut answer =
-                |id, result, reply: &[u8]| clients.complete(id, result, reply, now, zxid);
+            let (result, reply) = (completion.result, completion.reply);
             match completion.tag {
                 IGNORED => {}
-                EXPIRED_NODES => expired.extend_from_slice(completion.reply),
-                QUERY_BATCH => queries.complete(completion.result, completion.reply, answer),
-                id => answer(id, completion.result, completion.reply),
+                EXPIRED_NODES => expired.extend_from_slice(reply),
+                QUERY_BATCH => queries.complete(clients, result, reply, now, zxid),
+                id => clients.complete(id, result, reply, now, zxid),
             }
         });
         if !expired.is_empty() {
@@ -283,7 +288,7 @@ impl Service for Server {
 
     fn accepted(&mut self, socket: Socket, listener: usize) -> Connection {
         self.clients.begin(socket.peer.ip());
-        let mut connection = Connection::new(socket);
+        let mut connection = Connection::new(socket, self.clients.memory.open_account());
         connection.is_admin = self.admin_listener == Some(listener);
         connection
     }
@@ -295,36 +300,7 @@ impl Service for Server {
         turn: &mut Turn,
     ) -> io::Result<bool> {
         self.now = turn.now;
-        while !connection.is_closing {
-            match self.take_packets(connection, at) {
-                Ok(Taken::Yes) if connection.socket.is_readable() => {
-                    let count = connection.socket.read(&mut turn.buffer)?;
-                    self.clients.counters.bytes_received += count as u64;
-                    if count > 0 && connection.phase == Phase::New {
-                        connection.active = turn.now;
-                    }
-                    if count > 0 && !connection.is_alive {
-                        connection.is_alive = true;
-                        self.clients.heard.push(at);
-                    }
-                }
-                Ok(Taken::Yes | Taken::Later) => break,
-                Err(Malformed) => {
-                    cut_off(connection.socket.peer, "it has sent what is no request");
-                    return Ok(false);
-                }
-            }
-        }
-        let is_sent = match connection.phase {
-            Phase::New => transfers::send(connection, turn.now)?,
-            _ => connection.write()?,
-        };
-        let is_over = connection.is_closing || connection.socket.has_ended();
-        let is_done = is_sent
-            && connection.pending.is_empty()
-            && connection.transfer.is_none()
-            && !connection.awaits_worker;
-        Ok(!(connection.is_cut || is_over && is_done))
+        self.exchange(connection, at, &mut turn.buffer)
     }
 
     fn closed(&mut self, connection: &Connection, at: usize) {
@@ -345,6 +321,7 @@ impl Service for Server {
         self.answer_reconfigs();
         self.check_leader(state.leader.is_some());
         self.check_memory();
+        self.clients.check_memory();
         self.forget_watches();
         self.keep_sessions(leads.then_some(state.term));
         let is_scan_due = self.scanned.elapsed() >= SCAN;
@@ -354,6 +331,7 @@ impl Service for Server {
         if is_scan_due {
             self.scanned = Instant::now();
             self.close_silent();
+            self.clients.sweep();
             self.publish();
             if state.leader.is_some() {
                 self.report_client_addrs();

@@ -1,6 +1,6 @@
 //! Answers the questions of operators: four-letter words, and the admin server's commands. What the state machine knows is asked from it.
 
-use ringraft::{Consistency, Index, ReadError};
+use ringraft::Index;
 
 use super::{Server, Taken, end_with};
 use crate::admin::dump;
@@ -9,38 +9,42 @@ use crate::admin::http;
 use crate::admin::metrics::Sample;
 use crate::admin::transfer::Kind;
 use crate::clients::connection::{Connection, Pending};
+use crate::clients::memory::Use;
 use crate::protocol::jute::Malformed;
 use crate::store::query::Query;
 use crate::store::report;
+
+/// The memory for describing one connection, at most.
+const LISTED_BYTES: usize = 4 << 10;
 
 impl Server {
     pub(super) fn answer_word(
         &mut self,
         connection: &mut Connection,
-        at: usize,
         first: &[u8],
-    ) -> Result<Option<Taken>, Malformed> {
+    ) -> Option<Taken> {
+        if !self.charge_list(connection, first) {
+            return Some(Taken::Later);
+        }
         let context = self.context();
-        let Some(text) = four_letter::answer(first, &context) else {
-            return Ok(None);
-        };
+        let text = four_letter::answer(first, &context)?;
         let word = std::str::from_utf8(first).unwrap_or_default();
         if !context.allows(word) {
-            return Ok(Some(end_with(connection, text)));
+            return Some(end_with(connection, text));
         }
         let operation = report::operation(word).filter(|_| context.answers_queries());
         let last = (word == "dump" && operation.is_some())
             .then(|| dump::connections(context.clients, context.config.tick_time));
         self.reset(word);
         let taken = match operation {
-            Some(operation) => self.report(connection, at, operation, false, text)?,
+            Some(operation) => self.report(connection, operation, false, text),
             None => end_with(connection, text),
         };
-        if let (Taken::Yes, Some(last)) = (&taken, last) {
+        if let Some(last) = last {
             // Like an event that comes after it.
             connection.send_event(Index::MAX, last.into_bytes());
         }
-        Ok(Some(taken))
+        Some(taken)
     }
 
     pub(super) fn answer_http(
@@ -63,11 +67,12 @@ impl Server {
         let word = name
             .filter(|_| request.method == "GET")
             .and_then(http::word);
+        if !self.charge_list(connection, word.unwrap_or_default().as_bytes()) {
+            return Ok((0, Taken::Later));
+        }
         let operation = word.and_then(report::operation);
         let taken = match operation.filter(|_| context.answers_queries()) {
-            Some(operation) => {
-                self.report(connection, at, operation, true, http::HEADER.to_owned())?
-            }
+            Some(operation) => self.report(connection, operation, true, http::HEADER.to_owned()),
             None => {
                 let answer = http::answer(&request, &context);
                 self.reset(word.unwrap_or_default());
@@ -92,29 +97,24 @@ impl Server {
     fn report(
         &mut self,
         connection: &mut Connection,
-        at: usize,
         operation: i32,
         as_json: bool,
         text: String,
-    ) -> Result<Taken, Malformed> {
+    ) -> Taken {
         let body: &[u8] = if as_json { &[1] } else { &[] };
-        let query = Query::own(operation, 0, body);
-        let (to, tag) = (self.completions.id(), self.clients.id(at));
-        match self.node.read_to(to, tag, &query, Consistency::Stale) {
-            Ok(()) => {
-                let asked = self.asked(Pending::Query, operation, -1);
-                connection.pending.push_back(asked);
-                // Clients may read only once, so the text waits for the answer, like an event that comes before it.
-                connection.send_event(0, text.into_bytes());
-                connection.is_closing = true;
-                Ok(Taken::Yes)
-            }
-            Err(ReadError::Busy) => {
-                self.clients.slots.retry_later(at);
-                Ok(Taken::Later)
-            }
-            Err(_) => Err(Malformed),
-        }
+        connection.lane.push(&Query::of_server(operation, 0, body));
+        connection.push_pending(self.asked(Pending::Query, operation, -1));
+        // Clients may read only once, so the text waits for the answer, like an event that comes before it.
+        connection.send_event(0, text.into_bytes());
+        connection.is_closing = true;
+        Taken::Yes
+    }
+
+    /// Charges an answer that lists all connections. Returns false if the question has to wait for memory.
+    fn charge_list(&self, connection: &mut Connection, word: &[u8]) -> bool {
+        let bytes = (self.clients.len() * LISTED_BYTES).min(self.clients.memory.max_reply_bytes);
+        !matches!(word, b"cons" | b"stat" | b"dump")
+            || connection.account.charge(Use::Output, bytes)
     }
 
     /// Hands the counters to the port of the metrics, which has threads of its own.

@@ -2,30 +2,48 @@
 
 use std::sync::atomic::Ordering;
 
-use common::clients::{cut_off, cut_off_with};
+use common::clients::{cut_off, cut_off_with, due};
 use ringraft::{Consistency, ReadError};
 
 use super::{NO_LEADER, NO_MEMBER, Server, Taken};
-use crate::clients::connection::{Asked, Connection, Pending, Phase};
+use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
 use crate::protocol::jute::{Input, Malformed};
 use crate::protocol::records::{Code, Edition, Ids, op, reply_header, xid};
 use crate::protocol::update::Update;
+use crate::store::access_list::UNCOUNTED_BYTES;
+use crate::store::answer::HEAVY_WORK;
 use crate::store::command::{Command, Policy, Request};
+use crate::store::cost::{Cost, Excess};
 use crate::store::query::Query;
-use crate::store::watches::ConnectionId;
+
+/// What a command or a query has beside the body of its request and the ids, at most.
+const ENVELOPE_BYTES: usize = 32;
 
 impl Server {
-    /// Takes all complete packets.
+    /// Takes complete packets, until the `work` of this turn is heavy.
     pub(super) fn take_packets(
         &mut self,
         connection: &mut Connection,
         at: usize,
+        work: &mut usize,
     ) -> Result<Taken, Malformed> {
         let (input, mut used) = connection.take_input();
         let taken = loop {
+            if *work >= HEAVY_WORK {
+                connection.pace.note_heavy(&self.clients.light, self.now);
+                self.clients.slots.mark_ready(at);
+                break Ok(Taken::Later);
+            }
+            let pending = connection.pending.len();
             match self.take_first(connection, at, &input[used..]) {
                 Ok((0, taken)) => break Ok(taken),
-                Ok((len, _)) => used += len,
+                Ok((len, _)) => {
+                    used += len;
+                    // No limit of requests in flight holds for those that are answered at once.
+                    if connection.pending.len() == pending {
+                        *work += len + connection.ids.size() + ENVELOPE_BYTES;
+                    }
+                }
                 Err(error) => break Err(error),
             }
         };
@@ -51,18 +69,21 @@ impl Server {
         }
         if connection.phase == Phase::New
             && first.iter().all(u8::is_ascii_lowercase)
-            && let Some(taken) = self.answer_word(connection, at, first)?
+            && let Some(taken) = self.answer_word(connection, first)
         {
             return Ok((0, taken));
         }
         let len = i32::from_be_bytes(*first);
         let len = usize::try_from(len).map_err(|_| Malformed)?;
-        if len > self.config.max_request {
+        let most = self.config.longest_request();
+        if len > most {
             self.clients.counters.large_requests += 1;
-            let most = self.config.max_request;
             let reason = match first {
                 [0x16, 3, ..] => "it speaks TLS at a port without it",
                 _ if first.iter().all(u8::is_ascii_alphabetic) => "its four-letter word is unknown",
+                _ if most < self.config.max_request => {
+                    "its request is longer than an entry of the log, whatever jute.maxbuffer says"
+                }
                 _ => "its request is longer than jute.maxbuffer",
             };
             cut_off_with(
@@ -78,13 +99,16 @@ impl Server {
         };
         let waits = !connection.has_room()
             || connection.awaits_worker
-            || matches!(connection.phase, Phase::Connecting { .. });
+            || matches!(connection.phase, Phase::Connecting { .. })
+            || !self.clients.memory.has_window(connection.socket.unsent())
+            || self.clients.pauses(connection, at, self.now);
         if waits {
             return Ok((0, Taken::Later));
         }
         if let Taken::Later = self.take_packet(connection, at, packet)? {
             return Ok((0, Taken::Later));
         }
+        connection.cost = None;
         connection.received += 1;
         self.received += 1;
         Ok((4 + len, Taken::Yes))
@@ -103,7 +127,7 @@ impl Server {
             return Ok(Taken::Yes);
         }
         let mut input = Input(packet);
-        let Phase::Up(mut attached) = connection.phase else {
+        let Phase::Up(attached) = connection.phase else {
             return self.connect(connection, at, input);
         };
         let (number, operation) = (input.int()?, input.int()?);
@@ -119,6 +143,32 @@ impl Server {
                 self.clients.answered(connection, &asked, self.now, zxid);
                 Ok(Taken::Yes)
             }
+            _ => self.take_request(connection, at, attached, (number, operation), body),
+        }
+    }
+
+    /// Takes a request for the state machine.
+    fn take_request(
+        &mut self,
+        connection: &mut Connection,
+        at: usize,
+        mut attached: Attached,
+        (number, operation): (i32, i32),
+        body: &[u8],
+    ) -> Result<Taken, Malformed> {
+        let ids = connection.ids.get();
+        let bytes = body.len() + ids.size() + ENVELOPE_BYTES;
+        let cost = match *connection
+            .cost
+            .get_or_insert_with(|| Cost::of(operation, body, ids))
+        {
+            Ok(cost) => cost,
+            Err(excess) => return Ok(refuse_excess(connection, number, excess)),
+        };
+        if !connection.charge_request(bytes) {
+            return Ok(Taken::Later);
+        }
+        match operation {
             _ if connection.is_read_only
                 && (Update::is(operation)
                     || [op::SYNC, op::CLOSE_SESSION].contains(&operation)) =>
@@ -143,7 +193,10 @@ impl Server {
             op::RECONFIG if connection.has_new_quorum != Some(true) => {
                 Ok(self.check_quorum(connection, at, number, body))
             }
-            operation if self.is_full && Update::adds(operation) => {
+            operation
+                if self.is_full
+                    && (Update::adds(operation) || cost.acl_bytes > UNCOUNTED_BYTES) =>
+            {
                 connection.has_new_quorum = None;
                 let taken = refuse(connection, number, Code::THROTTLED);
                 self.clients.counters.throttled += u64::from(matches!(taken, Taken::Yes));
@@ -156,7 +209,8 @@ impl Server {
                     edition: self.edition.unwrap_or(Edition::First),
                     accepts_sasl: self.sasl.is_some() || self.settings.auth.has_provider,
                 };
-                let asked = self.asked(Pending::Update, operation, number);
+                let mut asked = self.asked(Pending::Update, operation, number);
+                (asked.bytes, asked.is_heavy) = (bytes, cost.is_heavy);
                 let taken = self.propose(connection, at, asked, |ids, out| {
                     let request = Request {
                         session: attached.session,
@@ -179,14 +233,14 @@ impl Server {
                 Ok(taken)
             }
             operation if Query::is(operation) => {
-                self.query(connection, at, operation, |ids, id| Query {
-                    connection: id,
-                    session: attached.session,
-                    ids,
-                    xid: number,
-                    operation,
-                    body,
-                })
+                let kind = if operation == op::SYNC {
+                    Pending::Sync
+                } else {
+                    Pending::Query
+                };
+                let mut asked = self.asked(kind, operation, number);
+                (asked.bytes, asked.is_heavy) = (bytes, cost.is_heavy && kind == Pending::Sync);
+                self.query(connection, at, asked, attached.session, body)
             }
             _ => {
                 let taken = refuse(connection, number, Code::UNIMPLEMENTED);
@@ -285,6 +339,8 @@ impl Server {
             operation,
             xid,
             since,
+            bytes: 0,
+            is_heavy: false,
         }
     }
 
@@ -296,7 +352,10 @@ impl Server {
         asked: Asked,
         write: impl FnOnce(Ids<'_>, &mut Vec<u8>),
     ) -> Taken {
-        if connection.has_to_wait(Pending::Update) {
+        let follows_heavy = connection.pending.back().is_some_and(|it| it.is_heavy);
+        if connection.has_to_wait(Pending::Update)
+            || follows_heavy && connection.pace.competes(&self.clients.light, self.now)
+        {
             return Taken::Later;
         }
         if !self.outbox.make_room(&self.node, self.completions.id()) {
@@ -305,45 +364,49 @@ impl Server {
         }
         let (tag, ids) = (self.clients.id(at), connection.ids.get());
         self.outbox.push(tag, |out| write(ids, out));
-        connection.pending.push_back(asked);
+        self.await_answer(connection, asked)
+    }
+
+    fn await_answer(&mut self, connection: &mut Connection, asked: Asked) -> Taken {
+        connection.push_pending(asked);
+        connection
+            .pace
+            .note_request(&mut self.clients.light, self.now);
         self.has_asked = true;
         Taken::Yes
     }
 
     /// A query waits for earlier changes of its connection, which it has to see.
-    fn query<'a>(
+    fn query(
         &mut self,
-        connection: &'a mut Connection,
+        connection: &mut Connection,
         at: usize,
-        operation: i32,
-        query: impl FnOnce(Ids<'a>, ConnectionId) -> Query<'a>,
+        asked: Asked,
+        session: i64,
+        body: &[u8],
     ) -> Result<Taken, Malformed> {
-        let kind = match operation {
-            op::SYNC => Pending::Sync,
-            _ => Pending::Query,
-        };
-        if connection.has_to_wait(kind) {
+        if connection.has_to_wait(asked.kind) {
             return Ok(Taken::Later);
         }
-        let query = query(connection.ids.get(), self.clients.id(at));
-        let asked = self.asked(kind, operation, query.xid);
-        let submitted = if kind == Pending::Sync {
+        let query = Query {
+            connection: self.clients.id(at),
+            session,
+            ids: connection.ids.get(),
+            xid: asked.xid,
+            operation: asked.operation,
+            body,
+        };
+        let submitted = if asked.kind == Pending::Sync {
             self.encoded.clear();
             query.write(&mut self.encoded);
             let (to, tag) = (self.completions.id(), query.connection);
             (self.node).read_to(to, tag, &self.encoded, Consistency::Linearizable)
-        } else if self.queries.is_full() {
-            Err(ReadError::Busy)
         } else {
-            self.queries.push(&query);
+            connection.lane.push(&query);
             Ok(())
         };
         match submitted {
-            Ok(()) => {
-                connection.pending.push_back(asked);
-                self.has_asked = true;
-                Ok(Taken::Yes)
-            }
+            Ok(()) => Ok(self.await_answer(connection, asked)),
             Err(ReadError::Busy) => {
                 self.clients.slots.retry_later(at);
                 Ok(Taken::Later)
@@ -351,6 +414,19 @@ impl Server {
             Err(_) => Err(Malformed),
         }
     }
+}
+
+fn refuse_excess(connection: &mut Connection, number: i32, excess: Excess) -> Taken {
+    let (taken, client) = (
+        refuse(connection, number, excess.code),
+        connection.socket.peer,
+    );
+    if let Taken::Yes = taken
+        && let Some(suppressed) = due("excess")
+    {
+        tracing::warn!(%client, suppressed, "request refused: it has {excess}");
+    }
+    taken
 }
 
 /// Answers a request with an error, after the replies to all earlier ones.

@@ -16,7 +16,8 @@ use crate::clients::connection::{Connection, Transfer};
 use crate::clients::counters::Counters;
 use crate::config::Config;
 use crate::migration::{self, snapshot};
-use crate::protocol::records::{Acl, Edition, Ids, OwnedIds, UNCHECKED};
+use crate::protocol::records::{Edition, Ids, OwnedIds, UNCHECKED};
+use crate::store::access_list::AccessList;
 use crate::store::acl;
 use crate::store::notifications::Shared;
 use crate::store::state::State;
@@ -348,17 +349,18 @@ impl Job {
     /// The client needs every right on `/`. ZooKeeper asks for no more, so its default lets anybody read and replace protected nodes.
     fn authorize(&self, state: &State) -> Result<(), Refusal> {
         let may_do_all =
-            |list: &[Acl], ids| (0..5).all(|bit| acl::check(list, 1 << bit, ids).is_ok());
+            |list: &AccessList, ids| (0..5).all(|bit| acl::check(list, 1 << bit, ids).is_ok());
         // There is no root only during an import.
+        let open = AccessList::default();
         let (root, ids) = (
-            state.tree.get("/").map_or(&[][..], |root| root.acl()),
+            state.tree.get("/").map_or(&open, |root| root.acl()),
             self.ids.get(),
         );
         if !may_do_all(root, ids) {
             return Err((FORBIDDEN, "Not authorized".into()));
         }
         let needed = [acl::READ, acl::WRITE][self.kind as usize];
-        let is_closed = |list: &[Acl]| acl::check(list, needed, ids).is_err();
+        let is_closed = |list: &AccessList| acl::check(list, needed, ids).is_err();
         let config = crate::protocol::path::key(crate::store::tree::CONFIG);
         let mut nodes = state.tree.nodes().filter(|(key, _)| *key != config);
         if !self.is_asked_for

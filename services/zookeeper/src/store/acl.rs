@@ -1,12 +1,13 @@
 //! Who may do what with a node.
 
-use std::net::IpAddr;
+use std::collections::HashSet;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use sha1::{Digest, Sha1};
 
-use crate::protocol::records::{Acl, Code, Edition, Id, Ids};
+use crate::protocol::records::{Acl, Code, Edition, Id, Ids, WantedAcl};
+use crate::store::access_list::{AccessList, Network};
 use crate::store::command::Policy;
 
 pub(crate) const READ: i32 = 1;
@@ -16,9 +17,6 @@ pub(crate) const DELETE: i32 = 8;
 pub(crate) const ADMIN: i32 = 16;
 pub(crate) const ALL: i32 = 31;
 
-/// The user that every entry of the scheme `sasl` is for.
-pub(crate) const SASL_SUPER: &str = "super";
-
 /// Everybody may do this.
 pub(crate) fn world(perms: i32) -> Acl {
     let id = Id::new("world", "anyone");
@@ -26,96 +24,60 @@ pub(crate) fn world(perms: i32) -> Acl {
 }
 
 /// Whether someone with these ids may do one of `perms`.
-pub(crate) fn check(acl: &[Acl], perms: i32, ids: Ids<'_>) -> Result<(), Code> {
-    let is_allowed = acl.is_empty()
-        || acl.iter().any(|acl| {
-            let is_meant = || ids.iter().any(|id| matches(&acl.id, id));
-            acl.perms & perms != 0 && (&*acl.id.scheme == "world" || is_meant())
-        })
-        || ids.iter().any(|(scheme, _)| scheme == "super");
-    is_allowed.then_some(()).ok_or(Code::NO_AUTH)
+pub(crate) fn check(acl: &AccessList, perms: i32, ids: Ids<'_>) -> Result<(), Code> {
+    acl.allows(perms, ids).then_some(()).ok_or(Code::NO_AUTH)
 }
 
-fn matches(wanted: &Id, (scheme, id): (&str, &str)) -> bool {
-    &*wanted.scheme == scheme
-        && match scheme {
-            "ip" => is_in_network(id, &wanted.id),
-            "sasl" if id == SASL_SUPER => true,
-            _ => &*wanted.id == id,
+/// Checks the list of a request, without an allocation.
+pub(crate) fn validate(wanted: WantedAcl<'_>, ids: Ids<'_>, policy: Policy) -> Result<(), Code> {
+    let mut has_login = None;
+    let are_valid = wanted.iter().all(|(_, scheme, id)| match scheme {
+        "auth" => *has_login.get_or_insert_with(|| proven(ids, policy.edition).next().is_some()),
+        _ => is_valid(scheme, id, policy),
+    });
+    (are_valid && wanted.count > 0)
+        .then_some(())
+        .ok_or(Code::INVALID_ACL)
+}
+
+/// A valid list as it is stored: without duplicates, and with the ids of the caller in place of the scheme `auth`.
+pub(crate) fn stored(wanted: WantedAcl<'_>, ids: Ids<'_>, edition: Edition) -> Vec<Acl> {
+    let (mut list, mut seen) = (Vec::with_capacity(wanted.count), HashSet::new());
+    let mut own: Option<Vec<Id>> = None;
+    for (perms, scheme, id) in wanted.iter() {
+        if wanted.count > 1 && !seen.insert((perms, scheme, id)) {
+            continue;
         }
-}
-
-/// An address with the number of bits that count: `10.0.0.0/8`.
-fn network(text: &str) -> Option<(IpAddr, u32)> {
-    let (addr, bits) = match text.split_once('/') {
-        Some((addr, bits)) => (addr.parse().ok()?, Some(bits.parse().ok()?)),
-        None => (text.parse().ok()?, None),
-    };
-    let most = if matches!(addr, IpAddr::V4(_)) {
-        32
-    } else {
-        128
-    };
-    let bits = bits.unwrap_or(most);
-    (bits <= most).then_some((addr, bits))
-}
-
-fn is_in_network(addr: &str, wanted: &str) -> bool {
-    let (Some((addr, _)), Some((wanted, bits))) = (network(addr), network(wanted)) else {
-        return false;
-    };
-    let differing = match (addr, wanted) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
-        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
-        _ => return false,
-    };
-    differing >= bits
-}
-
-/// The list as it is stored: without duplicates, and with the ids of the caller in place of the scheme `auth`.
-pub(crate) fn stored(wanted: &[Acl], ids: Ids<'_>, policy: Policy) -> Result<Vec<Acl>, Code> {
-    let is_first = policy.edition == Edition::First;
-    let mut list: Vec<Acl> = Vec::with_capacity(wanted.len());
+        let entry = |id| Acl { perms, id };
+        if scheme == "auth" {
+            let own = own.get_or_insert_with(|| proven(ids, edition).map(Id::from).collect());
+            list.extend(own.iter().cloned().map(entry));
+        } else {
+            list.push(entry(Id::new(scheme, id)));
+        }
+    }
     // ZooKeeper keeps an entry that `auth` repeats.
-    let mut add = |acl: Acl| {
-        if !is_first || !list.contains(&acl) {
-            list.push(acl);
-        }
-    };
-    for (at, acl) in wanted.iter().enumerate() {
-        if wanted[..at].contains(acl) {
-            continue;
-        }
-        if &*acl.id.scheme != "auth" {
-            is_valid(&acl.id, policy)
-                .then(|| add(acl.clone()))
-                .ok_or(Code::INVALID_ACL)?;
-            continue;
-        }
-        let is_proven =
-            |(scheme, _): &(&str, &str)| *scheme != "ip" && (is_first || *scheme != "super");
-        let mut own = ids.iter().filter(is_proven).peekable();
-        own.peek().ok_or(Code::INVALID_ACL)?;
-        own.for_each(|id| {
-            add(Acl {
-                perms: acl.perms,
-                id: id.into(),
-            })
-        });
+    if edition == Edition::First && own.is_some() {
+        let mut seen = HashSet::new();
+        list.retain(|entry| seen.insert(entry.clone()));
     }
-    match list.is_empty() {
-        true => Err(Code::INVALID_ACL),
-        false => Ok(list),
-    }
+    list
 }
 
-fn is_valid(Id { scheme, id }: &Id, policy: Policy) -> bool {
+/// The ids that the scheme `auth` stands for.
+pub(super) fn proven(ids: Ids<'_>, edition: Edition) -> impl Iterator<Item = (&str, &str)> {
+    let is_first = edition == Edition::First;
+    ids.iter()
+        .filter(move |(scheme, _)| *scheme != "ip" && (is_first || *scheme != "super"))
+}
+
+fn is_valid(scheme: &str, id: &str, policy: Policy) -> bool {
     let count = |text: &str, sign| text.matches(sign).count();
-    match (&**scheme, policy.edition) {
-        ("world", _) => &**id == "anyone",
+    match (scheme, policy.edition) {
+        ("world", _) => id == "anyone",
         ("digest", Edition::First) => count(id, ':') == 1,
         ("digest", Edition::Second) => count(id.trim_end_matches(':'), ':') == 1,
-        ("ip", _) => network(id).is_some(),
+        ("ip", _) => Network::parse(id).is_some(),
         ("x509", _) => id.contains('='),
         // A name without a realm, or `name[/host]@realm`.
         ("sasl", Edition::Second) if policy.accepts_sasl => {
@@ -147,21 +109,20 @@ pub(crate) fn user<'a>(scheme: &str, id: &'a str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::jute::{Input, Output};
     use crate::protocol::records::OwnedIds;
+
+    fn stored(wanted: &[Acl], ids: Ids<'_>, policy: Policy) -> Result<Vec<Acl>, Code> {
+        let mut encoded = Vec::new();
+        encoded.list(wanted.iter(), |out, entry| entry.write(out));
+        let wanted = WantedAcl::read(&mut Input(&encoded))?;
+        validate(wanted, ids, policy).map(|()| super::stored(wanted, ids, policy.edition))
+    }
 
     #[test]
     fn a_digest_is_that_of_zookeeper() {
         let id = digest(b"super:test");
         assert_eq!(&*id.id, "super:D/InIHSb7yEEbrWz8b9l71RjZJU=");
-    }
-
-    #[test]
-    fn networks_are_compared_by_their_bits() {
-        assert!(is_in_network("10.1.2.3", "10.0.0.0/8"));
-        assert!(!is_in_network("11.1.2.3", "10.0.0.0/8"));
-        assert!(is_in_network("::1", "::1"));
-        assert!(!is_in_network("::1", "127.0.0.1"));
-        assert!(network("10.0.0.0/33").is_none());
     }
 
     #[test]
@@ -194,10 +155,11 @@ mod tests {
         .expect("valid");
         assert_eq!(list.len(), 2);
         assert_eq!(list[0].id, own);
-        assert_eq!(check(&list[..1], READ, Ids::NONE), Err(Code::NO_AUTH));
-        assert_eq!(check(&list[..1], READ, ids(&own).get()), Ok(()));
+        let first = list[..1].to_vec().into();
+        assert_eq!(check(&first, READ, Ids::NONE), Err(Code::NO_AUTH));
+        assert_eq!(check(&first, READ, ids(&own).get()), Ok(()));
         let of_super = ids(&Id::new("super", ""));
-        assert_eq!(check(&list[..1], ALL, of_super.get()), Ok(()));
+        assert_eq!(check(&first, ALL, of_super.get()), Ok(()));
     }
 
     /// Entries of the first edition are in released logs.

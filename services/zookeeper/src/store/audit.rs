@@ -4,7 +4,6 @@
 
 use std::fmt::Write;
 
-use crate::protocol::records::Acl;
 use crate::protocol::update::{Lifetime, Mode, Update};
 use crate::store::acl;
 use crate::store::command::Request;
@@ -29,7 +28,7 @@ pub(super) fn request(request: &Request<'_>, update: &Update<'_>, done: Option<&
     let (operation, path, detail) = match (update, done) {
         (Update::Multi(parts), Some(Done::Parts(done))) => {
             let parts = parts.iter().zip(done);
-            return parts.for_each(|(part, done)| self::request(request, part, Some(done)));
+            return parts.for_each(|(part, done)| self::request(request, &part, Some(done)));
         }
         (Update::Multi(_), _) => ("multiOperation", "", None),
         (Update::Create(create), _) => {
@@ -114,7 +113,7 @@ fn name_of(mode: Mode) -> String {
     }
 }
 
-fn text_of(Acl { perms, id }: &Acl) -> String {
+fn text_of((perms, scheme, id): (i32, &str, &str)) -> String {
     let letters = [
         (acl::CREATE, 'c'),
         (acl::DELETE, 'd'),
@@ -124,9 +123,7 @@ fn text_of(Acl { perms, id }: &Acl) -> String {
     ];
     let letters = letters.into_iter().filter(|(bit, _)| perms & bit != 0);
     format!(
-        "{}:{}:{}",
-        id.scheme,
-        id.id,
+        "{scheme}:{id}:{}",
         letters.map(|(_, letter)| letter).collect::<String>()
     )
 }

@@ -11,6 +11,7 @@ use crate::protocol::jute::{Input, Output, frame};
 use crate::protocol::reconfiguration::Configured;
 use crate::protocol::records::{Code, Edition, op, reply_header};
 use crate::protocol::update::Update;
+use crate::store::answer::{Answer, Room};
 use crate::store::audit;
 use crate::store::command::{Command, Policy, Reply, Request};
 use crate::store::notifications::{News, Shared};
@@ -20,6 +21,9 @@ use crate::store::report;
 use crate::store::state::{Session, State};
 use crate::store::tree::{CONFIG, Change, Done, Event};
 use crate::store::watches::Watches;
+
+/// The memory of an event on its way to its connection, beside its packet.
+const EVENT_BYTES: usize = 256;
 
 /// When a command got into the log, and from which server.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +48,7 @@ impl Machine {
     pub(crate) fn new(shared: Shared) -> Self {
         Self {
             state: State::new(),
-            watches: RefCell::default(),
+            watches: RefCell::new(Watches::new(shared.budget())),
             shared,
             news: Vec::new(),
             audits: false,
@@ -92,6 +96,7 @@ impl Machine {
             (&figures.nodes, state.tree.len() + 1), // ZooKeeper counts the root twice.
             (&figures.ephemerals, state.tree.ephemerals()),
             (&figures.bytes, state.tree.bytes as usize),
+            (&figures.acl_bytes, state.tree.acl_bytes as usize),
             (&figures.sessions, state.sessions.len()),
             (&figures.watches, watches.len()),
         ] {
@@ -100,7 +105,7 @@ impl Machine {
     }
 
     /// Appends the answer to a single query.
-    fn answer(&self, query: &[u8], reply: &mut Vec<u8>) {
+    fn answer(&self, query: &[u8], reply: &mut Answer<'_>) {
         let mut watches = self.watches.borrow_mut();
         match Query::read(query) {
             Ok(query) if query.operation == FORGET => watches.forget(query.connection),
@@ -112,13 +117,13 @@ impl Machine {
             }
             Ok(query) if query.operation == EXPORT => self.shared.export(self.state.clone()),
             Ok(query) if query.operation == PREVIEW => {
-                reply.extend(&*self.preview(&query).unwrap_or_default())
+                reply.bytes(&self.preview(&query).unwrap_or_default())
             }
             Ok(query) => {
                 let as_json = !query.body.is_empty();
-                match report::answer(query.operation, as_json, &self.state, &watches) {
-                    Some(text) => reply.extend(text.into_bytes()),
-                    None => query.answer(&self.state, &mut watches, reply),
+                if report::answer(query.operation, as_json, &self.state, &watches, reply).is_none()
+                {
+                    query.answer(&self.state, &mut watches, reply);
                 }
                 let figure = &self.shared.figures().watches;
                 figure.store(watches.len() as u64, Ordering::Relaxed);
@@ -283,10 +288,23 @@ impl Machine {
     fn fire(&mut self, events: Vec<Event>) {
         let (watches, news) = (self.watches.get_mut(), &mut self.news);
         for event in events {
+            let mut lost = Vec::new();
             watches.fire(&event, self.state.zxid(), |to, frame, readers| {
                 let readers = readers.cloned();
-                news.push(News::Event { to, frame, readers })
+                match self.shared.budget().charge(EVENT_BYTES + frame.len()) {
+                    Ok(charge) => news.push(News::Event {
+                        to,
+                        frame,
+                        readers,
+                        charge,
+                    }),
+                    Err(_) => {
+                        news.push(News::EventLost { to });
+                        lost.push(to);
+                    }
+                }
             });
+            lost.into_iter().for_each(|to| watches.forget(to));
         }
     }
 }
@@ -359,13 +377,13 @@ impl StateMachine for Machine {
             Ok(batch) if batch.operation == BATCH => {
                 query_batch::answer(batch.body, reply, |query, out| self.answer(query, out));
             }
-            _ => self.answer(query, reply),
+            _ => self.answer(query, &mut Answer::new(reply, Room::UNLIMITED)),
         }
     }
 
     /// Raise the version with everything that gives the same requests another result, or the same state another digest.
     fn digest(&self) -> io::Result<StateDigest> {
-        let (version, value) = (2, self.state.digest());
+        let (version, value) = (3, self.state.digest());
         Ok(StateDigest { version, value })
     }
 

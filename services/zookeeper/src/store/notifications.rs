@@ -3,22 +3,31 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use common::budget::{Budget, Charge};
 use ringraft::Index;
 
 use crate::protocol::reconfiguration::Configured;
-use crate::protocol::records::Acl;
+use crate::store::access_list::AccessList;
 use crate::store::command::Password;
 use crate::store::state::State;
 use crate::store::watches::ConnectionId;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The default of `maxClientMemory`.
+pub(crate) const CLIENT_MEMORY_BYTES: usize = 2 << 30;
+/// The capacity that an empty list of news keeps.
+const KEPT_NEWS: usize = 16 << 10;
+
+#[derive(Debug)]
 pub(crate) enum News {
     /// For a client: an event of a watch, if the client is among the `readers`. `None`: the event needs no right.
     Event {
         to: ConnectionId,
         frame: Vec<u8>,
-        readers: Option<Arc<[Acl]>>,
+        readers: Option<Arc<AccessList>>,
+        charge: Charge,
     },
+    /// The budget had no room for an event of this connection, which has lost its watches.
+    EventLost { to: ConnectionId },
     /// A session was opened, or connected anew. `connection` counts its connections.
     Connected {
         session: i64,
@@ -35,8 +44,8 @@ pub(crate) enum News {
 }
 
 /// What a server and its state machine share.
-#[derive(Clone, Default)]
-pub(crate) struct Shared(Arc<Inner>);
+#[derive(Clone)]
+pub(crate) struct Shared(Arc<Inner>, Budget);
 
 #[derive(Default)]
 struct Inner {
@@ -56,6 +65,7 @@ pub(crate) struct Figures {
     pub(crate) nodes: AtomicU64,
     pub(crate) ephemerals: AtomicU64,
     pub(crate) bytes: AtomicU64,
+    pub(crate) acl_bytes: AtomicU64,
     pub(crate) sessions: AtomicU64,
     pub(crate) watches: AtomicU64,
 }
@@ -66,7 +76,22 @@ impl std::fmt::Debug for Shared {
     }
 }
 
+impl Default for Shared {
+    fn default() -> Self {
+        Self::new(CLIENT_MEMORY_BYTES)
+    }
+}
+
 impl Shared {
+    pub(crate) fn new(client_memory_bytes: usize) -> Self {
+        Self(Arc::default(), Budget::new(client_memory_bytes))
+    }
+
+    /// The memory for all clients of the server.
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.1
+    }
+
     /// Calls `wake` whenever there is news.
     pub(crate) fn on_news(&self, wake: impl Fn() + Send + Sync + 'static) {
         let _ = self.0.wake.set(Box::new(wake)); // There is one server.
@@ -95,6 +120,7 @@ impl Shared {
         let mut all = self.0.news.lock().unwrap_or_else(PoisonError::into_inner);
         all.extend(news.drain(..).map(|news| (index, news)));
         drop(all);
+        news.shrink_to(KEPT_NEWS);
         if !self.0.has_news.swap(true, Ordering::AcqRel)
             && let Some(wake) = self.0.wake.get()
         {
@@ -104,6 +130,7 @@ impl Shared {
 
     /// Takes all news into `into`, which is empty.
     pub(crate) fn take(&self, into: &mut Vec<(Index, News)>) {
+        into.shrink_to(KEPT_NEWS);
         let has_news = &self.0.has_news;
         if has_news.load(Ordering::Acquire) && has_news.swap(false, Ordering::AcqRel) {
             let mut all = self.0.news.lock().unwrap_or_else(PoisonError::into_inner);

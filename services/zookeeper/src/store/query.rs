@@ -1,8 +1,9 @@
 //! Requests that change nothing, answered from the state of this server. They may set watches, at exactly the state that they read.
 
-use crate::protocol::jute::{Input, Malformed, Output, frame};
+use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Acl, Code, Id, Ids, UNCHECKED, op, reply_header};
 use crate::store::acl;
+use crate::store::answer::{Answer, PART_WORK, VISIT_WORK};
 use crate::store::state::State;
 use crate::store::tree::shown;
 use crate::store::watches::{Client, ConnectionId, Kind, Watches, missed};
@@ -109,31 +110,77 @@ impl<'a> Query<'a> {
     }
 
     /// Answers with complete packets.
-    pub(crate) fn answer(&self, state: &State, watches: &mut Watches, reply: &mut Vec<u8>) {
-        let (mut body, mut events) = (Vec::new(), Vec::new());
-        let answered = self.answer_with(state, watches, &mut body, &mut events);
-        // A client hears of what it has missed before its watches are set.
-        reply.extend(events);
-        frame(reply, |out| {
-            let code = answered.map_or_else(|code| code.0, |()| 0);
-            reply_header(out, self.xid, state.zxid(), code);
-            if code == 0 {
-                out.extend(body);
+    pub(crate) fn answer(&self, state: &State, watches: &mut Watches, out: &mut Answer<'_>) {
+        if [op::SET_WATCHES, op::SET_WATCHES2].contains(&self.operation) {
+            // A client hears of what it has missed before its watches are set.
+            let set = out.measured(|out| {
+                self.set_watches(state, watches, &mut Input(self.body), out)?;
+                self.reply(state, out, |_| Ok(()));
+                Ok(())
+            });
+            if let Err(code) = set {
+                self.reply(state, out, |_| Err(code));
             }
-        });
+        } else {
+            self.reply(state, out, |out| self.write_body(state, watches, out));
+        }
+        if let Some(limit) = out.give_up() {
+            if let Some(suppressed) = common::clients::due("long reply") {
+                let (session, operation) = (format!("{:#x}", self.session), self.operation);
+                tracing::warn!(
+                    session,
+                    operation,
+                    suppressed,
+                    "request refused: its reply is longer than {limit} bytes. Ask for less, or raise jute.maxbuffer and maxClientMemory"
+                );
+            }
+            self.reply(state, out, |_| Err(Code::BAD_ARGUMENTS));
+        }
     }
 
-    fn answer_with(
+    /// Writes a packet with this body, or with its error.
+    fn reply(
+        &self,
+        state: &State,
+        out: &mut Answer<'_>,
+        body: impl FnOnce(&mut Answer<'_>) -> Result<(), Code>,
+    ) {
+        let begin = out.len();
+        out.int(0);
+        reply_header(out, self.xid, state.zxid(), 0);
+        let end = out.len();
+        if let Err(code) = body(out) {
+            out.truncate(end);
+            out.set_int(end - 4, code.0);
+        }
+        out.set_int(begin, (out.len() - begin - 4) as i32);
+    }
+
+    /// Sets a watch, unless the answer so far is not going to be sent.
+    fn watch(
+        &self,
+        watches: &mut Watches,
+        path: &str,
+        kind: Kind,
+        out: &Answer<'_>,
+    ) -> Result<(), Code> {
+        match out.fits() && !out.is_measuring {
+            true => watches.add(self.client(), path, kind),
+            false => Ok(()),
+        }
+    }
+
+    fn write_body(
         &self,
         state: &State,
         watches: &mut Watches,
-        out: &mut Vec<u8>,
-        events: &mut Vec<u8>,
+        out: &mut Answer<'_>,
     ) -> Result<(), Code> {
         let input = &mut Input(self.body);
         match self.operation {
-            op::SET_WATCHES | op::SET_WATCHES2 => self.set_watches(state, watches, input, events),
-            op::MULTI_READ => self.read_many(state, watches, input, out),
+            op::MULTI_READ => {
+                out.measured(|out| self.read_many(state, watches, &mut Input(self.body), out))
+            }
             op::WHO_AM_I => {
                 let ids = || self.ids.iter().filter(|id| *id != UNCHECKED);
                 out.int(ids().count() as i32);
@@ -153,7 +200,7 @@ impl<'a> Query<'a> {
         state: &State,
         watches: &mut Watches,
         input: &mut Input<'_>,
-        out: &mut Vec<u8>,
+        out: &mut Answer<'_>,
     ) -> Result<(), Code> {
         let path = input.string()?;
         if path.contains('\0') {
@@ -170,22 +217,22 @@ impl<'a> Query<'a> {
             op::GET_DATA => {
                 let (node, is_watched) = (node?, input.bool()?);
                 acl::check(node.acl(), acl::READ, self.ids)?;
-                if is_watched {
-                    watches.add(self.client(), path, Kind::Node)?;
-                }
                 out.buffer(node.data.as_deref());
                 shown(path, node.stat()).write(out);
+                if is_watched {
+                    self.watch(watches, path, Kind::Node, out)?;
+                }
             }
             op::GET_CHILDREN | op::GET_CHILDREN2 => {
                 let (node, is_watched) = (node?, input.bool()?);
                 acl::check(node.acl(), acl::READ, self.ids)?;
-                if is_watched {
-                    watches.add(self.client(), path, Kind::Children)?;
-                }
-                let names: Vec<String> = state.tree.children(path).collect();
-                out.list(names.iter(), |out, name| out.string(name));
+                out.work += node.children as usize * VISIT_WORK;
+                out.strings(state.tree.children(path));
                 if operation == op::GET_CHILDREN2 {
                     shown(path, node.stat()).write(out);
+                }
+                if is_watched {
+                    self.watch(watches, path, Kind::Children, out)?;
                 }
             }
             op::GET_ACL => {
@@ -200,18 +247,22 @@ impl<'a> Query<'a> {
                     }
                     _ => acl.clone(),
                 };
+                out.work += node.acl().len() * VISIT_WORK;
                 out.list(node.acl().iter(), |out, acl| masked(acl).write(out));
                 shown(path, node.stat()).write(out);
             }
             op::SYNC => out.string(path),
             op::GET_EPHEMERALS => {
-                let mut paths = state.tree.ephemerals_of(self.session);
-                paths.retain(|one| one.starts_with(path));
-                out.list(paths.iter(), |out, path| out.string(path));
+                let (paths, mut work) = (state.tree.ephemerals_of(self.session), 0);
+                let paths = paths.inspect(|one| work += VISIT_WORK + one.len());
+                out.strings(paths.filter(|one| one.starts_with(path)));
+                out.work += work;
             }
             op::COUNT_DESCENDANTS => {
                 acl::check(node?.acl(), acl::READ, self.ids)?;
-                out.int(state.tree.descendants(path) as i32);
+                let count = state.tree.descendants(path);
+                out.work += count * VISIT_WORK;
+                out.int(count as i32);
             }
             op::ADD_WATCH => {
                 let kind = match input.int()? {
@@ -254,36 +305,33 @@ impl<'a> Query<'a> {
         state: &State,
         watches: &mut Watches,
         input: &mut Input<'_>,
-        out: &mut Vec<u8>,
+        out: &mut Answer<'_>,
     ) -> Result<(), Code> {
-        let header = |out: &mut Vec<u8>, operation, is_last, code| {
+        let header = |out: &mut Answer<'_>, operation, is_last, code| {
             out.int(operation);
             out.bool(is_last);
             out.int(code);
         };
         loop {
             let (operation, is_last, _) = (input.int()?, input.bool()?, input.int()?);
-            if is_last {
+            if is_last || !out.fits() {
                 header(out, op::ERROR, true, -1);
                 return Ok(());
             }
             if ![op::GET_DATA, op::GET_CHILDREN].contains(&operation) {
                 return Err(Code::MARSHALLING);
             }
-            let (mut body, mut rest) = (Vec::new(), *input);
-            let answered = self.read_one(operation, state, watches, &mut rest, &mut body);
+            let (begin, mut rest) = (out.len(), *input);
+            out.work += PART_WORK + self.ids.size();
+            header(out, operation, false, 0);
+            let answered = self.read_one(operation, state, watches, &mut rest, out);
             // An error may come before the whole part was read.
             input.string()?;
             input.bool()?;
-            match answered {
-                Ok(()) => {
-                    header(out, operation, false, 0);
-                    out.extend(body);
-                }
-                Err(code) => {
-                    header(out, op::ERROR, false, code.0);
-                    out.int(code.0);
-                }
+            if let Err(code) = answered {
+                out.truncate(begin);
+                header(out, op::ERROR, false, code.0);
+                out.int(code.0);
             }
         }
     }
@@ -294,7 +342,7 @@ impl<'a> Query<'a> {
         state: &State,
         watches: &mut Watches,
         input: &mut Input<'_>,
-        events: &mut Vec<u8>,
+        out: &mut Answer<'_>,
     ) -> Result<(), Code> {
         let since = input.long()?;
         let mut paths = || input.list(|input| input.string());
@@ -304,19 +352,21 @@ impl<'a> Query<'a> {
             _ => (Vec::new(), Vec::new()),
         };
         let stat = |path: &str| state.tree.get(path).map(|node| node.stat());
-        let mut set = |path: &str, event, kind| match event {
-            Some(event) => {
-                missed::write(events, event, path);
-                Ok(())
-            }
-            None => watches.add(self.client(), path, kind),
+        let mut set = |path: &str, event, kind| {
+            out.work += PART_WORK;
+            let Some(event) = event else {
+                return self.watch(watches, path, kind, out);
+            };
+            missed::write(out, event, path);
+            Ok(())
         };
         for path in of_data {
-            let event = match stat(path) {
+            let node = state.tree.get(path);
+            let event = match node.map(Node::stat) {
                 None => Some(missed::DELETED),
                 Some(stat) => (stat.mzxid > since).then_some(missed::DATA_CHANGED),
             };
-            set(path, event, self.kind_for(state.tree.get(path)))?;
+            set(path, event, self.kind_for(node))?;
         }
         for path in of_existence {
             set(path, stat(path).map(|_| missed::CREATED), Kind::Node)?;

@@ -1,106 +1,102 @@
-//! A query batch is one read of the node that carries the queries of many clients.
+//! A query batch is one read of the node that carries the queries of many clients (`server/queries.rs`).
 //!
-//! A read passes two other threads. On few cores they sleep between reads, and waking them costs more than a query. So queries gather
-//! in a queue for a turn of the event loop, and while the previous batch is in flight.
-//!
-//! The body of a batch is a sequence of buffers, one for each query. The reply has a buffer for each of the first queries, at least for
-//! one; a null buffer stands for a panic. The other queries were not run, and begin the next batch.
-//!
-//! Invariant: at most one batch is in flight, so each query runs once, in the order of the queue.
+//! The body of a batch has the room for an answer, and a buffer for each connection, which has a buffer for each query. The reply has the
+//! outcomes for the first connections, at least for one: those of its first queries, and an [`End`]. The other queries have had no effect.
 
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ringraft::{Index, ReadError, RequestError};
-
 use crate::protocol::jute::{Input, Output, frame};
+use crate::store::answer::{Answer, HEAVY_WORK, Room};
 use crate::store::query::{BATCH, Query};
-use crate::store::watches::ConnectionId;
 
-/// The queue is full with so many bytes, about 15,000 short queries. Further requests stay in their connections.
-const FULL_QUEUE_BYTES: usize = 1 << 20;
-/// A batch ends with the query that reaches this size. No command is applied while it is answered.
-const FULL_BATCH_BYTES: usize = 128 << 10;
-/// The reply to a batch ends with the answer that reaches this size.
-const FULL_REPLY_BYTES: usize = 1 << 20;
+/// A batch ends with the answer that reaches this much work. No command is applied while it is answered.
+const FULL_WORK: usize = 2 * HEAVY_WORK;
+/// Stands in place of the length of an answer, as the values of [`End`] do.
+const PANICKED: i32 = -1;
 
-/// The queries that have no answer yet.
-#[derive(Debug, Default)]
-pub(crate) struct QueryQueue {
-    /// The queries, encoded as in a batch.
-    bytes: Vec<u8>,
-    /// The connection and the encoded length of each query.
-    queries: VecDeque<(ConnectionId, usize)>,
-    /// The number of queries at the front that are in flight.
-    in_flight: usize,
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Outcome<'a> {
+    Answered(&'a [u8]),
+    Panicked,
+    End(End),
 }
 
-impl QueryQueue {
-    pub(crate) fn is_full(&self) -> bool {
-        self.bytes.len() >= FULL_QUEUE_BYTES
-    }
+/// Why a connection has no further answers in a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    /// All its queries are answered, or the batch is full.
+    Done = -2,
+    /// The connection has had its share of the work.
+    Heavy = -3,
+    /// The next answer needs more room.
+    NoRoom = -4,
+}
 
-    pub(crate) fn push(&mut self, query: &Query<'_>) {
-        let before = self.bytes.len();
-        frame(&mut self.bytes, |out| query.write(out));
-        let len = self.bytes.len() - before;
-        self.queries.push_back((query.connection, len));
-    }
-
-    /// The connection of the oldest query, unless a batch is in flight.
-    pub(crate) fn first_unsent(&self) -> Option<ConnectionId> {
-        let (connection, _) = self.queries.front()?;
-        (self.in_flight == 0).then_some(*connection)
-    }
-
-    /// Encodes the next batch in `buffer`, if one is due. It is in flight until [`complete`](Self::complete).
-    pub(crate) fn next_batch<'a>(&mut self, buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
-        self.first_unsent()?;
-        let mut len = 0;
-        while len < FULL_BATCH_BYTES && self.in_flight < self.queries.len() {
-            len += self.queries[self.in_flight].1;
-            self.in_flight += 1;
+impl<'a> Outcome<'a> {
+    pub(crate) fn read(input: &mut Input<'a>) -> Option<Self> {
+        match input.int().ok()? {
+            len @ 0.. => input.take(len as usize).ok().map(Self::Answered),
+            PANICKED => Some(Self::Panicked),
+            end => [End::Done, End::Heavy, End::NoRoom]
+                .into_iter()
+                .find(|it| *it as i32 == end)
+                .map(Self::End),
         }
-        buffer.clear();
-        Query::of_server(BATCH, 0, &self.bytes[..len]).write(buffer);
-        Some(buffer)
-    }
-
-    /// Takes the outcome of the batch in flight, and passes that of each query to `each`. A busy node gets the queries again.
-    pub(crate) fn complete(
-        &mut self,
-        result: Result<Index, RequestError>,
-        reply: &[u8],
-        mut each: impl FnMut(ConnectionId, Result<Index, RequestError>, &[u8]),
-    ) {
-        let in_flight = std::mem::take(&mut self.in_flight);
-        let (mut answers, mut count) = (Input(reply), 0);
-        for &(connection, _) in self.queries.range(..in_flight) {
-            match (&result, answers.buffer()) {
-                (Ok(applied), Ok(Some(answer))) => each(connection, Ok(*applied), answer),
-                (Ok(_), Ok(None)) => each(connection, Err(ReadError::QueryPanicked.into()), &[]),
-                (Ok(_), Err(_)) | (Err(RequestError::Read(ReadError::Busy)), _) => break,
-                (Err(error), _) => each(connection, Err(error.clone()), &[]),
-            }
-            count += 1;
-        }
-        let len: usize = self.queries.drain(..count).map(|(_, len)| len).sum();
-        self.bytes.drain(..len);
     }
 }
 
-/// Answers the queries in the body of a batch until the reply is full. A panic fails only its own query.
-pub(super) fn answer(body: &[u8], reply: &mut Vec<u8>, answer_one: impl Fn(&[u8], &mut Vec<u8>)) {
-    let mut queries = Input(body);
-    while reply.len() < FULL_REPLY_BYTES
-        && let Ok(Some(query)) = queries.buffer()
+/// The length of all answers of a batch with this room for each, at most.
+pub(crate) fn max_reply_bytes(room: usize) -> usize {
+    room + room.min(FULL_WORK)
+}
+
+/// Writes a batch without queries.
+pub(crate) fn begin(out: &mut Vec<u8>, room: Room) {
+    Query::of_server(BATCH, 0, &[]).write(out);
+    out.long(room.bytes as i64);
+    out.bool(room.is_limit);
+}
+
+/// Answers the queries in the body of a batch until it is full. A panic fails only its own query.
+pub(super) fn answer(
+    body: &[u8],
+    reply: &mut Vec<u8>,
+    answer_one: impl Fn(&[u8], &mut Answer<'_>),
+) {
+    let mut input = Input(body);
+    let room = Room {
+        bytes: input.long().unwrap_or(0) as usize,
+        is_limit: input.bool().unwrap_or(true),
+    };
+    let mut left = room.bytes.min(FULL_WORK);
+    while left > 0
+        && let Ok(Some(queries)) = input.buffer()
     {
-        let before = reply.len();
-        let run = AssertUnwindSafe(|| frame(reply, |out| answer_one(query, out)));
-        if catch_unwind(run).is_err() {
-            reply.truncate(before);
-            reply.buffer(None);
+        let (mut queries, mut work, mut end) = (Input(queries), 0, End::Done);
+        while end == End::Done
+            && work < left
+            && let Ok(Some(query)) = queries.buffer()
+        {
+            let before = reply.len();
+            let write = |out: &mut Vec<u8>| {
+                let mut answer = Answer::new(out, room);
+                answer_one(query, &mut answer);
+                work += query.len() + answer.len() + answer.work;
+                if !answer.fits() {
+                    end = End::NoRoom;
+                } else if work >= HEAVY_WORK {
+                    end = End::Heavy;
+                }
+            };
+            if catch_unwind(AssertUnwindSafe(|| frame(reply, write))).is_err() {
+                reply.truncate(before);
+                reply.int(PANICKED);
+            } else if end == End::NoRoom {
+                reply.truncate(before);
+            }
         }
+        reply.int(end as i32);
+        left = left.saturating_sub(work);
     }
 }
 
@@ -108,81 +104,51 @@ pub(super) fn answer(body: &[u8], reply: &mut Vec<u8>, answer_one: impl Fn(&[u8]
 mod tests {
     use super::*;
 
-    type Outcomes = Vec<(ConnectionId, Result<usize, RequestError>)>;
-
-    /// Queues a query whose answer has this length. A negative length makes it panic.
-    fn ask(queue: &mut QueryQueue, connection: ConnectionId, answer_len: i32) {
-        queue.push(&Query::of_server(answer_len, connection, &[]));
-    }
-
-    fn run_batch(queue: &mut QueryQueue) -> Outcomes {
-        let (mut buffer, mut reply) = (Vec::new(), Vec::new());
-        let batch = queue.next_batch(&mut buffer).expect("queries wait");
-        let body = Query::read(batch).expect("a batch").body;
+    /// Each query is the length of its answer; a negative one panics.
+    fn run(bytes: usize, connections: &[&[i32]]) -> String {
+        let (mut batch, mut reply) = (Vec::new(), Vec::new());
+        begin(
+            &mut batch,
+            Room {
+                bytes,
+                is_limit: false,
+            },
+        );
+        for queries in connections {
+            frame(&mut batch, |out| {
+                queries
+                    .iter()
+                    .for_each(|len| frame(out, |out| out.int(*len)))
+            });
+        }
+        let body = Query::read(&batch).expect("a batch").body;
         answer(body, &mut reply, |query, out| {
-            let len = Query::read(query).expect("a query").operation;
-            out.extend(vec![0; len.unsigned_abs() as usize]);
+            let len = Input(query).int().expect("a length");
+            out.bytes(&vec![0; len.unsigned_abs() as usize]);
             assert!(len >= 0, "the query asks for a panic");
         });
-        complete(queue, Ok(1), &reply)
-    }
-
-    fn complete(
-        queue: &mut QueryQueue,
-        result: Result<Index, ReadError>,
-        reply: &[u8],
-    ) -> Outcomes {
-        let mut outcomes = Vec::new();
-        queue.complete(result.map_err(Into::into), reply, |id, result, answer| {
-            outcomes.push((id, result.map(|_| answer.len())));
+        let mut reply = Input(&reply);
+        let words = std::iter::from_fn(|| Outcome::read(&mut reply)).map(|it| match it {
+            Outcome::Answered(answer) => answer.len().to_string(),
+            Outcome::Panicked => "panic".into(),
+            Outcome::End(end) => format!("{end:?}"),
         });
-        outcomes
+        Vec::from_iter(words).join(" ")
     }
 
     #[test]
-    fn a_full_reply_leaves_the_other_queries_for_the_next_batch() {
-        let queue = &mut QueryQueue::default();
-        ask(queue, 1, 0);
-        ask(queue, 2, FULL_REPLY_BYTES as i32);
-        ask(queue, 3, 7);
-        assert_eq!(run_batch(queue), [(1, Ok(0)), (2, Ok(FULL_REPLY_BYTES))]);
-        ask(queue, 4, 8);
-        assert_eq!(run_batch(queue), [(3, Ok(7)), (4, Ok(8))]);
-        assert_eq!(queue.next_batch(&mut Vec::new()), None);
+    fn a_connection_gets_a_share_of_a_batch_until_the_batch_is_full() {
+        let found = run(1 << 30, &[&[0, 600_000, 1], &[2], &[500_000, 3], &[4]]);
+        assert_eq!(found, "0 600000 Heavy 2 Done 500000 Done");
     }
 
     #[test]
-    fn a_query_that_fills_the_queue_is_a_batch_of_its_own() {
-        let queue = &mut QueryQueue::default();
-        queue.push(&Query::of_server(5, 1, &vec![0; FULL_QUEUE_BYTES]));
-        assert!(queue.is_full());
-        ask(queue, 2, 6);
-        assert_eq!(run_batch(queue), [(1, Ok(5))]);
-        assert!(!queue.is_full());
-        assert_eq!(run_batch(queue), [(2, Ok(6))]);
+    fn no_query_overtakes_one_without_room() {
+        assert_eq!(run(100, &[&[1, 101, 2]]), "1 NoRoom");
     }
 
     #[test]
     fn a_panic_fails_only_its_query() {
-        let queue = &mut QueryQueue::default();
-        ask(queue, 1, 5);
-        ask(queue, 2, -6);
-        ask(queue, 3, 7);
-        let panicked = Err(ReadError::QueryPanicked.into());
-        assert_eq!(run_batch(queue), [(1, Ok(5)), (2, panicked), (3, Ok(7))]);
-    }
-
-    #[test]
-    fn a_refused_batch_is_repeated_and_a_failed_one_spares_later_queries() {
-        let (queue, buffer) = (&mut QueryQueue::default(), &mut Vec::new());
-        ask(queue, 1, 5);
-        assert!(queue.next_batch(buffer).is_some());
-        assert_eq!(complete(queue, Err(ReadError::Busy), &[]), []);
-        assert!(queue.next_batch(buffer).is_some());
-        ask(queue, 2, 6);
-        assert_eq!(queue.next_batch(buffer), None, "one is in flight");
-        let failed = complete(queue, Err(ReadError::TimedOut), &[]);
-        assert_eq!(failed, [(1, Err(ReadError::TimedOut.into()))]);
-        assert_eq!(run_batch(queue), [(2, Ok(6))]);
+        assert_eq!(run(100, &[&[5, -6], &[7]]), "5 panic Done 7 Done");
     }
 }

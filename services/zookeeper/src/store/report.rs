@@ -2,11 +2,14 @@
 //!
 //! As in ZooKeeper, watches for lists of children are left out.
 
-use std::collections::{BTreeMap, HashSet};
-use std::fmt::Write;
+use std::collections::HashSet;
+use std::io::{self, Write};
 
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
+use crate::protocol::jute::Output;
+use crate::protocol::path;
+use crate::store::answer::{Answer, PART_WORK};
 use crate::store::state::State;
 use crate::store::watches::Watches;
 
@@ -26,75 +29,149 @@ pub(crate) fn operation(word: &str) -> Option<i32> {
     at.map(|at| FIRST + at as i32)
 }
 
+/// A key of a report, or an item of its list.
+#[derive(Clone, Copy, PartialEq)]
+enum Item<'a> {
+    Session(i64),
+    Path(&'a str),
+    /// A path as the tree keeps it.
+    Key(&'a str),
+}
+
 /// Answers such an operation; `None` if it is another one.
 pub(crate) fn answer(
     operation: i32,
     as_json: bool,
     state: &State,
     watches: &Watches,
-) -> Option<String> {
+    out: &mut Answer<'_>,
+) -> Option<()> {
     let at = usize::try_from(operation.checked_sub(FIRST)?).ok()?;
-    let (word, command) = REPORTS.get(at)?;
-    let id = |session: i64| match as_json {
-        true => Value::from(session),
-        false => Value::from(format!("0x{session:x}")),
-    };
-    let mut lists = BTreeMap::<String, Vec<Value>>::new();
-    let mut add = |key: &Value, value| {
-        let key = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
-        lists.entry(key).or_default().push(value);
-    };
-    match *word {
-        "wchs" => return Some(summary(as_json, watches)),
-        "wchc" => watches
-            .of_nodes()
-            .for_each(|(session, path)| add(&id(session), path.into())),
-        "wchp" => watches
-            .of_nodes()
-            .for_each(|(session, path)| add(&path.into(), id(session))),
-        _ => state
-            .tree
-            .owned()
-            .for_each(|(session, path)| add(&id(session), path.into())),
-    }
-    if as_json {
-        let lists: Map<_, _> = lists
-            .into_iter()
-            .map(|(key, list)| (key, list.into()))
-            .collect();
-        let field = match *word {
-            "wchc" => "session_id_to_watched_paths",
-            "wchp" => "path_to_session_ids",
-            _ => "session_id_to_ephemeral_paths",
+    let (word, command) = *REPORTS.get(at)?;
+    let _ = write(word, command, as_json, state, watches, out); // Fails only if the answer does not fit.
+    if let Some(limit) = out.give_up() {
+        let error = format!(
+            "the answer is longer than {limit} bytes. Raise jute.maxbuffer and maxClientMemory"
+        );
+        let text = match as_json {
+            true => format!("{:#}", json!({ "command": command, "error": error })),
+            false => format!("{word} is not executed because {error}.\n"),
         };
-        let answer = json!({ field: lists, "command": command, "error": null });
-        return Some(format!("{answer:#}"));
+        out.bytes(text.as_bytes());
     }
-    let is_dump = *word == "dump";
-    let mut out = match is_dump {
-        true => format!(
-            "ephemeral nodes dump:\nSessions with Ephemerals ({}):\n",
-            lists.len()
-        ),
-        false => String::new(),
-    };
-    for (key, list) in &lists {
-        let _ = writeln!(out, "{key}{}", if is_dump { ":" } else { "" }); // A string takes everything.
-        for value in list {
-            let _ = writeln!(out, "\t{}", value.as_str().unwrap_or_default());
+    Some(())
+}
+
+fn write(
+    word: &str,
+    command: &str,
+    as_json: bool,
+    state: &State,
+    watches: &Watches,
+    out: &mut Answer<'_>,
+) -> io::Result<()> {
+    if word == "dump" {
+        out.work += state.tree.ephemerals() * PART_WORK;
+        let pairs = || {
+            state
+                .tree
+                .owned()
+                .map(|(id, key)| (Item::Session(id), Item::Key(key)))
+        };
+        if as_json {
+            return write_json(out, command, "session_id_to_ephemeral_paths", pairs());
         }
+        let count = grouped(pairs()).filter(|(key, _)| key.is_some()).count();
+        writeln!(
+            out,
+            "ephemeral nodes dump:\nSessions with Ephemerals ({count}):"
+        )?;
+        return write_text(out, ":", pairs());
     }
-    Some(out + if is_dump { "" } else { "\n" })
+    out.work += watches.len() * PART_WORK;
+    if word == "wchs" {
+        return out.write_all(summary(as_json, watches).as_bytes());
+    }
+    let mut all = Vec::with_capacity(watches.len());
+    all.extend(watches.of_nodes());
+    let field = if word == "wchc" {
+        all.sort_unstable_by_key(|(session, _)| *session);
+        "session_id_to_watched_paths"
+    } else {
+        all.sort_unstable_by_key(|(session, path)| (*path, *session));
+        "path_to_session_ids"
+    };
+    let pairs = all.into_iter().map(|(id, path)| match word {
+        "wchc" => (Item::Session(id), Item::Path(path)),
+        _ => (Item::Path(path), Item::Session(id)),
+    });
+    match as_json {
+        true => write_json(out, command, field, pairs),
+        false => write_text(out, "", pairs).and_then(|()| writeln!(out)),
+    }
+}
+
+/// Leaves out each key that repeats the previous one.
+fn grouped<K: Copy + PartialEq, V>(
+    pairs: impl Iterator<Item = (K, V)>,
+) -> impl Iterator<Item = (Option<K>, V)> {
+    let mut last = None;
+    pairs.map(move |(key, item)| ((last.replace(key) != Some(key)).then_some(key), item))
+}
+
+fn write_text<'a>(
+    out: &mut Answer<'_>,
+    after_key: &str,
+    pairs: impl Iterator<Item = (Item<'a>, Item<'a>)>,
+) -> io::Result<()> {
+    let mut line = |before, item, after| match item {
+        Item::Session(id) => writeln!(out, "{before}0x{id:x}{after}"),
+        Item::Path(path) => writeln!(out, "{before}{path}{after}"),
+        Item::Key(key) => writeln!(out, "{before}{}{after}", path::path_of(key)),
+    };
+    grouped(pairs).try_for_each(|(key, item)| {
+        key.map_or(Ok(()), |key| line("", key, after_key))?;
+        line("\t", item, "")
+    })
+}
+
+/// Writes piece by piece: a tree of values would take several times the memory of the text.
+fn write_json<'a>(
+    out: &mut Answer<'_>,
+    command: &str,
+    field: &str,
+    pairs: impl Iterator<Item = (Item<'a>, Item<'a>)>,
+) -> io::Result<()> {
+    let value = |out: &mut Answer<'_>, item, quote| match item {
+        Item::Session(id) => write!(out, "{quote}{id}{quote}"),
+        Item::Path(path) => Ok(serde_json::to_writer(out, path)?),
+        Item::Key(key) => Ok(serde_json::to_writer(out, &path::path_of(key))?),
+    };
+    write!(
+        out,
+        "{{\n  \"command\": \"{command}\",\n  \"error\": null,\n  \"{field}\": {{"
+    )?;
+    let (mut between, mut end) = ("", "");
+    for (key, item) in grouped(pairs) {
+        if let Some(key) = key {
+            write!(out, "{between}\n    ")?;
+            value(out, key, "\"")?;
+            (between, end) = ("\n    ],", "\n    ]\n  ");
+        }
+        write!(out, "{}\n      ", if key.is_some() { ": [" } else { "," })?;
+        value(out, item, "")?;
+    }
+    write!(out, "{end}}}\n}}")
 }
 
 fn summary(as_json: bool, watches: &Watches) -> String {
-    let (mut sessions, mut paths, mut count) = (HashSet::new(), HashSet::new(), 0);
-    for (session, path) in watches.of_nodes() {
+    let (mut sessions, mut paths, mut count) = (HashSet::new(), 0, 0);
+    for (path, session) in grouped(watches.of_nodes().map(|(session, path)| (path, session))) {
         sessions.insert(session);
-        paths.insert(path);
+        paths += usize::from(path.is_some());
         count += 1;
     }
-    let (connections, paths) = (sessions.len(), paths.len());
+    let connections = sessions.len();
     match as_json {
         true => {
             let answer = json!({

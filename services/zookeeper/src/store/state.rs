@@ -15,8 +15,6 @@ const MAGIC: &[u8; 8] = b"rrzk\0\0\0\x02";
 const MAGIC_WITH_STAGED: &[u8; 8] = b"rrzk\0\0\0\x03";
 /// A snapshot is written in pieces of about this size.
 const PIECE: usize = 64 << 10;
-/// A record in a snapshot is not longer: a node with its data, which fits into a request.
-const MAX_RECORD: usize = 32 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Session {
@@ -275,9 +273,6 @@ impl State {
         }
         for _ in 0..from.long()? {
             let len = Input(from.take(4)?).int().map_or(0, |len| len as usize);
-            if len > MAX_RECORD {
-                return Err(malformed("a node is too long"));
-            }
             let node = state.tree.decode(from.take(len)?);
             node.map_err(|_| malformed("a node cannot be read"))?;
         }
@@ -296,8 +291,13 @@ struct Pieces<'a> {
 
 impl Pieces<'_> {
     fn take(&mut self, len: usize) -> io::Result<&[u8]> {
-        self.record.resize(len, 0);
-        io::Read::read_exact(&mut self.from, &mut self.record)?;
+        self.record.clear();
+        // The record grows with the bytes that exist, so a wrong length takes no memory.
+        while self.record.len() < len {
+            let at = self.record.len();
+            self.record.resize(len.min(at + PIECE), 0);
+            io::Read::read_exact(&mut self.from, &mut self.record[at..])?;
+        }
         Ok(&self.record)
     }
 

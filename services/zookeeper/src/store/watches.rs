@@ -7,9 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::protocol::jute::{Output, frame};
+use common::budget::{Budget, Charge};
+
+use crate::protocol::jute::Output;
 use crate::protocol::path;
-use crate::protocol::records::{Acl, Code, reply_header, xid};
+use crate::protocol::records::{Code, reply_header, xid};
+use crate::store::access_list::AccessList;
 use crate::store::tree::{Event, Happened};
 
 /// The type of an event.
@@ -20,7 +23,7 @@ const CHILDREN_CHANGED: i32 = 4;
 /// The state in an event: connected.
 const CONNECTED: i32 = 3;
 
-/// A watch takes about this, and its path.
+/// A watch takes about this, and its path. A watched path takes the same once more.
 const WATCH_BYTES: usize = 200;
 /// The watches of a connection take no more: more than a million with short paths.
 const MAX_BYTES: usize = 256 << 20;
@@ -63,11 +66,14 @@ struct Watcher {
     session: i64,
     paths: HashSet<Box<str>>,
     /// What its watches take, about.
-    bytes: usize,
+    charge: Charge,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Watches {
+    budget: Budget,
+    /// The memory of `by_path`.
+    charge: Charge,
     by_path: HashMap<Box<str>, BTreeSet<(Kind, ConnectionId)>>,
     by_connection: HashMap<ConnectionId, Watcher>,
     /// While there are none, a change need not look at the ancestors.
@@ -76,11 +82,24 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
+    /// The watches take half of the server's budget at most: they stay, and replies need the rest.
+    pub(crate) fn new(server: &Budget) -> Self {
+        let budget = server.connection(server.limit() / 2);
+        Self {
+            charge: budget.empty_charge(),
+            budget,
+            by_path: HashMap::new(),
+            by_connection: HashMap::new(),
+            recursive: 0,
+            count: 0,
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    /// The watches for nodes, each with its session. Several kinds of one client for one path count once.
+    /// The watches for nodes, each with its session, path by path. Several kinds of one client for one path count once.
     pub(crate) fn of_nodes(&self) -> impl Iterator<Item = (i64, &str)> {
         let of_nodes = [
             Kind::Node,
@@ -100,24 +119,35 @@ impl Watches {
     }
 
     /// # Errors
-    /// The connection has too many watches already.
+    /// The connection or the server has too many watches already.
     pub(crate) fn add(&mut self, client: Client, path: &str, kind: Kind) -> Result<(), Code> {
         let connection = client.connection;
         let watcher = self.by_connection.entry(connection);
         let watcher = watcher.or_insert_with(|| Watcher {
             session: client.session,
             paths: HashSet::new(),
-            bytes: 0,
+            charge: self.budget.empty_charge(),
         });
-        let is_new = !watcher.paths.contains(path);
-        if is_new && watcher.bytes + path.len() + WATCH_BYTES > MAX_BYTES {
-            return Err(Code::THROTTLED);
-        }
-        if is_new {
+        let bytes = path.len() + WATCH_BYTES;
+        if !watcher.paths.contains(path) {
+            let total = watcher.charge.bytes() + bytes;
+            if total > MAX_BYTES || watcher.charge.resize(total).is_err() {
+                if let Some(suppressed) = common::clients::due("watches") {
+                    let (session, all) = (format!("{:#x}", client.session), self.budget.limit());
+                    tracing::warn!(
+                        session,
+                        suppressed,
+                        "watch refused: the watches of a connection may take {MAX_BYTES} bytes, and all {all} (half of maxClientMemory)"
+                    );
+                }
+                return Err(Code::THROTTLED);
+            }
             watcher.paths.insert(path.into());
-            watcher.bytes += path.len() + WATCH_BYTES;
         }
-        let watches = self.by_path.entry(path.into()).or_default();
+        let watches = self.by_path.entry(path.into()).or_insert_with(|| {
+            self.charge.settle(self.charge.bytes() + bytes);
+            BTreeSet::new()
+        });
         if watches.insert((kind, connection)) {
             self.count += 1;
             self.recursive += usize::from(kind == Kind::Recursive);
@@ -139,7 +169,7 @@ impl Watches {
         let Some(watches) = self.by_path.get_mut(path) else {
             return false;
         };
-        let mut found = false;
+        let (mut found, bytes) = (false, path.len() + WATCH_BYTES);
         for kind in kinds {
             if watches.remove(&(*kind, connection)) {
                 found = true;
@@ -152,13 +182,20 @@ impl Watches {
             && let Some(watcher) = self.by_connection.get_mut(&connection)
             && watcher.paths.remove(path)
         {
-            watcher.bytes -= path.len() + WATCH_BYTES;
+            watcher.charge.settle(watcher.charge.bytes() - bytes);
+            if is_sparse(watcher.paths.len(), watcher.paths.capacity()) {
+                watcher.paths.shrink_to_fit();
+            }
             if watcher.paths.is_empty() {
                 self.by_connection.remove(&connection);
             }
         }
         if self.by_path.get(path).is_some_and(BTreeSet::is_empty) {
             self.by_path.remove(path);
+            self.charge.settle(self.charge.bytes() - bytes);
+            if is_sparse(self.by_path.len(), self.by_path.capacity()) {
+                self.by_path.shrink_to_fit();
+            }
         }
         found
     }
@@ -176,7 +213,7 @@ impl Watches {
         &mut self,
         event: &Event,
         zxid: i64,
-        mut each: impl FnMut(ConnectionId, Vec<u8>, Option<&Arc<[Acl]>>),
+        mut each: impl FnMut(ConnectionId, Vec<u8>, Option<&Arc<AccessList>>),
     ) {
         if self.count == 0 {
             return;
@@ -190,8 +227,7 @@ impl Watches {
         let mut heard = self.take(path, kind);
         let mut ancestor = Some(path);
         while let Some(path) = ancestor.filter(|_| self.recursive > 0) {
-            let watches = self.by_path.get(path).into_iter().flatten();
-            for (_, id) in watches.filter(|(kind, _)| *kind == Kind::Recursive) {
+            for (_, id) in self.of_kind(path, &[Kind::Recursive]) {
                 heard.entry(*id).or_insert(true);
             }
             ancestor = path::parent(path).filter(|_| path != "/");
@@ -216,6 +252,14 @@ impl Watches {
         }
     }
 
+    fn of_kind(&self, path: &str, kinds: &[Kind]) -> impl Iterator<Item = &(Kind, ConnectionId)> {
+        self.by_path.get(path).into_iter().flat_map(move |all| {
+            kinds
+                .iter()
+                .flat_map(|kind| all.range((*kind, 0)..=(*kind, ConnectionId::MAX)))
+        })
+    }
+
     /// The connections that watch a node for this event, and whether each needs the right to read. Removes the one-time watches.
     fn take(&mut self, path: &str, event: i32) -> BTreeMap<ConnectionId, bool> {
         let kinds: &[Kind] = match event {
@@ -228,9 +272,7 @@ impl Watches {
             ],
             _ => &[Kind::Node, Kind::Existence, Kind::Persistent],
         };
-        let watches = self.by_path.get(path).into_iter().flatten();
-        let found = watches.filter(|(kind, _)| kinds.contains(kind));
-        let found: Vec<_> = found.copied().collect();
+        let found: Vec<_> = self.of_kind(path, kinds).copied().collect();
         let mut heard = BTreeMap::new();
         for (kind, id) in found {
             *heard.entry(id).or_insert(true) &= kind != Kind::Existence;
@@ -242,16 +284,24 @@ impl Watches {
     }
 }
 
+/// Whether a table takes more memory than its watches are charged for.
+fn is_sparse(len: usize, capacity: usize) -> bool {
+    capacity > 8 * len + 256
+}
+
 /// An event as it is sent, with the change that has caused it.
 fn encode(event: i32, path: &str, zxid: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(32 + path.len());
-    frame(&mut out, |out| {
-        reply_header(out, xid::WATCH_EVENT, zxid, 0);
-        out.int(event);
-        out.int(CONNECTED);
-        out.string(path);
-    });
+    write_event(&mut out, event, path, zxid);
     out
+}
+
+fn write_event(out: &mut impl Output, event: i32, path: &str, zxid: i64) {
+    out.int(28 + path.len() as i32); // The length of what follows.
+    reply_header(out, xid::WATCH_EVENT, zxid, 0);
+    out.int(event);
+    out.int(CONNECTED);
+    out.string(path);
 }
 
 /// The events that a client has missed while it was not connected, in reply to its watches.
@@ -261,8 +311,8 @@ pub(crate) mod missed {
     pub(crate) const DATA_CHANGED: i32 = super::DATA_CHANGED;
     pub(crate) const CHILDREN_CHANGED: i32 = super::CHILDREN_CHANGED;
 
-    pub(crate) fn write(out: &mut Vec<u8>, event: i32, path: &str) {
-        out.extend(super::encode(event, path, -1)); // As in ZooKeeper, it names no change.
+    pub(crate) fn write(out: &mut impl super::Output, event: i32, path: &str) {
+        super::write_event(out, event, path, -1); // As in ZooKeeper, it names no change.
     }
 }
 
@@ -277,12 +327,12 @@ mod tests {
         path: &str,
     ) -> Vec<(ConnectionId, i32, String)> {
         let mut events = Vec::new();
-        let acl = [acl::world(acl::ALL)];
+        let acl = Arc::new(AccessList::from(vec![acl::world(acl::ALL)]));
         let event = Event {
             happened,
             path: path.to_owned(),
-            acl: acl.clone().into(),
-            parent_acl: acl.into(),
+            acl: acl.clone(),
+            parent_acl: acl,
         };
         watches.fire(&event, 1, |id, frame, _| {
             let event = i32::from_be_bytes(frame[20..24].try_into().expect("four bytes"));
@@ -301,7 +351,7 @@ mod tests {
 
     #[test]
     fn watches_for_nodes_are_listed_once_with_their_session() {
-        let mut watches = Watches::default();
+        let mut watches = Watches::new(&Budget::new(1 << 30));
         for kind in [Kind::Recursive, Kind::Node, Kind::Children] {
             add(&mut watches, 1, "/a", kind);
         }
@@ -316,10 +366,15 @@ mod tests {
 
     #[test]
     fn the_watches_of_a_connection_are_limited() {
-        let mut watches = Watches::default();
+        let mut watches = Watches::new(&Budget::new(1 << 30));
         add(&mut watches, 1, "/a", Kind::Node);
         add(&mut watches, 1, "/b", Kind::Node);
-        watches.by_connection.get_mut(&1).expect("added").bytes = MAX_BYTES;
+        watches
+            .by_connection
+            .get_mut(&1)
+            .expect("added")
+            .charge
+            .settle(MAX_BYTES);
         let mut one = |path| watches.add(client(1), path, Kind::Children);
         assert_eq!(one("/c"), Err(Code::THROTTLED));
         assert_eq!(one("/a"), Ok(()), "it takes hardly more");
@@ -327,11 +382,12 @@ mod tests {
         add(&mut watches, 1, "/c", Kind::Node);
         watches.forget(1);
         assert_eq!((watches.len(), watches.by_path.len()), (0, 0));
+        assert_eq!(watches.budget.used(), 0);
     }
 
     #[test]
     fn a_watch_fires_once_and_a_persistent_one_always() {
-        let mut watches = Watches::default();
+        let mut watches = Watches::new(&Budget::new(1 << 30));
         add(&mut watches, 1, "/a", Kind::Node);
         add(&mut watches, 2, "/a", Kind::Persistent);
         let changed = |id| (id, DATA_CHANGED, "/a".to_owned());
@@ -350,7 +406,7 @@ mod tests {
 
     #[test]
     fn a_deleted_node_is_told_once_and_its_parent_has_changed() {
-        let mut watches = Watches::default();
+        let mut watches = Watches::new(&Budget::new(1 << 30));
         add(&mut watches, 1, "/a/b", Kind::Node);
         add(&mut watches, 1, "/a/b", Kind::Children);
         add(&mut watches, 1, "/a", Kind::Children);

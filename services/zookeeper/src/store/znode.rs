@@ -4,11 +4,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use triomphe::ThinArc;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Acl, Stat};
 use crate::protocol::update::Lifetime;
+use crate::store::access_list::AccessList;
 
 /// The data of a node. A clone shares it.
 #[derive(Clone, Debug)]
@@ -31,25 +32,25 @@ impl Deref for Data {
 /// Who may do what with a node, and how long it lives. Most nodes have the rules of their parent, and share them.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
-    acl: Arc<[Acl]>,
+    acl: Arc<AccessList>,
     /// Never `Ephemeral`: the node has an owner then.
     lifetime: Lifetime,
 }
 
 impl Rules {
     /// Those of a persistent node.
-    pub(crate) fn new(acl: impl Into<Arc<[Acl]>>) -> Arc<Self> {
+    pub(crate) fn new(acl: impl Into<Vec<Acl>>) -> Arc<Self> {
         Arc::new(Self {
-            acl: acl.into(),
+            acl: Arc::new(AccessList::from(acl.into())),
             lifetime: Lifetime::Persistent,
         })
     }
 
     pub(crate) fn with_acl(self: &Arc<Self>, acl: Vec<Acl>) -> Arc<Self> {
-        match *self.acl == *acl {
+        match **self.acl == *acl {
             true => self.clone(),
             false => Arc::new(Self {
-                acl: acl.into(),
+                acl: Arc::new(acl.into()),
                 lifetime: self.lifetime,
             }),
         }
@@ -108,7 +109,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn acl(&self) -> &Arc<[Acl]> {
+    pub(crate) fn acl(&self) -> &Arc<AccessList> {
         &self.rules.acl
     }
 
@@ -155,15 +156,41 @@ impl Node {
 
     /// A hash of the node with everything that is known of it. The digest of a tree is the sum of those of its nodes.
     pub(crate) fn digest(&self, key: &str) -> u64 {
+        self.data_digest(key)
+            .wrapping_add(self.metadata_digest(key))
+    }
+
+    /// What a change adds to the [`digest`](Self::digest). Data that is unchanged is not hashed, however long it is.
+    pub(crate) fn digest_since(&self, before: &Self, key: &str) -> u64 {
+        let address = |node: &Self| node.data.as_ref().map(|data| data.0.heap_ptr());
+        match address(self) == address(before) {
+            true => self
+                .metadata_digest(key)
+                .wrapping_sub(before.metadata_digest(key)),
+            false => self.digest(key).wrapping_sub(before.digest(key)),
+        }
+    }
+
+    fn data_digest(&self, key: &str) -> u64 {
+        let data = self.data.as_deref();
+        data.map_or(0, |data| xxh3_64_with_seed(key.as_bytes(), xxh3_64(data)))
+    }
+
+    fn metadata_digest(&self, key: &str) -> u64 {
         let mut hash = Xxh3::new();
         hash.string(key);
-        self.write(&mut hash);
+        hash.long(self.acl().digest as i64);
+        self.write_properties(&mut hash);
         hash.digest()
     }
 
     pub(crate) fn write(&self, out: &mut impl Output) {
         out.buffer(self.data.as_deref());
         out.list(self.acl().iter(), |out, acl| acl.write(out));
+        self.write_properties(out);
+    }
+
+    fn write_properties(&self, out: &mut impl Output) {
         for value in [
             self.czxid, self.mzxid, self.pzxid, self.ctime, self.mtime, self.owner,
         ] {

@@ -4,6 +4,7 @@ mod addresses;
 mod limits;
 mod list;
 mod logins;
+mod memory;
 mod migration;
 mod operators;
 mod queries;

@@ -1,7 +1,7 @@
 //! The tree of nodes, and how requests change it. Every server runs the same checks in the same order, so all have the same tree.
 
 mod entry;
-mod quota;
+pub(super) mod quota;
 
 use std::borrow::Borrow;
 use std::ops::Bound;
@@ -11,8 +11,9 @@ use imbl::OrdSet;
 
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::path;
-use crate::protocol::records::{Acl, Code, Edition, Ids, Stat};
-use crate::protocol::update::{Create, Lifetime, MAX_TTL, Mode, Update};
+use crate::protocol::records::{Code, Edition, Ids, Stat};
+use crate::protocol::update::{Create, Lifetime, MAX_TTL, Mode, Parts, Update};
+use crate::store::access_list::AccessList;
 use crate::store::acl;
 use crate::store::command::Policy;
 use crate::store::tree::entry::Entry;
@@ -49,8 +50,8 @@ pub(crate) enum Happened {
 pub(crate) struct Event {
     pub(crate) happened: Happened,
     pub(crate) path: String,
-    pub(crate) acl: Arc<[Acl]>,
-    pub(crate) parent_acl: Arc<[Acl]>,
+    pub(crate) acl: Arc<AccessList>,
+    pub(crate) parent_acl: Arc<AccessList>,
 }
 
 /// The result of a part of a request.
@@ -89,6 +90,8 @@ pub(crate) struct Tree {
     quotas: usize,
     /// Bytes of all paths and data.
     pub(crate) bytes: u64,
+    /// The sum of [`AccessList::counted_bytes`]. A shared list counts for each node, as it does in a snapshot.
+    pub(crate) acl_bytes: u64,
     /// The sum of the digests of all nodes, kept up to date with each change.
     pub(crate) digest: u64,
 }
@@ -127,17 +130,16 @@ impl Tree {
     /// Changes a node. `None` if it does not exist.
     fn change<T>(&mut self, path: &str, change: impl FnOnce(&mut Node) -> T) -> Option<T> {
         let key = path::key(path);
-        let mut node = self.get_by_key(&key)?.clone();
-        let (before, result) = (node.digest(&key), change(&mut node));
-        self.digest = self
-            .digest
-            .wrapping_sub(before)
-            .wrapping_add(node.digest(&key));
+        let before = self.nodes.get(key.as_bytes())?.node();
+        let mut node = before.clone();
+        let result = change(&mut node);
+        self.digest = self.digest.wrapping_add(node.digest_since(before, &key));
+        self.acl_bytes = self.acl_bytes + node.acl().counted_bytes - before.acl().counted_bytes;
         self.nodes.insert(Entry::new(&key, node));
         Some(result)
     }
 
-    fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = &Entry> {
+    fn with_prefix<'a>(&'a self, prefix: &str) -> impl Iterator<Item = &'a Entry> + use<'a> {
         let prefix = prefix.as_bytes().to_owned();
         let from = (Bound::Included(&*prefix), Bound::Unbounded);
         let nodes = self.nodes.range::<_, [u8]>(from);
@@ -145,11 +147,10 @@ impl Tree {
     }
 
     /// The names of the children of a node.
-    pub(crate) fn children(&self, path: &str) -> impl Iterator<Item = String> {
+    pub(crate) fn children(&self, path: &str) -> impl Iterator<Item = &[u8]> {
         let prefix = path::prefix_of_children(path);
         let children = self.with_prefix(&prefix);
-        let names = children.map(|entry| entry.key()[prefix.len()..].to_owned());
-        names.collect::<Vec<_>>().into_iter()
+        children.map(move |entry| &Borrow::<[u8]>::borrow(entry)[prefix.len()..])
     }
 
     /// The number of all descendants of a node.
@@ -164,20 +165,20 @@ impl Tree {
             .sum()
     }
 
-    /// All ephemeral nodes, each with its session.
-    pub(crate) fn owned(&self) -> impl Iterator<Item = (i64, String)> {
+    /// The keys of all ephemeral nodes, each with its session, in the order of the sessions.
+    pub(crate) fn owned(&self) -> impl Iterator<Item = (i64, &str)> {
         let keys = self.ephemerals.iter();
-        keys.map(|(session, key)| (*session, path::path_of(key)))
+        keys.map(|(session, key)| (*session, &**key))
     }
 
     /// The paths of the ephemeral nodes of a session.
-    pub(crate) fn ephemerals_of(&self, session: i64) -> Vec<String> {
+    pub(crate) fn ephemerals_of(&self, session: i64) -> impl Iterator<Item = String> {
         let from = (session, Arc::from(""));
         let keys = self
             .ephemerals
             .range(from..)
-            .take_while(|(owner, _)| *owner == session);
-        keys.map(|(_, key)| path::path_of(key)).collect()
+            .take_while(move |(owner, _)| *owner == session);
+        keys.map(|(_, key)| path::path_of(key))
     }
 
     /// The paths of containers that were left by their children, and of nodes whose time is over.
@@ -215,6 +216,13 @@ impl Tree {
                 self.digest
             ));
         }
+        let acl_bytes: u64 = self.nodes().map(|(_, node)| node.acl().counted_bytes).sum();
+        if acl_bytes != self.acl_bytes {
+            return Err(format!(
+                "{acl_bytes} bytes of access lists, counted {}",
+                self.acl_bytes
+            ));
+        }
         let ephemerals = self.nodes().filter(|(_, node)| node.owner != 0).count();
         match (ephemerals, bytes) == (self.ephemerals.len(), self.bytes) {
             true => Ok(()),
@@ -230,19 +238,20 @@ impl Tree {
     fn event(&self, happened: Happened, path: &str) -> Event {
         let acl = |path: &str| {
             self.get(path)
-                .map_or_else(|| [].into(), |node| node.acl().clone())
+                .map_or_else(Arc::default, |node| node.acl().clone())
         };
         Event {
             happened,
             path: path.to_owned(),
             acl: acl(path),
-            parent_acl: path::parent(path).map_or_else(|| [].into(), acl),
+            parent_acl: path::parent(path).map_or_else(Arc::default, acl),
         }
     }
 
     fn insert(&mut self, key: &str, node: Node) {
         self.bytes += (key.len() + node.data_len()) as u64;
         self.digest = self.digest.wrapping_add(node.digest(key));
+        self.acl_bytes += node.acl().counted_bytes;
         self.quotas += usize::from(quota::is_limit(key));
         match node.lifetime() {
             Lifetime::Persistent => {}
@@ -260,6 +269,7 @@ impl Tree {
         let node = entry.node();
         self.bytes -= (key.len() + node.data_len()) as u64;
         self.digest = self.digest.wrapping_sub(node.digest(&key));
+        self.acl_bytes -= node.acl().counted_bytes;
         self.quotas -= usize::from(quota::is_limit(&key));
         match node.lifetime() {
             Lifetime::Persistent => {}
@@ -346,12 +356,13 @@ impl Tree {
             }
             Update::SetAcl { path, acl, version } => {
                 path::validate(path)?;
-                let acl = acl::stored(acl, change.ids, change.policy)?;
+                acl::validate(*acl, change.ids, change.policy)?;
                 let node = self.get(path).ok_or(Code::NO_NODE)?;
                 acl::check(node.acl(), acl::ADMIN, change.ids)?;
                 let is_shifted =
                     *path == CONFIG && *version != -1 && change.policy.edition == Edition::Second;
                 let version = next_version(node.aversion, version.wrapping_add(is_shifted.into()))?;
+                let acl = acl::stored(*acl, change.ids, change.policy.edition);
                 let stat = self.change(path, |node| {
                     (node.rules, node.aversion) = (node.rules.with_acl(acl), version);
                     node.stat()
@@ -390,7 +401,7 @@ impl Tree {
                 let text = format!("{servers}\nversion=0");
                 Ok(self.configure(text, change, events))
             }
-            Update::Multi(parts) => Ok(self.multi(change, parts, events)),
+            Update::Multi(parts) => Ok(self.multi(change, *parts, events)),
         }
     }
 
@@ -408,16 +419,16 @@ impl Tree {
         Done::Configured { text, stat }
     }
 
-    fn multi(&mut self, change: Change<'_>, parts: &[Update<'_>], events: &mut Vec<Event>) -> Done {
+    fn multi(&mut self, change: Change<'_>, parts: Parts<'_>, events: &mut Vec<Event>) -> Done {
         let (before, known) = (self.clone(), events.len());
-        let mut done = Vec::with_capacity(parts.len());
+        let mut done = Vec::with_capacity(parts.count);
         for (at, part) in parts.iter().enumerate() {
-            match self.update(change, part, events) {
+            match self.update(change, &part, events) {
                 Ok(part) => done.push(part),
                 Err(why) => {
                     *self = before;
                     events.truncate(known);
-                    let parts = parts.len();
+                    let parts = parts.count;
                     return Done::PartFailed { parts, at, why };
                 }
             }
@@ -444,7 +455,7 @@ impl Tree {
         }
         let parent_path = path::parent(create.path).filter(|_| !create.path.contains('\0'));
         let parent_path = parent_path.ok_or(Code::BAD_ARGUMENTS)?;
-        let acl = acl::stored(&create.acl, change.ids, change.policy)?;
+        acl::validate(create.acl, change.ids, change.policy)?;
         let parent = self.get(parent_path).ok_or(Code::NO_NODE)?;
         acl::check(parent.acl(), acl::CREATE, change.ids)?;
         let path = match mode.is_sequential {
@@ -463,6 +474,7 @@ impl Tree {
             bytes: create.data.map_or(0, |data| data.len() as i64),
         };
         self.check_quota(change, &path, more)?;
+        let acl = acl::stored(create.acl, change.ids, change.policy.edition);
         let rules = parent.rules.with_acl(acl).with_lifetime(mode.lifetime);
         self.change(parent_path, |parent| {
             parent.created = parent.created.wrapping_add(1);
@@ -483,7 +495,7 @@ impl Tree {
 
     /// Removes the ephemeral nodes of a session that has ended.
     pub(crate) fn end_session(&mut self, session: i64, zxid: i64, events: &mut Vec<Event>) {
-        for path in self.ephemerals_of(session) {
+        for path in Vec::from_iter(self.ephemerals_of(session)) {
             events.push(self.event(Happened::Deleted, &path));
             self.remove(&path, zxid);
         }
@@ -511,6 +523,7 @@ impl Tree {
             mortals: OrdSet::new(),
             quotas: 0,
             bytes: 0,
+            acl_bytes: 0,
             digest: 0,
         }
     }

@@ -22,6 +22,12 @@ pub(super) fn is_limit(key: &str) -> bool {
     quota_of(key, LIMITS).is_some()
 }
 
+/// Whether the node with this path has the limits of a quota, or its usage. Each change below the quota reads these nodes, and
+/// creating the second one visits all nodes below it.
+pub(in crate::store) fn is_quota_node(path: &str) -> bool {
+    path.starts_with(DIR) && (path.ends_with(LIMITS) || path.ends_with(USED))
+}
+
 /// The path whose quota this key belongs to, if the node has the given name.
 fn quota_of<'a>(key: &'a str, name: &str) -> Option<&'a str> {
     let path = key

@@ -1,0 +1,88 @@
+//! Pacing keeps a client with heavy requests from taking the state machine away from the others.
+//!
+//! A request runs to its end, and others wait meanwhile. After repeated heavy requests a connection therefore pauses while the other
+//! clients are busy, so that few of their requests meet a heavy one. Without such clients there is no pause.
+
+use std::time::{Duration, Instant};
+
+/// A pause ends after so many light requests, after this time without one, or after `MAX_PAUSE`.
+const PAUSE_REQUESTS: u64 = 512;
+const QUIET: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(50);
+/// A connection counts as heavy for so long after a heavy request.
+const HEAVY_FOR: Duration = Duration::from_secs(2);
+
+/// The requests of connections that are not heavy.
+#[derive(Debug, Default)]
+pub(crate) struct LightRequests {
+    count: u64,
+    last: Option<Instant>,
+}
+
+/// The pacing of one connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pace {
+    /// The end of the last heavy request, and the count of light ones at that time.
+    last_heavy: Option<(Instant, u64)>,
+    is_paused: bool,
+}
+
+impl Pace {
+    pub(crate) fn note_request(&self, light: &mut LightRequests, now: Instant) {
+        if !self.is_heavy(now) {
+            (light.count, light.last) = (light.count + 1, Some(now));
+        }
+    }
+
+    /// Records the end of a heavy request.
+    pub(crate) fn note_heavy(&mut self, light: &LightRequests, now: Instant) {
+        self.is_paused = self.competes(light, now);
+        self.last_heavy = Some((now, light.count));
+    }
+
+    /// Whether the connection is heavy, and light requests have come since its last heavy one.
+    pub(crate) fn competes(&self, light: &LightRequests, now: Instant) -> bool {
+        self.is_heavy(now)
+            && self
+                .last_heavy
+                .is_some_and(|(_, count)| count < light.count)
+    }
+
+    pub(crate) fn is_paused(&mut self, light: &LightRequests, now: Instant) -> bool {
+        if self.is_paused
+            && let Some((since, count)) = self.last_heavy
+        {
+            let busy = light.last.map_or(since, |last| last.max(since));
+            self.is_paused = light.count - count < PAUSE_REQUESTS
+                && now - busy < QUIET
+                && now - since < MAX_PAUSE;
+        }
+        self.is_paused
+    }
+
+    fn is_heavy(&self, now: Instant) -> bool {
+        self.last_heavy.is_some_and(|(at, _)| now - at < HEAVY_FOR)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_pauses_only_after_repeated_heavy_requests_and_while_others_are_busy() {
+        let (light, now) = (&mut LightRequests::default(), Instant::now());
+        let (mut heavy, other) = (Pace::default(), Pace::default());
+        for (asks, pauses) in [(false, false), (true, false), (false, true)] {
+            (if asks { heavy } else { other }).note_request(light, now);
+            heavy.note_heavy(light, now);
+            assert_eq!(heavy.is_paused(light, now), pauses);
+        }
+        assert!(!{ heavy }.is_paused(light, now + QUIET));
+        other.note_request(light, now + MAX_PAUSE);
+        assert!({ heavy }.is_paused(light, now + MAX_PAUSE / 2));
+        assert!(!{ heavy }.is_paused(light, now + MAX_PAUSE));
+        (0..PAUSE_REQUESTS).for_each(|_| other.note_request(light, now));
+        assert!(!heavy.is_paused(light, now));
+    }
+}

@@ -1,0 +1,210 @@
+//! Clients that ask for much: they get it as they read, and cannot take the server's memory.
+
+use std::time::{Duration, Instant};
+
+use test_support::zookeeper::{
+    self as client, ADD_WATCH, CREATE, Client, EXISTS, GET, PING, Packet, SET, Session,
+};
+
+use crate::{Servers, add_auth, get, path};
+
+const THROTTLED: i32 = -127;
+/// Replies have up to 4 MiB then, and all watches 16 MiB.
+const SMALL_BUDGET: &str = "maxClientMemory=33554432";
+
+/// A server with a node `/big` of 900 KB, and a client.
+fn start(options: &str) -> (Servers, Client) {
+    let servers = Servers::start_with(1, |_| format!("maxSessionTimeout=120000\n{options}"));
+    let mut client = connect(&servers);
+    assert_eq!(client.create("/big", 0).expect("a reply"), 0);
+    assert_eq!(set(&mut client, 900_000), Some(0));
+    (servers, client)
+}
+
+fn connect(servers: &Servers) -> Client {
+    servers.connect(0, Session::default(), 120_000)
+}
+
+fn set(client: &mut Client, len: usize) -> Option<i32> {
+    let body = path("/big").text(&"x".repeat(len)).int(-1);
+    client.call(SET, body).ok().map(|(code, _)| code)
+}
+
+fn multi_read(parts: usize) -> Packet {
+    let part = Packet::default()
+        .int(GET)
+        .bool(false)
+        .int(-1)
+        .text("/big")
+        .bool(true);
+    Packet(part.0.repeat(parts)).int(-1).bool(true).int(-1)
+}
+
+#[test]
+fn a_generous_maxbuffer_takes_large_nodes_and_the_server_names_its_own_limit() {
+    let (servers, mut client) = start("jute.maxbuffer=178257920");
+    assert_eq!(set(&mut client, 16_700_000), Some(0));
+    assert_eq!(get(&mut client, "/big").map(|it| it.len()), Ok(16_700_000));
+    assert_eq!(set(&mut client, 17_000_000), None);
+    servers.until_logged("whatever jute.maxbuffer says: 17000024 bytes, the limit is 16711680");
+}
+
+#[test]
+fn auth_expands_within_a_limit_and_long_lists_count_as_data() {
+    let (servers, mut client) = start("maxMemory=1000000");
+    for user in 0..30 {
+        assert_eq!(add_auth(&mut client, "digest", &format!("{user:900}:")), 0);
+    }
+    let list = |head: Packet, count| {
+        (0..count).fold(head.int(count), |all, n| {
+            all.int(31).text("auth").text(&n.to_string())
+        })
+    };
+    let mut call = |operation, body| client.call(operation, body).expect("a reply").0;
+    assert_eq!(call(CREATE, list(path("/a").int(-1), 100).int(0)), -114);
+    servers.until_logged("bytes of ids in place of `auth`, the limit is ");
+    assert_eq!(call(CREATE, list(path("/a").int(-1), 5).int(0)), 0);
+    servers.until_logged("data limited");
+    assert_eq!(call(7, list(path("/big"), 1).int(-1)), THROTTLED);
+    assert_eq!(
+        call(
+            7,
+            path("/a")
+                .int(1)
+                .int(31)
+                .text("world")
+                .text("anyone")
+                .int(-1)
+        ),
+        0
+    );
+    servers.until("there is room again", || {
+        (call(CREATE, client::create("/b", 0)) == 0).then_some(())
+    });
+}
+
+#[test]
+fn a_reply_beyond_the_limit_is_an_error_and_sets_no_watch() {
+    let (servers, mut client) = start("");
+    assert_eq!(client.call(22, multi_read(80)).expect("a reply").0, -8);
+    servers.until_logged("its reply is longer than 67108864 bytes");
+    assert!(servers.ask(0, "wchs").expect("an answer").ends_with(":0\n"));
+    let (code, reply) = client.call(22, multi_read(30)).expect("a reply");
+    assert_eq!((code, reply.0.len()), (0, 30 * (9 + 900_004 + 68) + 9));
+    assert!(servers.ask(0, "wchs").expect("an answer").ends_with(":1\n"));
+}
+
+/// A silent client that begins later is the clock: the others have outlived their timeout when its session ends.
+#[test]
+fn a_client_that_pings_or_reads_keeps_its_session_behind_a_large_batch() {
+    let (servers, mut other) = start("");
+    let [mut pinging, mut reading, _silent] =
+        [("/pings", 3000), ("/reads", 3000), ("/silent", 5000)].map(|(node, timeout)| {
+            let mut client = servers.connect(0, Session::default(), timeout);
+            assert_eq!(client.create(node, 1).expect("a reply"), 0);
+            for _ in 0..1100 {
+                client.request(GET, path("/big").bool(false)).expect("sent");
+            }
+            client
+        });
+    let mut last = Instant::now();
+    servers.until("the silent session ends", || {
+        if last.elapsed() > Duration::from_millis(200) {
+            last = Instant::now();
+            pinging.request(PING, Packet::default()).expect("sent");
+            reading.receive().expect("a reply");
+        }
+        (!other.exists("/silent").expect("a reply")).then_some(())
+    });
+    assert!(other.exists("/pings").expect("a reply") && other.exists("/reads").expect("a reply"));
+    // Most replies do not exist yet, so they have the new data.
+    assert_eq!(set(&mut other, 1), Some(0));
+    let replies = std::iter::repeat_with(|| pinging.receive().expect("a reply").0.len());
+    let large = replies
+        .filter(|len| *len > 16)
+        .take(1100)
+        .filter(|len| *len > 900_000);
+    assert!(large.count() < 100);
+}
+
+#[test]
+fn clients_that_do_not_read_stop_nobody() {
+    let (servers, mut client) = start(SMALL_BUDGET);
+    let _idle = [(); 10].map(|()| {
+        let mut idle = connect(&servers);
+        for _ in 0..10 {
+            idle.request(22, multi_read(4)).expect("sent");
+        }
+        idle
+    });
+    servers.until("the budget is used up", || {
+        assert_eq!(servers.ask(0, "ruok").as_deref(), Some("imok"));
+        assert!(client.exists("/big").expect("a reply"));
+        servers
+            .processes
+            .log()
+            .contains("other clients wait for memory")
+            .then_some(())
+    });
+    assert_eq!(client.call(22, multi_read(4)).expect("a reply").0, 0);
+}
+
+#[test]
+fn the_watches_of_all_clients_share_a_budget() {
+    let (servers, mut first) = start(SMALL_BUDGET);
+    let watch = |client: &mut Client, n: usize| {
+        let body = path(&format!("/{n}{}", "x".repeat(500_000))).bool(true);
+        client.call(EXISTS, body).expect("a reply").0
+    };
+    assert!((0..20).any(|n| watch(&mut first, n) == THROTTLED));
+    let mut second = connect(&servers);
+    assert_eq!(watch(&mut second, 99), THROTTLED);
+    assert_eq!(set(&mut second, 1_000_000), Some(0));
+    assert!(get(&mut second, "/big").is_ok());
+    assert!(
+        servers
+            .ask(0, "wchp")
+            .expect("an answer")
+            .contains("longer than 4194304 bytes")
+    );
+    drop(first);
+    servers.until("the watches are gone", || {
+        (watch(&mut second, 99) != THROTTLED).then_some(())
+    });
+}
+
+#[test]
+fn a_client_gets_its_event_or_loses_its_connection() {
+    let (servers, mut client) = start(SMALL_BUDGET);
+    let watchers = [(); 40].map(|()| {
+        let mut watcher = connect(&servers);
+        assert_eq!(
+            watcher
+                .call(ADD_WATCH, path("/").int(1))
+                .expect("a reply")
+                .0,
+            0
+        );
+        watcher
+    });
+    let long = format!("/{}", "x".repeat(900_000));
+    assert_eq!(client.create(&long, 0).expect("a reply"), 0);
+    servers.until_logged("there is no memory for its events");
+    let ends = watchers.map(|mut it| it.receive().map(drop).map_err(|error| error.kind()));
+    let closed = Err(std::io::ErrorKind::UnexpectedEof);
+    assert!(ends.contains(&Ok(())) && ends.iter().all(|it| [Ok(()), closed].contains(it)));
+}
+
+#[test]
+fn the_longest_query_shares_no_batch_with_others() {
+    let (_servers, mut client) = start("");
+    let lens = [100_000, 1_048_000].repeat(10).into_iter();
+    let ask = |len| {
+        client
+            .request(EXISTS, path(&"x".repeat(len)).bool(false))
+            .expect("sent")
+    };
+    for xid in Vec::from_iter(lens.map(ask)) {
+        assert_eq!(client.reply(xid).expect("a reply").0, -101);
+    }
+}
