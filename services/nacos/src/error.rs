@@ -4,6 +4,9 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
+/// The longest text of a refusal, which may quote the request.
+const MAX_TEXT_CHARS: usize = 4 << 10;
+
 /// An answer other than success.
 #[derive(Debug)]
 pub(crate) struct Refusal {
@@ -18,7 +21,10 @@ pub(crate) struct Denied;
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        let text = text.into();
+        let mut text: String = text.into();
+        if text.len() > MAX_TEXT_CHARS {
+            text = text.chars().take(MAX_TEXT_CHARS).collect();
+        }
         Self {
             status,
             text,

@@ -27,8 +27,9 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 
 use crate::api::{access, config, enveloped, monitoring, naming, raftcore};
-use crate::app::App;
 use crate::app::connections::Connections;
+use crate::app::cost::Budgets;
+use crate::app::{App, Local};
 use crate::http::connection::{self, HEAD_LIMIT};
 use crate::http::parameters::{MAX_CONTENT, Peer};
 use crate::ids::Assigned;
@@ -209,15 +210,16 @@ fn run(
     if let Some(endpoint) = metrics {
         monitor.report(endpoint);
     }
+    let budgets = Budgets::default();
     let app = App {
         monitor,
         node: node.clone(),
         shared,
         options,
         operators_log_in: setup.operators_log_in,
-        bodies: Default::default(),
+        naming: Local::new(&budgets),
+        budgets,
         connections: Connections::new(run),
-        naming: Default::default(),
         passwords: Default::default(),
         readiness: Default::default(),
     };
@@ -338,7 +340,9 @@ async fn accept(
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let grpc = grpc.map(|it| tokio::spawn(accept_grpc(it, app.clone(), connections.clone())));
     let graceful = GracefulShutdown::new();
-    let service = TowerToHyperService::new(routes(app.clone()));
+    let routes = routes(app.clone());
+    tracing::trace!(?routes, "routes of HTTP"); // `tests/costs` needs a case for each.
+    let service = TowerToHyperService::new(routes);
     let revised = loop {
         let (stream, client, peer, permit) = tokio::select! {
             revised = &mut over => break revised,

@@ -92,28 +92,25 @@ async fn targets(
         labels: BTreeMap<String, &'a str>,
     }
 
-    let list = move || {
-        let state = app.shared.state().naming.clone();
-        let is_wanted = |part, name: &str| only.get(part).is_none_or(|only| only == name);
-        let services = state.services.iter().filter(|(key, _)| {
-            is_wanted("namespace", &key.namespace) && is_wanted("service", short_name(&key.name))
-        });
-        let instances = services.flat_map(|(_, service)| service.instances.iter());
-        let groups = instances.map(|(key, instance)| {
-            let metadata = instance.metadata.iter();
-            let mut labels: BTreeMap<_, _> = metadata
-                .map(|(name, value)| (label_name(name), value.as_str()))
-                .collect();
-            labels.insert("__meta_clusterName".into(), &*key.cluster);
-            let targets = match key.ip.contains(':') && !key.ip.starts_with('[') {
-                true => [format!("[{}]:{}", key.ip, key.port)],
-                false => [format!("{}:{}", key.ip, key.port)],
-            };
-            Group { targets, labels }
-        });
-        app.json(&groups.collect::<Vec<_>>())
-    };
-    spawn_blocking(list).await.map_err(Refusal::internal)?
+    let state = app.shared.state().naming.clone();
+    let is_wanted = |part, name: &str| only.get(part).is_none_or(|only| only == name);
+    let services = state.services.iter().filter(|(key, _)| {
+        is_wanted("namespace", &key.namespace) && is_wanted("service", short_name(&key.name))
+    });
+    let instances = services.flat_map(|(_, service)| service.instances.iter());
+    let groups = instances.map(|(key, instance)| {
+        let metadata = instance.metadata.iter();
+        let mut labels: BTreeMap<_, _> = metadata
+            .map(|(name, value)| (label_name(name), value.as_str()))
+            .collect();
+        labels.insert("__meta_clusterName".into(), &*key.cluster);
+        let targets = match key.ip.contains(':') && !key.ip.starts_with('[') {
+            true => [format!("[{}]:{}", key.ip, key.port)],
+            false => [format!("{}:{}", key.ip, key.port)],
+        };
+        Group { targets, labels }
+    });
+    app.json(&groups.collect::<Vec<_>>())
 }
 
 /// Prometheus refuses the whole list if one name has other characters, or begins with a digit.

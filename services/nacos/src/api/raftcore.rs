@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::app::App;
+use crate::app::cost;
+use crate::app::turns::Deadline;
 use crate::error::Refusal;
 use crate::http::parameters::{Parameters, read_body};
 use crate::store::raftcore::Change;
@@ -42,12 +44,15 @@ async fn write(
         key: Arc<str>,
         value: Value,
     }
-    let (body, _memory) = read_body(request.into_body(), &app.bodies).await?;
-    let written = serde_json::from_slice::<Written>(&body).or_else(|error| {
+    let body = read_body(request.into_body()).await?;
+    cost::prepare(cost::json_bytes(&body)).await?;
+    let mut written = serde_json::from_slice::<Written>(&body);
+    if let Err(error) = written {
         let mut decoded = form_urlencoded::parse(&body);
         let text = decoded.next().map(|(text, _)| text).unwrap_or_default();
-        serde_json::from_str(&text).map_err(|_| error)
-    });
+        cost::prepare(cost::json_bytes(text.as_bytes())).await?;
+        written = serde_json::from_str(&text).map_err(|_| error);
+    }
     let written = written.map_err(|error| Refusal::illegal(error.to_string()))?;
     if written.value.is_null() {
         return Err(Refusal::illegal(format!(
@@ -82,18 +87,20 @@ async fn read(
     }
     let keys = parameters.required("keys")?;
     let data = app.shared.state().data.data.clone();
-    let data: Vec<_> = keys
-        .split(',')
-        .map(|key| {
-            let datum = data.get(key)?;
-            Some(Shown {
-                key,
-                value: serde_json::from_str(&datum.value).unwrap_or_default(),
-                timestamp: datum.timestamp,
-            })
-        })
-        .collect();
-    app.json(&data)
+    // A key may be named many times.
+    for datum in keys.split(',').filter_map(|key| data.get(key)) {
+        cost::charge(cost::json_bytes(datum.value.as_bytes()))?;
+    }
+    let (mut shown, deadline) = (Vec::new(), Deadline::after(10, "reading the keys"));
+    for key in keys.split(',') {
+        deadline.check()?;
+        shown.push(data.get(key).map(|datum| Shown {
+            key,
+            value: serde_json::from_str(&datum.value).unwrap_or_default(),
+            timestamp: datum.timestamp,
+        }));
+    }
+    app.json(&shown)
 }
 
 /// There is nothing to load: memory and disk do not differ.

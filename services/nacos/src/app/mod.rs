@@ -2,8 +2,8 @@
 
 mod addresses;
 pub(crate) mod beats;
-pub(crate) mod body_budget;
 pub(crate) mod connections;
+pub(crate) mod cost;
 pub(crate) mod holds;
 mod many;
 mod passwords;
@@ -11,6 +11,8 @@ mod proposals;
 mod readiness;
 pub(crate) mod subscribers;
 pub(crate) mod token;
+pub(crate) mod turns;
+pub(crate) mod yaml;
 
 use std::sync::Arc;
 
@@ -18,11 +20,12 @@ use common::monitor::Monitor;
 use ringraft::Node;
 
 use self::beats::Beats;
-use self::body_budget::BodyBudget;
 use self::connections::Connections;
+use self::cost::Budgets;
 use self::passwords::Passwords;
 use self::readiness::Readiness;
 use self::subscribers::{SubscriberView, Subscribers};
+use crate::error::Refusal;
 use crate::options::Options;
 use crate::store::machine::Shared;
 use crate::store::naming::service::ServiceKey;
@@ -37,7 +40,7 @@ pub(crate) struct App {
     pub(crate) options: Options,
     /// True also if clients have to log in.
     pub(crate) operators_log_in: bool,
-    pub(crate) bodies: BodyBudget,
+    pub(crate) budgets: Budgets,
     pub(crate) connections: Connections,
     pub(crate) naming: Local,
     pub(crate) passwords: Passwords,
@@ -45,13 +48,43 @@ pub(crate) struct App {
 }
 
 /// What only this server knows.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) beats: Beats,
     pub(crate) subscribers: Subscribers,
 }
 
+impl Local {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
+        Self {
+            beats: Beats::default(),
+            subscribers: Subscribers::new(budgets.waiting.clone()),
+        }
+    }
+}
+
 impl App {
+    /// Prepares a request for the list of a service. Its first instance stands for all: a list may be cached, and then takes less
+    /// time than a look at each.
+    pub(crate) async fn prepare_list(&self, service: &ServiceKey) -> Result<(), Refusal> {
+        let bytes = self
+            .shared
+            .state()
+            .naming
+            .services
+            .get(service)
+            .map_or(0, |service| {
+                let first = service
+                    .instances
+                    .values()
+                    .take(1)
+                    .flat_map(|it| it.metadata.iter());
+                let metadata: usize = first.map(|(key, value)| key.len() + value.len()).sum();
+                service.instances.len() * (1_000 + 3 * metadata)
+            });
+        cost::prepare(bytes).await
+    }
+
     /// The clients to which this server pushes a service, by UDP and by gRPC.
     pub(crate) fn subscribers_of(&self, service: &ServiceKey) -> Vec<SubscriberView> {
         let mut connections = self.connections.subscribed_to(service);

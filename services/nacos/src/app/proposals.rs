@@ -46,7 +46,8 @@ impl App {
         let version = changes.iter().map(Change::version).max();
         self.until_version(version.unwrap_or_default()).await?;
         let commands = (0..).zip(changes).map(|(tag, change)| {
-            let command = postcard::to_stdvec(&change).map_err(Refusal::internal)?;
+            let mut command = postcard::to_stdvec(&change).map_err(Refusal::internal)?;
+            command.shrink_to_fit();
             Ok((tag, command))
         });
         let commands = commands.collect::<Result<Vec<_>, Refusal>>()?;

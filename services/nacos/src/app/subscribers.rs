@@ -7,11 +7,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use common::budget::{Budget, Charge};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
 use super::connections::connection::Connection;
+use super::cost::WAITER_BYTES;
 use crate::store::indexed_map::Named;
 use crate::store::naming::service::{Service, ServiceKey};
 use crate::store::naming::state::State;
@@ -32,10 +34,12 @@ const SWEEP: Duration = Duration::from_secs(1);
 const MAX_APP_CHARS: usize = 64;
 /// Further clients ask more often instead.
 const MAX_SUBSCRIPTIONS: usize = 100_000;
+/// The most different lists of one service that are pushed. The subscribers of others find out when they ask.
+const MAX_LISTS: usize = 64;
 
 /// Who is subscribed on this server, and what they know.
-#[derive(Debug, Default)]
-pub(crate) struct Subscribers(Mutex<Subscriptions>);
+#[derive(Debug)]
+pub(crate) struct Subscribers(Mutex<Subscriptions>, Budget);
 
 #[derive(Debug, Default)]
 struct Subscriptions {
@@ -75,6 +79,7 @@ struct Subscription {
     /// The revision of the service that it has got.
     revision: u64,
     unanswered: Option<Push>,
+    _charge: Charge,
 }
 
 #[derive(Clone, Debug)]
@@ -126,6 +131,10 @@ impl SubscriberView {
 type Datagram = (SocketAddr, Arc<[u8]>);
 
 impl Subscribers {
+    pub(crate) fn new(budget: Budget) -> Self {
+        Self(Mutex::default(), budget)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Subscriptions> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -140,7 +149,16 @@ impl Subscribers {
     ) -> bool {
         let request = &subscriber.request;
         let service = ServiceKey::new(&request.namespace, &request.service);
+        let texts = [&*request.service, &request.clusters, &request.env, agent];
+        // Its texts are also in a datagram that waits for an answer.
+        let Ok(_charge) = self
+            .1
+            .charge(2 * (WAITER_BYTES + texts.map(str::len).iter().sum::<usize>()))
+        else {
+            return false;
+        };
         let subscription = Subscription {
+            _charge,
             agent: agent.into(),
             app: app.chars().take(MAX_APP_CHARS).collect(),
             asked: now,
@@ -255,8 +273,11 @@ impl Subscribers {
                         watched.pushed = Some(now);
                     }
                     let number = all.last;
+                    let has_room = datagrams.len() < MAX_LISTS;
                     let datagram = datagrams.entry(&subscriber.request).or_insert_with(|| {
-                        encode(&subscriber.request, state, cache_millis, now_ms, number)
+                        has_room.then(|| {
+                            encode(&subscriber.request, state, cache_millis, now_ms, number)
+                        })?
                     });
                     subscription.revision = revision;
                     subscription.unanswered = datagram.clone().map(|datagram| Push {
@@ -366,7 +387,7 @@ mod tests {
         fn new() -> Self {
             Self {
                 state: State::default(),
-                subscribers: Subscribers::default(),
+                subscribers: Subscribers::new(Budget::new(1 << 20)),
                 begin: Instant::now(),
             }
         }
@@ -407,6 +428,17 @@ mod tests {
             ports.sort_unstable();
             ports
         }
+    }
+
+    #[test]
+    fn subscribers_with_long_texts_meet_the_budget_until_they_are_forgotten() {
+        let (server, agent) = (Server::new(), "a".repeat(60_000));
+        let subscribe = |port: &u16| {
+            (server.subscribers).subscribe(client(*port), &agent, &server.state, server.at(0))
+        };
+        assert!((1..100).take_while(subscribe).count() * agent.len() < 1 << 20);
+        server.due(60_000);
+        assert!(subscribe(&100));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::check::check;
 use super::highlight::highlight;
+use crate::app::turns::Deadline;
 use crate::store::config::content::Kind;
 
 /// As any type, a content is checked without a panic, and its spans cover each line exactly.
@@ -13,7 +14,8 @@ pub(crate) fn syntax(content: &str) {
         Kind::Properties,
         Kind::Toml,
     ] {
-        check(kind, content);
+        check(kind, content, Deadline::after(60, "the check"))
+            .expect("a short content takes little time");
         let lines = highlight(kind, content).into_iter();
         let covered = lines.map(|spans| spans.iter().map(|(length, _)| length).sum::<usize>());
         let lengths = content.split('\n').map(|line| line.encode_utf16().count());

@@ -1,10 +1,10 @@
 //! Divides the lines of a content into spans, which the console colours by their classes. The grammars are those of `syntect`.
 
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
 
 use syntect::parsing::{BasicScopeStackOp, ParseState, Scope, ScopeStack, SyntaxSet};
 
+use crate::app::turns::Deadline;
 use crate::store::config::content::Kind;
 
 /// A length in UTF-16, as JavaScript counts, and a class. That of plain text is empty.
@@ -12,8 +12,8 @@ pub(super) type Span = (usize, &'static str);
 
 /// A longer line stays plain: the time for a line may grow with the square of its length.
 const MAX_LINE: usize = 400;
-/// The lines that are left after this time stay plain. Other editors wait meanwhile (`syntax.rs`).
-const LIMIT: Duration = Duration::from_secs(2);
+/// The lines that are left after this time stay plain.
+const MAX_SECONDS: u64 = 2;
 
 static GRAMMARS: LazyLock<SyntaxSet> = LazyLock::new(SyntaxSet::load_defaults_newlines);
 
@@ -52,9 +52,9 @@ pub(super) fn highlight(kind: Kind, content: &str) -> Vec<Vec<Span>> {
         scopes: ScopeStack::new(),
         classes: Vec::new(),
     };
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Deadline::after(MAX_SECONDS, "highlighting");
     let spans = |line: &str| {
-        let is_read = line.len() <= MAX_LINE && Instant::now() < deadline;
+        let is_read = line.len() <= MAX_LINE && deadline.check().is_ok();
         let spans = is_read.then(|| reader.spans(line)).flatten();
         spans.unwrap_or_else(|| vec![(line.encode_utf16().count(), "")])
     };

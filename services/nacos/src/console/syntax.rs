@@ -5,12 +5,12 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use serde::Serialize;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 use super::check::{Problem, check};
 use super::highlight::{Span, highlight};
 use crate::app::App;
+use crate::app::cost;
+use crate::app::turns::Deadline;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::store::config::content::Kind;
@@ -19,9 +19,6 @@ use crate::store::config::content::Kind;
 const MAX_CHECKED: usize = 1 << 20;
 /// The longest one that is highlighted, too.
 const MAX_HIGHLIGHTED: usize = 128 << 10;
-
-/// One content at a time: editors must not take the processors from clients.
-static TURN: Semaphore = Semaphore::const_new(1);
 
 #[derive(Serialize)]
 struct Syntax {
@@ -39,17 +36,14 @@ pub(super) async fn read(
         let text = format!("a content of more than {MAX_CHECKED} bytes is not checked");
         return Err(Refusal::illegal(text));
     }
-    let turn = TURN.acquire().await.map_err(Refusal::internal)?;
-    let syntax = spawn_blocking(move || {
-        let _turn = turn;
-        let content = parameters.first("content").unwrap_or_default();
-        Syntax {
-            problem: check(kind, content),
-            lines: match content.len() <= MAX_HIGHLIGHTED {
-                true => highlight(kind, content),
-                false => Vec::new(),
-            },
-        }
-    });
-    app.json(&syntax.await.map_err(Refusal::internal)?)
+    cost::go_apart().await;
+    let content = parameters.first("content").unwrap_or_default();
+    cost::charge(64 * content.len())?; // The keys, names and open elements.
+    let problem = check(kind, content, Deadline::after(2, "the check of the syntax"))?;
+    let mut lines = Vec::new();
+    if content.len() <= MAX_HIGHLIGHTED {
+        cost::charge(256 * content.len())?; // Each byte may open a scope.
+        lines = highlight(kind, content);
+    }
+    app.json(&Syntax { problem, lines })
 }

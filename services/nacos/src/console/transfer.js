@@ -74,7 +74,7 @@ function take(answer) {
     100_002: t`The file with the metadata in the archive cannot be read.`,
     100_004: t`This is no zip file, or it has more than 10,000 files or 64 MiB.`,
   };
-  throw new Error(reasons[code] ?? t`There is no configuration in it.`);
+  throw new Error(data.limit ?? reasons[code] ?? t`There is no configuration in it.`);
 }
 
 /** @param {Outcome} outcome */

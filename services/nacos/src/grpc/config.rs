@@ -11,6 +11,8 @@ use super::envelope::Message;
 use super::fields::{AtMost, given};
 use crate::api::config::checks;
 use crate::app::connections::interests::Listened;
+use crate::app::cost;
+use crate::app::turns::Deadline;
 use crate::error::Refusal;
 use crate::store::access::permission::{Action, Resource};
 use crate::store::conditional::PublishIf;
@@ -23,6 +25,8 @@ use crate::store::config::state::{Answer, Change, Description, Policy, Publish, 
 const NOT_FOUND: u32 = 300;
 /// Most configurations in one request of a listener. Clients send up to 3,000.
 const MAX_LISTENED: usize = 10_000;
+/// The answer with a shorter content is charged only once it is made.
+const SHORT_CONTENT: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) enum Request {
@@ -171,7 +175,7 @@ impl Request {
 
     pub(super) async fn answer(self, call: &Call<'_>) -> Result<Object, Failure> {
         match self {
-            Self::Query(listened, tag) => query(call, &listened, tag.as_deref()),
+            Self::Query(listened, tag) => query(call, &listened, tag.as_deref()).await,
             Self::Publish(change) => publish(call, change).await,
             Self::Remove(key, target) => {
                 authorize(call, Action::Write, &key)?;
@@ -210,7 +214,7 @@ fn source(call: &Call<'_>, stated_user: Option<Arc<str>>) -> Source {
     }
 }
 
-fn query(call: &Call<'_>, listened: &Listened, tag: Option<&str>) -> Result<Object, Failure> {
+async fn query(call: &Call<'_>, listened: &Listened, tag: Option<&str>) -> Result<Object, Failure> {
     let (key, client) = (&listened.0, &call.setup.client);
     authorize(call, Action::Read, key)?;
     let (published, data_keys) = {
@@ -229,6 +233,12 @@ fn query(call: &Call<'_>, listened: &Listened, tag: Option<&str>) -> Result<Obje
         let missing = Object::failure(NOT_FOUND, "config data not exist");
         return Ok(missing.with("lastModified", 0).with("beta", false));
     };
+    let text = &selected.content().text;
+    if text.len() > SHORT_CONTENT {
+        // The JSON, which doubles as it grows, and its envelope. A control character takes six bytes.
+        cost::prepare(6 * text.len()).await?;
+        cost::charge(12 * text.bytes().filter(u8::is_ascii_control).count())?;
+    }
     let main = published.as_deref().and_then(|it| it.main.as_ref());
     let data_key = data_keys.get(key, selected.content());
     let answer = Object::success()
@@ -270,7 +280,9 @@ fn listen(call: &Call<'_>, mut all: Vec<(Listened, String)>) -> Result<Object, F
         return Err(Refusal::denied().into());
     }
     let (app, mut changed) = (call.app, Vec::<Value>::new());
+    let deadline = Deadline::after(10, "the comparison");
     for one in all {
+        deadline.check()?;
         let (key, tenant) = one.0.clone();
         if (app.connections).listen(call.connection, &call.setup.client, one, &app.shared)? {
             changed

@@ -2,17 +2,12 @@
 //! and four bytes of length.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, header};
+use common::budget::Charge;
 use h2::{RecvStream, SendStream};
 use prost::bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::app::body_budget::BodyBudget;
-
-/// The share of one connection in the memory for bodies.
-const CONNECTION_KIB: usize = 48 << 10;
 /// The most that waits in HTTP/2 for the socket, for each stream.
 pub(super) const SEND_BUFFER: usize = 32 << 10;
 
@@ -53,53 +48,11 @@ pub(super) fn head() -> Response<()> {
     head
 }
 
-/// The memory that a connection may take.
-#[derive(Clone, Debug)]
-pub(super) struct Budget {
-    own: Arc<Semaphore>,
-    shared: BodyBudget,
-}
-
-/// Memory that is taken until this is dropped.
-#[derive(Debug)]
-pub(super) struct Memory<'a> {
-    budget: &'a Budget,
-    permits: Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
-}
-
-impl Budget {
-    pub(super) fn new(shared: BodyBudget) -> Self {
-        let own = Arc::new(Semaphore::new(CONNECTION_KIB));
-        Self { own, shared }
-    }
-
-    pub(super) fn take(&self, bytes: usize) -> Result<Memory<'_>, Status> {
-        let (budget, permits) = (self, None);
-        let mut memory = Memory { budget, permits };
-        memory.grow_to(bytes).map(|()| memory)
-    }
-}
-
-impl Memory<'_> {
-    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), Status> {
-        let has = self.permits.as_ref().map_or(0, |it| it.0.num_permits());
-        let needs = bytes.div_ceil(1 << 10);
-        if needs <= has {
-            return Ok(());
-        }
-        let more = u32::try_from(needs - has).map_err(|_| Status::BUSY)?;
-        let own = self.budget.own.clone().try_acquire_many_owned(more);
-        let own = own.map_err(|_| Status::BUSY)?;
-        let shared = (self.budget.shared.take_more(has, needs)).map_err(|_| Status::BUSY)?;
-        match &mut self.permits {
-            Some(permits) => {
-                permits.0.merge(own);
-                permits.1.merge(shared);
-            }
-            None => self.permits = Some((own, shared)),
-        }
-        Ok(())
-    }
+/// Raises a charge to at least `bytes`.
+pub(super) fn grow(charge: &mut Charge, bytes: usize) -> Result<(), Status> {
+    charge
+        .resize(bytes.max(charge.bytes()))
+        .map_err(|_| Status::BUSY)
 }
 
 /// Puts messages together from pieces of any size.
@@ -171,7 +124,7 @@ impl Reader {
     /// The next message; `None` at the end of the stream. `memory` grows as bytes come, not by the length that the client states.
     pub(super) async fn next(
         &mut self,
-        mut memory: Option<&mut Memory<'_>>,
+        mut memory: Option<&mut Charge>,
     ) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.decoder.feed(&mut self.rest)? {
@@ -187,7 +140,7 @@ impl Reader {
             };
             if let Some(memory) = &mut memory {
                 // The bytes, and what is decoded from them.
-                memory.grow_to(2 * (self.decoder.buffer.len() + self.rest.len()))?;
+                grow(memory, 2 * (self.decoder.buffer.len() + self.rest.len()))?;
             }
             let released = self.body.flow_control().release_capacity(self.rest.len());
             released.map_err(|_| Status::RESET)?;
@@ -223,21 +176,4 @@ pub(super) async fn send(stream: &mut SendStream<Bytes>, mut message: Bytes) -> 
         stream.send_data(piece, false).map_err(|_| Status::RESET)?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_connection_cannot_take_the_memory_of_all() {
-        let shared = BodyBudget::default();
-        let (greedy, other) = (Budget::new(shared.clone()), Budget::new(shared));
-        let mut taken = greedy.take(1).unwrap();
-        taken.grow_to(CONNECTION_KIB << 10).unwrap();
-        assert_eq!(greedy.take(1).unwrap_err(), Status::BUSY);
-        assert!(other.take(20 << 20).is_ok());
-        drop(taken);
-        assert!(greedy.take(CONNECTION_KIB << 10).is_ok());
-    }
 }

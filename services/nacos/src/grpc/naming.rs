@@ -7,6 +7,7 @@ use super::call::Call;
 use super::envelope::Message;
 use super::fields::{AtMost, Texts, given};
 use crate::app::connections::interests::Subscribed;
+use crate::app::cost;
 use crate::store::access::permission::{Action, Resource};
 use crate::store::naming::claims::{Claim, Claims};
 use crate::store::naming::clock::now_ms;
@@ -268,16 +269,19 @@ impl Request {
             }
             Self::Query { of, healthy_only } => {
                 authorize(call, Action::Read, &of.0)?;
+                call.app.prepare_list(&of.0).await?;
                 Ok(service_info(call, &of, healthy_only))
             }
             Self::Subscribe(subscribed) => {
                 authorize(call, Action::Read, &subscribed.0)?;
+                call.app.prepare_list(&subscribed.0).await?;
                 connections.subscribe(call.connection, subscribed.clone())?;
                 Ok(service_info(call, &subscribed, false))
             }
             Self::Unsubscribe(subscribed) => {
                 connections.unsubscribe(call.connection, subscribed.clone());
                 authorize(call, Action::Read, &subscribed.0)?;
+                call.app.prepare_list(&subscribed.0).await?;
                 Ok(service_info(call, &subscribed, false))
             }
             Self::List {
@@ -289,6 +293,7 @@ impl Request {
                 call.authorize(Action::Read, || Resource::service(&namespace, &group, ""))?;
                 let state = call.app.shared.state().naming.clone();
                 let (keys, count) = state.listed(&namespace, Some(&group));
+                cost::prepare(count.min(size) * 256).await?;
                 let page = keys.skip(skipped).take(size);
                 let page: Vec<&str> = page.map(|key| short_name(&key.name)).collect();
                 Ok((Object::success().with("count", count)).with("serviceNames", page))

@@ -12,10 +12,16 @@ use super::{config, locks, naming, watch};
 use crate::app::App;
 use crate::app::connections::connection::Connection;
 use crate::app::connections::pattern::Module;
+use crate::app::cost;
+use crate::error::Refusal;
+use crate::http::user::User;
+use crate::store::access::permission::Action;
 use crate::store::locks::Change as LockChange;
 
 /// A request may overtake the set-up, which comes on another stream, by this time.
 const SETUP_LIMIT: Duration = Duration::from_secs(1);
+/// Only a user with some permission may send a longer request. The names whose permission counts are within its JSON.
+const MAX_UNPERMITTED: usize = 2 << 10;
 
 /// A request whose fields are checked.
 #[derive(Debug)]
@@ -98,6 +104,9 @@ async fn try_answer(
     };
     let answered = async move {
         let user = authenticate(app, &message)?;
+        if message.body.len() > MAX_UNPERMITTED {
+            admit_long(&message, user.as_ref()).await?;
+        }
         let request = parse(&message)?;
         drop(message); // The memory of a long content.
         let call = &Call {
@@ -114,7 +123,8 @@ async fn try_answer(
         }
     };
     // Boxed, so that the future of a call, which is copied several times, stays small.
-    match Box::pin(answered).await {
+    let mut answered = Box::pin(answered);
+    match cost::meter(connection.budgets.requests.clone(), answered.as_mut()).await {
         Ok(answer) => Ok((kind, answer)),
         Err(failure) if failure.is_general => Err(failure),
         Err(failure) => Ok((
@@ -122,6 +132,19 @@ async fn try_answer(
             with_defaults(kind, Object::failure(failure.code, &failure.message)),
         )),
     }
+}
+
+/// Checks the sender of a long request and charges its memory, before it is parsed.
+async fn admit_long(message: &Message, user: Option<&User>) -> Result<(), Refusal> {
+    let has_permission = |user: &User| {
+        let has = |action| user.access.permitted(&user.name, action).next().is_some();
+        user.is_admin() || has(Action::Read) || has(Action::Write)
+    };
+    if !user.is_none_or(has_permission) {
+        return Err(Refusal::denied());
+    }
+    cost::prepare(2 * message.body.len()).await?;
+    cost::prepare(cost::json_bytes(&message.body).saturating_mul(2)).await
 }
 
 /// Adds the fields without which the Rust client cannot read a failure.

@@ -4,6 +4,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use common::budget::Budget;
 use h2::SendStream;
 use prost::bytes::Bytes;
 use serde::Deserialize;
@@ -13,10 +14,11 @@ use tokio::time::{sleep, timeout, timeout_at};
 use super::answer::{ERROR_RESPONSE, Object, abilities};
 use super::envelope::{Message, encode};
 use super::fields::{Texts, given};
-use super::framing::{self, Budget, Reader, SEND_BUFFER, Status};
+use super::framing::{self, Reader, SEND_BUFFER, Status};
 use super::pushes;
 use crate::app::App;
 use crate::app::connections::connection::{Connection, Setup};
+use crate::app::cost;
 use crate::store::config::listeners::Client;
 use crate::store::naming::clock::now_ms;
 
@@ -43,8 +45,18 @@ pub(super) async fn serve(
     mut stream: SendStream<Bytes>,
 ) -> End {
     let served = async {
-        let (setup, negotiates) =
-            read_setup(&next(&mut reader).await?, connection.peer.ip().to_string())?;
+        let (_labels, (setup, negotiates)) = {
+            let message = next(&mut reader).await?;
+            let charge = connection
+                .budgets
+                .waiting
+                .charge(cost::json_bytes(&message.body));
+            let charge = charge.map_err(|_| Some("there is no memory for its set-up"))?;
+            (
+                charge,
+                read_setup(&message, connection.peer.ip().to_string())?,
+            )
+        };
         let setup = connection.set_up(setup);
         connection.hear();
         if negotiates {
@@ -164,7 +176,7 @@ async fn push(
                 } else {
                     0
                 };
-                if let Ok(_memory) = budget.take(counted) {
+                if let Ok(_memory) = budget.charge(counted) {
                     return send(stream, message).await;
                 }
                 drop(message);

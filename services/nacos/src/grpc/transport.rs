@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use common::budget::Charge;
 use common::clients;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use h2::RecvStream;
@@ -15,7 +16,7 @@ use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{sleep, timeout};
 
 use super::cork::Cork;
-use super::framing::{self, Budget, Memory, Reader, SEND_BUFFER, Status};
+use super::framing::{self, Reader, SEND_BUFFER, Status};
 use super::requests;
 use super::rerun::rerun;
 use super::stream::{self, End, TRANSFER_LIMIT};
@@ -24,6 +25,8 @@ use crate::app::connections::connection::{Connection, Ending};
 
 /// The longest request, as in Nacos.
 const MAX_MESSAGE: usize = 10 << 20;
+/// The messages of a connection that are being received or sent, together.
+const MAX_TRANSFER_BYTES: usize = 48 << 20;
 /// Most calls in flight on a connection. Clients hold further ones back.
 const MAX_STREAMS: u32 = 256;
 /// The memory that a call counts as, with a short request and a short answer.
@@ -38,7 +41,7 @@ pub(crate) async fn serve(
     app: Arc<App>,
 ) {
     app.shared.feed.open();
-    let connection = app.connections.open(peer);
+    let connection = app.connections.open(peer, app.budgets.connection());
     let _registration = Registration(&app, &connection);
     let unset = async {
         sleep(SETUP_LIMIT).await;
@@ -100,7 +103,7 @@ async fn accept(
         .max_send_buffer_size(SEND_BUFFER)
         .handshake::<_, Bytes>(socket);
     let mut http = Box::pin(handshake).await?;
-    let budget = Budget::new(app.bodies.clone());
+    let budget = connection.budgets.requests.connection(MAX_TRANSFER_BYTES);
     // Both end with the connection.
     let (mut calls, mut streams) = (FuturesUnordered::new(), JoinSet::new());
     loop {
@@ -123,7 +126,7 @@ async fn accept(
             "/Request/request" if calls.len() >= 2 * MAX_STREAMS as usize => {
                 refuse(respond, Status::BUSY)
             }
-            "/Request/request" => match budget.take(CALL_BYTES) {
+            "/Request/request" => match budget.charge(CALL_BYTES).map_err(|_| Status::BUSY) {
                 Ok(memory) => {
                     calls.push(call(app, connection, memory, request.into_body(), respond))
                 }
@@ -161,7 +164,7 @@ fn refuse(mut respond: SendResponse<Bytes>, status: Status) {
 async fn call(
     app: &App,
     connection: &Connection,
-    mut memory: Memory<'_>,
+    mut memory: Charge,
     body: RecvStream,
     mut respond: SendResponse<Bytes>,
 ) -> End {
@@ -180,7 +183,7 @@ async fn call(
         let request = request?;
         connection.hear();
         let answer = requests::answer(app, connection, request).await;
-        memory.grow_to(answer.len()).map(|()| answer)
+        framing::grow(&mut memory, answer.len()).map(|()| answer)
     };
     let answer = match answer.await {
         Ok(answer) => answer,

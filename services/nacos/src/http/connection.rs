@@ -8,7 +8,7 @@ use std::error::Error;
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
@@ -31,8 +31,9 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 use super::parameters::Peer;
-use super::{path, readiness};
+use super::{limits, path, readiness};
 use crate::app::App;
+use crate::app::cost;
 
 /// How long a client may take to begin with TLS, and for the head of a request, and stay idle between two.
 pub(crate) const HEAD_LIMIT: Duration = Duration::from_secs(60);
@@ -69,13 +70,15 @@ pub(crate) async fn serve(
         end: None,
     };
     let at_end = unread.clone();
+    let budget = app.budgets.connection().requests;
     let service = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(|body| Body::new(body, unread.clone()));
         request.extensions_mut().insert(peer);
         path::normalize(request.uri_mut());
         // Here and not in a layer of the router, which would take time for each request. The answer is not begun before it is awaited.
         let unready = (!app.is_serving()).then(|| (app.clone(), request.uri().clone()));
-        let (answer, unread) = (service.call(request), unread.clone());
+        let is_slow = limits::is_slow(request.method(), request.uri().path());
+        let (answer, unread, budget) = (service.call(request), unread.clone(), budget.clone());
         async move {
             let refusal = match unready {
                 Some((app, uri)) => readiness::refusal(&app, uri.path()).await,
@@ -88,7 +91,16 @@ pub(crate) async fn serve(
                     }
                     refusal
                 }
-                None => answer.await?,
+                None => {
+                    let mut answer = pin!(answer);
+                    let request = pin!(async {
+                        if is_slow {
+                            cost::go_apart().await;
+                        }
+                        answer.as_mut().await
+                    });
+                    cost::meter(budget, request).await?
+                }
             };
             forbid_scripts(answer.headers_mut());
             if unread.body.load(Relaxed) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod charset;
 pub(crate) mod connection;
+mod limits;
 pub(crate) mod parameters;
 mod path;
 mod readiness;

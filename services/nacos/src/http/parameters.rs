@@ -13,13 +13,14 @@ use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use memchr::{memchr, memchr2};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::charset::Charset;
+use super::limits::{self, MAX_SENDER};
 use super::user::User;
 use crate::app::App;
-use crate::app::body_budget::BodyBudget;
+use crate::app::cost;
+use crate::app::turns::Deadline;
 use crate::error::Refusal;
 
 /// The longest content of a configuration, as in Nacos.
@@ -60,8 +61,6 @@ pub(crate) struct Parameters {
     pub(crate) is_of_operator: bool,
     /// All versions share a handler, which asks for the version where their meanings differ.
     pub(crate) interface: Interface,
-    /// Returned to the budget with the parameters.
-    _memory: Option<OwnedSemaphorePermit>,
 }
 
 /// Parameters that were read before the request came to its handler.
@@ -79,7 +78,6 @@ impl Parameters {
             interface: Interface::V1,
             headers: mem::take(&mut head.headers),
             body: Vec::new(),
-            _memory: None,
         };
         parameters.add(head.uri.query().unwrap_or_default().as_bytes())?;
         Ok(parameters)
@@ -151,6 +149,15 @@ impl Parameters {
         self.get(name).ok_or_else(|| Refusal::missing(name))
     }
 
+    /// The memory of the values and the body.
+    pub(crate) fn bytes(&self) -> usize {
+        let values = self
+            .values
+            .iter()
+            .map(|(name, value)| name.capacity() + value.capacity());
+        values.sum::<usize>() + self.body.capacity()
+    }
+
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
@@ -207,7 +214,9 @@ impl Parameters {
         let parts = Multipart::from_request(request, &()).await;
         let mut parts = parts.map_err(|error| Refusal::illegal(error.body_text()))?;
         let wrong = |error: MultipartError| Refusal::illegal(error.body_text());
+        let deadline = Deadline::after(10, "reading the form");
         while let Some(part) = parts.next_field().await.map_err(wrong)? {
+            deadline.check()?;
             let name = part.name().unwrap_or_default().to_owned();
             let is_file = name == "file" || (part.file_name().is_some() && name != "content");
             let label = Charset::of(part.headers()).0;
@@ -262,7 +271,7 @@ fn decode(mut encoded: &[u8]) -> Vec<u8> {
 impl FromRequest<Arc<App>> for Parameters {
     type Rejection = Refusal;
 
-    async fn from_request(request: Request, app: &Arc<App>) -> Result<Self, Refusal> {
+    async fn from_request(request: Request, _: &Arc<App>) -> Result<Self, Refusal> {
         let (mut head, body) = request.into_parts();
         if let Some(Known(known)) = head.extensions.get() {
             let known = known.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -271,8 +280,7 @@ impl FromRequest<Arc<App>> for Parameters {
         let mut parameters = Self::of_head(&mut head)?;
         let content_type = parameters.header(header::CONTENT_TYPE.as_str());
         let content_type = content_type.unwrap_or(FORM).trim().to_ascii_lowercase();
-        let (bytes, memory) = read_body(body, &app.bodies).await?;
-        parameters._memory = memory;
+        let bytes = read_body(body).await?;
         if content_type.starts_with(FORM) {
             parameters.add(&bytes)?;
         } else if content_type.starts_with("multipart/form-data") && !bytes.is_empty() {
@@ -280,6 +288,7 @@ impl FromRequest<Arc<App>> for Parameters {
         } else {
             parameters.body = bytes;
         }
+        cost::prepare(limits::check(&parameters.values)?).await?;
         Ok(parameters)
     }
 }
@@ -289,7 +298,10 @@ fn client(headers: &HeaderMap, peer: Option<&Peer>) -> String {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let forwarded = header("x-forwarded-for").and_then(|list| list.split(',').next());
     let named = forwarded.or_else(|| header("x-real-ip")).map(str::trim);
-    match (named.filter(|name| !name.is_empty()), peer) {
+    match (
+        named.filter(|name| (1..=MAX_SENDER).contains(&name.len())),
+        peer,
+    ) {
         (Some(name), _) => name.into(),
         (None, Some(peer)) => peer.0.to_canonical().to_string(),
         (None, None) => String::new(),
@@ -300,16 +312,12 @@ fn client(headers: &HeaderMap, peer: Option<&Peer>) -> String {
 ///
 /// # Errors
 /// The body is too long or too slow, or all bodies together are too long.
-pub(crate) async fn read_body(
-    mut body: Body,
-    budget: &BodyBudget,
-) -> Result<(Vec<u8>, Option<OwnedSemaphorePermit>), Refusal> {
+pub(crate) async fn read_body(mut body: Body) -> Result<Vec<u8>, Refusal> {
     let too_long = || Refusal::illegal(format!("invalid content, over {MAX_CONTENT}"));
     if body.size_hint().lower() > MAX_BODY as u64 {
         return Err(too_long());
     }
     let mut bytes = Vec::new();
-    let mut memory: Option<OwnedSemaphorePermit> = None;
     let read = async {
         loop {
             let next =
@@ -325,16 +333,7 @@ pub(crate) async fn read_body(
             if length > MAX_BODY {
                 return Err(too_long());
             }
-            // The text of the parameters, and the body while they are parsed.
-            let has = memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-            let needs = (2 * length).div_ceil(1 << 10);
-            if needs > has {
-                let more = budget.take_more(has, needs)?;
-                match &mut memory {
-                    Some(memory) => memory.merge(more),
-                    None => memory = Some(more),
-                }
-            }
+            cost::charge(2 * data.len())?; // The vector doubles.
             bytes.extend_from_slice(&data);
         }
     };
@@ -345,7 +344,10 @@ pub(crate) async fn read_body(
             return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, text));
         }
     }
-    Ok((bytes, memory))
+    bytes.shrink_to_fit();
+    // Its parameters, and their copies on the way to the log.
+    cost::prepare(4 * bytes.len()).await?;
+    Ok(bytes)
 }
 
 #[cfg(any(test, feature = "fuzzing"))]
@@ -361,6 +363,7 @@ pub(crate) mod fuzzing {
             Some(parameters)
         };
         let parameters = read(bytes)?;
+        limits::check(&parameters.values).ok()?;
         let expected = form_urlencoded::parse(bytes).into_owned();
         assert!(expected.eq(parameters.values.iter().cloned()));
         let mut again = form_urlencoded::Serializer::new(String::new());
@@ -373,26 +376,24 @@ pub(crate) mod fuzzing {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
+    use common::budget::Budget;
+
     use super::*;
-    use crate::app::body_budget::RESERVED_KIB;
 
     #[tokio::test]
     async fn bodies_share_their_memory_and_return_it() {
-        let budget = BodyBudget::new(10);
-        let read = |kib: usize| read_body(Body::from(vec![0; kib << 10]), &budget);
-        let (body, memory) = read(4).await.expect("there is room");
-        assert_eq!(body.len(), 4 << 10);
-        let refused = read(2).await.expect_err("there is none");
-        assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE);
-        drop(memory);
-        assert!(read(5).await.is_ok());
-        // Long ones leave a part for short ones.
-        let budget = BodyBudget::new(RESERVED_KIB + 1_000);
-        let long = budget.take(1_000 << 10).expect("there is room");
-        assert!(budget.take(200 << 10).is_err() && budget.take(100 << 10).is_ok());
-        drop(long);
-        assert!(budget.take(200 << 10).is_ok());
-        let long = read_body(Body::from(vec![0; MAX_BODY + 1]), &budget).await;
-        assert_eq!(long.expect_err("too long").status, StatusCode::BAD_REQUEST);
+        let budget = Budget::new(10_000);
+        let read = async |length: usize| {
+            let body = pin!(read_body(Body::from(vec![0; length])));
+            let body = cost::meter(budget.clone(), body).await;
+            body.map(|it| it.len()).map_err(|it| it.status.as_u16())
+        };
+        let other = budget.charge(9_000).expect("there is room");
+        assert_eq!(read(1_000).await, Err(503));
+        drop(other);
+        assert_eq!((read(1_000).await, budget.used()), (Ok(1_000), 0));
+        assert_eq!(read(MAX_BODY + 1).await, Err(400));
     }
 }

@@ -1,17 +1,19 @@
 //! Answers to clients in Nacos's forms.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use common::budget::Charge;
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::app::App;
+use crate::app::cost;
 use crate::error::Refusal;
 
 /// Shorter answers are not counted.
@@ -40,10 +42,67 @@ impl<T> RestResult<T> {
     }
 }
 
-/// Bytes whose memory is taken from the budget for bodies until they are sent.
+/// The bytes of an answer, which are charged until they are sent.
 struct Held {
     bytes: Vec<u8>,
-    _memory: Option<OwnedSemaphorePermit>,
+    charge: Option<Charge>,
+    /// Why a write has failed.
+    refusal: Option<Refusal>,
+}
+
+impl Held {
+    fn new(bytes: Vec<u8>) -> Self {
+        Self {
+            bytes,
+            charge: None,
+            refusal: None,
+        }
+    }
+
+    fn charge(&mut self, capacity: usize) -> Result<(), Refusal> {
+        match capacity {
+            0..=SMALL => Ok(()),
+            _ => cost::hold(&mut self.charge, capacity),
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self, more: usize) -> io::Result<()> {
+        let capacity = (self.bytes.len() + more).next_power_of_two();
+        self.refusal = self.charge(capacity).err();
+        if self.refusal.is_some() {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        self.bytes.reserve_exact(capacity - self.bytes.len());
+        Ok(())
+    }
+
+    fn into_body(mut self) -> Result<Body, Refusal> {
+        if self.bytes.capacity() <= SMALL {
+            return Ok(self.bytes.into());
+        }
+        self.charge(self.bytes.capacity())?;
+        Ok(Bytes::from_owner(self).into())
+    }
+}
+
+impl Write for Held {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > self.bytes.capacity() - self.bytes.len() {
+            self.grow(bytes.len())?;
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl AsRef<[u8]> for Held {
@@ -62,28 +121,31 @@ impl AsRef<[u8]> for Text {
 }
 
 impl App {
-    /// An answer in JSON.
-    ///
-    /// # Errors
-    /// There is no memory for it now.
+    /// See [`json`].
     pub(crate) fn json(&self, value: &impl Serialize) -> Result<Response, Refusal> {
-        let bytes = serde_json::to_vec(value).map_err(Refusal::internal)?;
-        let content_type = [(header::CONTENT_TYPE, "application/json;charset=UTF-8")];
-        Ok((content_type, self.body(bytes)?).into_response())
+        json(value)
     }
+}
 
-    /// The body of an answer. A long one takes memory from the budget until its client has it.
-    ///
-    /// # Errors
-    /// There is no memory for it now.
-    pub(crate) fn body(&self, bytes: Vec<u8>) -> Result<Body, Refusal> {
-        let memory = match bytes.len() {
-            0..=SMALL => None,
-            length => Some(self.bodies.take(length)?),
-        };
-        let _memory = memory;
-        Ok(Bytes::from_owner(Held { bytes, _memory }).into())
+/// An answer in JSON, which is charged as it grows.
+///
+/// # Errors
+/// There is no memory for it now.
+pub(crate) fn json(value: &impl Serialize) -> Result<Response, Refusal> {
+    let mut held = Held::new(Vec::with_capacity(256));
+    if let Err(error) = serde_json::to_writer(&mut held, value) {
+        return Err(held.refusal.unwrap_or_else(|| Refusal::internal(error)));
     }
+    let content_type = [(header::CONTENT_TYPE, "application/json;charset=UTF-8")];
+    Ok((content_type, held.into_body()?).into_response())
+}
+
+/// The body of an answer. A long one is charged until its client has it.
+///
+/// # Errors
+/// There is no memory for it now.
+pub(crate) fn body(bytes: Vec<u8>) -> Result<Body, Refusal> {
+    Held::new(bytes).into_body()
 }
 
 /// The body of an answer that is part of the state, without a copy.

@@ -16,6 +16,7 @@ mod histories;
 #[path = "../histories/holder.rs"]
 mod holder;
 mod input;
+mod limits;
 mod list;
 mod logins;
 mod migration;

@@ -12,14 +12,15 @@ use crate::app::App;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::store::access::state::Permission;
-use crate::store::pattern::is_like;
+use crate::store::pattern::Like;
 
 /// Returns the test that a parameter sets for names: equality, or with `search=blur` a pattern in which `*` stands for any text.
 fn filter<'a>(parameters: &'a Parameters, name: &str) -> impl Fn(&str) -> bool + use<'a> {
     let (wanted, is_blur) = (parameters.given(name), parameters.is("search", "blur"));
+    let pattern = Like::new(wanted.as_deref().unwrap_or_default().trim());
     move |name| match wanted.as_deref().map(str::trim) {
         None => true,
-        Some(pattern) if is_blur => is_like(pattern, name),
+        Some(_) if is_blur => pattern.matches(name),
         Some(wanted) => wanted == name,
     }
 }
@@ -101,8 +102,8 @@ fn has_permission(app: &App, parameters: &Parameters) -> Result<Response, Refusa
 
 /// The names that contain a text.
 fn containing<'a>(names: impl Iterator<Item = &'a Arc<str>>, text: &str) -> Vec<&'a Arc<str>> {
-    let pattern = format!("*{text}*");
-    names.filter(|name| is_like(&pattern, name)).collect()
+    let pattern = Like::new(&format!("*{text}*"));
+    names.filter(|name| pattern.matches(name)).collect()
 }
 
 pub(super) async fn search_users(

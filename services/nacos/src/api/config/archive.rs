@@ -6,20 +6,24 @@ use std::sync::Arc;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use tokio::task::block_in_place;
 
 use super::search::Filter;
-use super::zip::{Damage, Item, MAX_BYTES, MAX_FILES, Unpacked, Unrecognized, pack, unpack};
+use super::unzip::Damage;
+use super::zip::{Item, MAX_BYTES, MAX_FILES, Unpacked, Unrecognized, pack, unpack};
 use super::{checks, ids, source};
 use crate::app::App;
+use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::charset::Charset;
 use crate::http::parameters::Parameters;
-use crate::http::responses::{RestResult, file_date};
+use crate::http::responses::{RestResult, body, file_date};
 use crate::store::access::permission::Action;
 use crate::store::config::content::{Content, Kind};
 use crate::store::config::key::Key;
 use crate::store::config::state::{Answer, Change, Config, Description, Policy, Publish, Target};
+
+/// The memory of a configuration on its way to the log or into an archive, without its content.
+const ITEM_BYTES: usize = 4 << 10;
 
 fn item((key, config): (&Key, &Config)) -> Item {
     Item {
@@ -37,7 +41,12 @@ pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Ref
     let state = app.shared.state().config.clone();
     let ids = ids(&parameters.get("ids").unwrap_or_default())?;
     let found: Vec<_> = match ids.is_empty() {
-        true => Filter::new(parameters, true, &state)?.find().collect(),
+        true => {
+            let filter = Filter::new(parameters, true, &state)?;
+            filter
+                .page((1, MAX_FILES + 1), |key, config| (key, config))?
+                .page_items
+        }
         false => ids.iter().filter_map(|id| state.by_id(*id)).collect(),
     };
     for (key, _) in &found {
@@ -50,10 +59,12 @@ pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Ref
         )));
     }
     // Texts and archive, while it is made.
-    let _memory = app.bodies.take(2 * bytes)?;
+    cost::charge(3 * bytes + ITEM_BYTES * found.len())?;
     let items: Vec<Item> = found.into_iter().map(item).collect();
     let is_v2 = parameters.is("exportV2", "true");
-    let archive = block_in_place(|| pack(&items, is_v2)).map_err(Refusal::internal)?;
+    let archive = pack(&items, is_v2).map_err(Refusal::internal)?;
+    drop(items);
+    cost::reduce_to(0);
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = file_date(now.map_or(0, |since| since.as_millis() as u64));
     let name = format!("attachment;filename=nacos_config_export_{now}.zip");
@@ -61,7 +72,7 @@ pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Ref
         (header::CONTENT_TYPE, "application/octet-stream"),
         (header::CONTENT_DISPOSITION, &name),
     ];
-    Ok((headers, app.body(archive)?).into_response())
+    Ok((headers, body(archive)?).into_response())
 }
 
 /// The results that Nacos knows, with its texts.
@@ -92,6 +103,19 @@ impl Failed {
     }
 }
 
+/// Nacos has no code of its own for an archive beyond the limits. The answers of v3 and the console show only `data`.
+fn too_large(app: &App) -> Result<Response, Refusal> {
+    let limit = format!(
+        "an archive has at most {MAX_FILES} configurations with {MAX_BYTES} bytes: import it in parts"
+    );
+    let data = serde_json::json!({ "succCount": 0, "limit": limit });
+    app.json(&RestResult::new(
+        Failed::Unreadable.code().0,
+        Some(&limit),
+        Some(data),
+    ))
+}
+
 #[derive(Serialize)]
 struct Named {
     #[serde(rename = "dataId")]
@@ -112,6 +136,17 @@ struct Outcome {
     unrecognized_count: Option<usize>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unrecognized_data: Vec<Unrecognized>,
+}
+
+impl Outcome {
+    fn with_unrecognized(self, unrecognized_data: Vec<Unrecognized>) -> Self {
+        let unrecognized_count = Some(unrecognized_data.len()).filter(|count| *count > 0);
+        Self {
+            unrecognized_count,
+            unrecognized_data,
+            ..self
+        }
+    }
 }
 
 /// The namespace for new configurations, if there is one.
@@ -141,6 +176,7 @@ async fn publish(
     items: Vec<Item>,
 ) -> Result<Outcome, Refusal> {
     let (policy, source) = (policy(parameters)?, source(parameters));
+    cost::charge(items.iter().map(|it| ITEM_BYTES + it.content.len()).sum())?;
     let mut checked = Vec::new();
     for item in items {
         let key = checks::named(namespace, &item.group, &item.data_id)?;
@@ -207,11 +243,29 @@ async fn publish(
     Ok(outcome)
 }
 
+/// Checks that a publication could have this description.
+fn check_description(item: &Item) -> Result<(), Refusal> {
+    for (name, text, most) in [
+        ("appName", &item.app_name, 128),
+        ("desc", &item.desc, 128),
+        ("config_tags", &item.tags, 5 * 65),
+    ] {
+        if text
+            .as_ref()
+            .is_some_and(|text| text.chars().count() > most)
+        {
+            return Err(Refusal::illegal(format!("too long {name}, over {most}")));
+        }
+    }
+    Ok(())
+}
+
 /// Moves the files that can be no configurations to the skipped ones, so that they do not keep the others from being imported.
 fn skip_unfit(unpacked: &mut Unpacked, namespace: &str) {
     for item in std::mem::take(&mut unpacked.items) {
         let key = checks::named(namespace, &item.group, &item.data_id);
         let checked = key.and_then(|key| checks::lengths(&key));
+        let checked = checked.and_then(|()| check_description(&item));
         match checked.and_then(|()| checks::content(&item.content)) {
             Ok(()) => unpacked.items.push(item),
             Err(refusal) => {
@@ -230,12 +284,14 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
     let Some(namespace) = namespace(app, &parameters, "namespace")? else {
         return Failed::NoNamespace.answer(app);
     };
-    let _memory = app.bodies.take(MAX_BYTES as usize)?;
-    // Other clients are served meanwhile.
+    cost::go_apart().await;
+    cost::reduce_to(parameters.bytes()); // The form around the file is gone.
     let charset = Charset(parameters.first("charset"));
-    let mut unpacked = match block_in_place(|| unpack(&parameters.body, charset)) {
+    let mut unpacked = match unpack(&parameters.body, charset) {
         Ok(unpacked) => unpacked,
         Err(Damage::Archive) => return Failed::Unreadable.answer(app),
+        Err(Damage::TooLarge) => return too_large(app),
+        Err(Damage::Refused(refusal)) => return Err(refusal),
         Err(Damage::Metadata) => return Failed::Metadata.answer(app),
     };
     skip_unfit(&mut unpacked, &namespace);
@@ -243,10 +299,8 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
         true => Failed::Empty.code(),
         false => (200, "导入成功"),
     };
-    let mut outcome = publish(app, &parameters, &namespace, unpacked.items).await?;
-    outcome.unrecognized_data = unpacked.unrecognized;
-    let count = outcome.unrecognized_data.len();
-    outcome.unrecognized_count = Some(count).filter(|count| *count > 0);
+    let outcome = publish(app, &parameters, &namespace, unpacked.items).await?;
+    let outcome = outcome.with_unrecognized(unpacked.unrecognized);
     app.json(&RestResult::new(code, Some(message), Some(outcome)))
 }
 
@@ -263,8 +317,17 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
         group: Option<String>,
     }
     parameters.required("tenant")?;
+    parameters.authorize_some(Action::Read)?;
+    parameters.authorize_some(Action::Write)?;
+    cost::go_apart().await;
+    cost::charge(cost::json_bytes(&parameters.body))?;
     let selected: Vec<Selected> = serde_json::from_slice(&parameters.body)
         .map_err(|error| Refusal::illegal(error.to_string()))?;
+    if selected.len() > MAX_FILES {
+        return Err(Refusal::illegal(format!(
+            "at most {MAX_FILES} configurations are copied at a time"
+        )));
+    }
     if selected.is_empty() {
         return Failed::NothingSelected.answer(app);
     }
@@ -272,12 +335,13 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
         return Failed::NoNamespace.answer(app);
     };
     let state = app.shared.state().config.clone();
-    let mut items = Vec::new();
-    let mut bytes = 0;
-    for selected in selected.into_iter().take(MAX_FILES) {
+    let (mut originals, mut copies, mut bytes) = (Vec::new(), Unpacked::default(), 0);
+    for selected in selected {
         // A number, or the same as text.
-        let id = selected.cfg_id.to_string().trim_matches('"').parse().ok();
-        let Some(found) = id.and_then(|id| state.by_id(id)) else {
+        let id = selected.cfg_id.to_string();
+        let id = id.trim_matches('"');
+        let Some(found) = id.parse().ok().and_then(|id| state.by_id(id)) else {
+            copies.skip(format!("{id:.100}"), "no configuration has this id");
             continue;
         };
         checks::authorize(&parameters, Action::Read, found.0)?;
@@ -286,17 +350,24 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
             let text = format!("at most {MAX_BYTES} bytes are copied at a time");
             return Err(Refusal::illegal(text));
         }
+        originals.push((found, selected));
+    }
+    cost::charge(bytes as usize)?;
+    for (found, selected) in originals {
         let given = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
         let mut item = item(found);
         item.data_id = given(selected.data_id).unwrap_or(item.data_id);
         item.group = given(selected.group).unwrap_or(item.group);
-        items.push(item);
+        copies.items.push(item);
     }
-    if items.is_empty() {
+    if copies.items.is_empty() {
         return Failed::Empty.answer(app);
     }
-    let _memory = app.bodies.take(bytes as usize)?;
-    let outcome = publish(app, &parameters, &namespace, items).await?;
-    let message = Some("Clone Completed Successfully");
+    let outcome = publish(app, &parameters, &namespace, copies.items).await?;
+    let message = Some(match copies.unrecognized.is_empty() {
+        true => "Clone Completed Successfully",
+        false => "Clone incomplete: unrecognizedData names the ids that do not exist",
+    });
+    let outcome = outcome.with_unrecognized(copies.unrecognized);
     app.json(&RestResult::new(200, message, Some(outcome)))
 }

@@ -5,7 +5,7 @@ use super::{checks, listen};
 use crate::http::charset::Charset;
 use crate::http::parameters::Parameters;
 use crate::store::access::permission::Action;
-use crate::store::pattern::is_like;
+use crate::store::pattern::{Like, is_like};
 
 /// The answer to a listener names its configurations as it did.
 pub(crate) fn listener(text: &str) {
@@ -29,6 +29,9 @@ pub(crate) fn listener(text: &str) {
 pub(crate) fn names(parameters: &Parameters) {
     let _ = (checks::tag(parameters), checks::config_tags(parameters));
     let _ = checks::described(parameters, "desc", 128);
+    let [pattern, text] =
+        ["dataId", "group"].map(|name| parameters.first(name).unwrap_or_default());
+    assert_eq!(Like::new(pattern).matches(text), is_like(pattern, text));
     let Ok(key) = checks::key(parameters, Action::Read) else {
         return;
     };

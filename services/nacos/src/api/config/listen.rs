@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use tokio::time::timeout;
 
 use super::{checks, no_cache};
 use crate::app::App;
+use crate::app::cost::{self, WAITER_BYTES};
+use crate::app::turns::Deadline;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
+use crate::http::responses::body;
 use crate::store::access::permission::Action;
 use crate::store::config::key::{Key, normal_tenant};
 use crate::store::config::listeners::{Client, Known};
@@ -25,6 +28,8 @@ const LONGEST: Duration = Duration::from_secs(600);
 const EARLIER: Duration = Duration::from_millis(500);
 /// The most configurations in one request, as in Nacos.
 const MAX_KNOWN: usize = 10_000;
+/// A longer list of changes is only in the body.
+const MAX_HEADER: usize = 256 << 10;
 
 const WORD: char = '\u{2}';
 const LINE: char = '\u{1}';
@@ -69,8 +74,22 @@ pub(super) fn names<'a>(changed: impl IntoIterator<Item = &'a Known>) -> String 
     form_urlencoded::byte_serialize(names.as_bytes()).collect()
 }
 
-fn answer<'a>(changed: impl IntoIterator<Item = &'a Known>) -> Response {
-    (no_cache(), names(changed) + "\n").into_response()
+fn answer(mut headers: HeaderMap, names: String) -> Result<Response, Refusal> {
+    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
+    headers.insert(header::CONTENT_TYPE, plain);
+    Ok((headers, body(names.into())?).into_response())
+}
+
+/// The configurations that differ from what the client has.
+fn changed<'a>(app: &App, client: &Client, known: &'a [Known]) -> Result<Vec<&'a Known>, Refusal> {
+    let (mut changed, deadline) = (Vec::new(), Deadline::after(10, "the comparison"));
+    for some in known.chunks(16) {
+        deadline.check()?;
+        let state = app.shared.state();
+        let published = |known: &Known| state.config.get(&known.key).map(|it| &**it);
+        changed.extend(some.iter().filter(|it| client.differs(it, published(it))));
+    }
+    Ok(changed)
 }
 
 /// Leaves out the configurations that the sender may not read: an answer would tell that they exist, and confirm a guess of their
@@ -90,18 +109,24 @@ pub(super) async fn wait(
 ) -> Result<Response, Refusal> {
     let invalid = || Refusal::illegal("invalid probeModify");
     let listening = parameters.given("Listening-Configs").ok_or_else(invalid)?;
+    parameters.authorize_some(Action::Read)?;
+    // A line has at least three bytes. The text is encoded again to be parsed, and for the answer.
+    let most = (listening.len() / 3).min(MAX_KNOWN);
+    cost::prepare(12 * listening.len() + 2 * most * size_of::<Known>()).await?;
     let known = readable(&parameters, parse(&listening).ok_or_else(invalid)?)?;
     let client = Client {
         ip: parameters.client.clone(),
         tag: parameters.header("Vipserver-Tag").map(str::to_owned),
     };
     let Some(limit) = parameters.header("Long-Pulling-Timeout") else {
-        let changed = names(client.changed(&known, &app.shared.state().config));
+        let changed = names(changed(&app, &client, &known)?);
         let mut headers: HeaderMap = no_cache();
-        if let Ok(value) = HeaderValue::from_str(&changed) {
+        if changed.len() <= MAX_HEADER
+            && let Ok(value) = HeaderValue::from_str(&changed)
+        {
             headers.insert("probe-modify-response-new", value);
         }
-        return Ok((headers, changed).into_response());
+        return answer(headers, changed);
     };
     let wrong = |_| Refusal::illegal(format!("For input string: \"{limit}\""));
     let limit = Duration::from_millis(limit.parse::<i64>().map_err(wrong)?.max(0) as u64);
@@ -109,24 +134,26 @@ pub(super) async fn wait(
     let no_hang_up = parameters
         .header("Long-Pulling-Timeout-No-Hangup")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let bytes = |it: &Known| WAITER_BYTES + it.key.bytes() + it.tenant.len() + it.md5.len();
+    let bytes = known.iter().map(bytes).sum::<usize>() + client.tag.as_ref().map_or(0, String::len);
+    let _charge = app.budgets.waiting.charge(bytes)?;
+    drop(listening);
     drop(parameters); // Its memory, while the client waits.
 
     // First this, and then the look at the state: see `store/config/listeners.rs`.
     let registered = app.shared.listeners.register(client, known);
     let waiting = registered.ok_or_else(Refusal::down)?;
     app.as_member()?;
-    let changed = {
-        let state = app.shared.state();
-        waiting.client().changed(waiting.known(), &state.config)
-    };
+    let changed = changed(&app, waiting.client(), waiting.known())?;
     if !changed.is_empty() {
-        return Ok(answer(changed));
+        return answer(no_cache(), names(changed) + "\n");
     }
     if no_hang_up {
         return Ok(().into_response());
     }
+    cost::reduce_to(0);
     match timeout(limit, waiting.changed()).await {
-        Ok(Some(changed)) => Ok(answer([changed])),
+        Ok(Some(changed)) => answer(no_cache(), names([changed]) + "\n"),
         Ok(None) | Err(_) => app.as_member().map(IntoResponse::into_response),
     }
 }

@@ -21,6 +21,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 
 use crate::app::App;
+use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, http_date, text};
@@ -147,6 +148,12 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
 }
 
 async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    if ["search", "show", "beta", "export", "exportV2"]
+        .iter()
+        .any(|it| parameters.first(it).is_some())
+    {
+        cost::go_apart().await;
+    }
     match parameters.first("search") {
         Some("accurate") => return search::page(&app, &parameters, false),
         Some("blur") => return search::page(&app, &parameters, true),

@@ -1,13 +1,16 @@
 //! Lists and details of configurations.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::checks;
 use crate::app::App;
+use crate::app::cost;
+use crate::app::turns::Deadline;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
@@ -16,10 +19,12 @@ use crate::store::conditional::DataKeys;
 use crate::store::config::content::{Content, Kind};
 use crate::store::config::key::{Key, normal_tenant};
 use crate::store::config::state::Config;
-use crate::store::pattern::is_like;
+use crate::store::pattern::Like;
 
 /// The contents on a page together.
 const MAX_PAGE_BYTES: usize = 32 << 20;
+/// The memory of an item on a page, without its data id.
+const ITEM_BYTES: usize = 512;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -144,18 +149,45 @@ impl<'a> Brief<'a> {
     }
 }
 
+/// What a name or a content is compared with.
+struct Term {
+    text: String,
+    /// The pattern, if the text has a `*` that stands for any text.
+    like: Option<Like>,
+}
+
+impl Term {
+    fn new(text: String, has_stars: bool) -> Self {
+        let like = (has_stars && text.contains('*')).then(|| Like::new(&text));
+        Self { text, like }
+    }
+
+    fn matches(&self, text: &str) -> bool {
+        (self.like.as_ref()).map_or_else(|| self.text == text, |like| like.matches(text))
+    }
+
+    /// An empty term admits all texts.
+    fn admits(&self, text: &str) -> bool {
+        self.text.is_empty() || self.matches(text)
+    }
+
+    /// The text, if it stands for one name.
+    fn exact(&self) -> Option<&str> {
+        (!self.text.is_empty() && self.like.is_none()).then_some(&self.text)
+    }
+}
+
 /// Which configurations are looked for.
 pub(super) struct Filter<'a> {
-    tenant: String,
-    data_id: String,
-    group: String,
+    tenant: Term,
+    data_id: Term,
+    group: Term,
     app_name: Option<String>,
-    tags: Vec<String>,
+    tags: BTreeSet<String>,
     /// `None`: all types.
     kinds: Option<Vec<Kind>>,
-    content: String,
-    /// Whether a `*` stands for any text.
-    has_stars: bool,
+    content: Term,
+    deadline: Deadline,
     all: &'a crate::store::config::State,
 }
 
@@ -174,45 +206,73 @@ impl<'a> Filter<'a> {
         let tags = text("config_tags");
         let tags = tags.split(',').filter(|tag| !tag.is_empty());
         let filter = Self {
-            tenant: normal_tenant(&text("tenant")).into(),
-            data_id: text("dataId"),
-            group: text("group"),
+            tenant: Term::new(normal_tenant(&text("tenant")).into(), has_stars),
+            data_id: Term::new(text("dataId"), has_stars),
+            group: Term::new(text("group"), has_stars),
             app_name: Some(text("appName")).filter(|name| !name.is_empty()),
             tags: tags.map(str::to_owned).collect(),
             kinds: parameters.given("types").map(|names| Kind::listed(&names)),
-            content: text("content"),
-            has_stars,
+            content: Term::new(text("content"), has_stars),
+            deadline: Deadline::after(10, "the search"),
             all,
         };
-        let matched = || Resource::config(&filter.tenant, &filter.group, &filter.data_id);
+        let matched = || {
+            Resource::config(
+                &filter.tenant.text,
+                &filter.group.text,
+                &filter.data_id.text,
+            )
+        };
         parameters.authorize(Action::Read, matched)?;
         Ok(filter)
     }
 
-    /// What is looked for, in the order of the names.
-    pub(super) fn find(&self) -> impl Iterator<Item = (&'a Key, &'a Config)> + '_ {
-        let keys = self.candidates().filter(|key| self.matches_name(key));
-        let configs = keys.filter_map(|key| Some((key, self.all.config(key)?)));
-        configs.filter(|(_, config)| self.matches(config))
-    }
-
-    /// A page of the results. A search has to count them all; a plain list knows their number.
-    fn page<T>(&self, page: (usize, usize), show: impl Fn(&'a Key, &'a Config) -> T) -> Page<T> {
-        match self.known_count() {
-            Some(count) => Page::of_counted(self.candidates(), count, page, |key| {
-                Some(show(key, self.all.config(key)?))
-            }),
-            None => Page::new(self.find(), page, |(key, config)| show(key, config)),
-        }
+    /// A page of the results, in the order of the names. A search has to count them all; a plain list knows their number.
+    pub(super) fn page<T>(
+        &self,
+        page: (usize, usize),
+        show: impl Fn(&'a Key, &'a Config) -> T,
+    ) -> Result<Page<T>, Refusal> {
+        let show = |key: &'a Key, config| {
+            cost::charge(ITEM_BYTES + key.data_id().len()).map(|()| show(key, config))
+        };
+        let keys = self
+            .candidates()
+            .take_while(|_| self.deadline.check().is_ok());
+        let with_config = |key| Some((key, self.all.config(key)?));
+        let page = match self.known_count() {
+            Some(count) => Page::of_counted(keys, count, page, with_config),
+            None => {
+                let named = keys
+                    .filter(|key| self.matches_name(key))
+                    .filter_map(with_config);
+                Page::new(
+                    named.filter(|(_, config)| self.matches(config)),
+                    page,
+                    |found| found,
+                )
+            }
+        };
+        self.deadline.check()?;
+        let items = page
+            .page_items
+            .into_iter()
+            .map(|(key, config)| show(key, config));
+        Ok(Page {
+            total_count: page.total_count,
+            page_number: page.page_number,
+            pages_available: page.pages_available,
+            page_items: items.collect::<Result<_, _>>()?,
+        })
     }
 
     /// The keys of the tenant, or only those of a group or a name if it is given in full.
     fn candidates(&self) -> impl Iterator<Item = &'a Key> + '_ {
-        let group = self.exact(&self.group);
-        let data_id = group.and(self.exact(&self.data_id));
+        let group = self.group.exact();
+        let data_id = group.and(self.data_id.exact());
         let index = self.all.index();
         let tenants = index.tenants();
-        let tenants = tenants.filter(|tenant| self.is_like(&self.tenant, tenant));
+        let tenants = tenants.filter(|tenant| self.tenant.matches(tenant));
         tenants.flat_map(move |tenant| {
             let first = Key::new(tenant, group.unwrap_or(""), data_id.unwrap_or(""));
             index.starting_at(first).take_while(move |key| {
@@ -222,50 +282,30 @@ impl<'a> Filter<'a> {
         })
     }
 
-    /// The pattern, if it stands for one name.
-    fn exact<'b>(&self, pattern: &'b str) -> Option<&'b str> {
-        let is_open = pattern.is_empty() || (self.has_stars && pattern.contains('*'));
-        (!is_open).then_some(pattern)
-    }
-
     /// The number of results, if it is that of all configurations of one tenant.
     fn known_count(&self) -> Option<usize> {
-        let is_any = |pattern: &String| match self.has_stars {
-            true => pattern.bytes().all(|byte| byte == b'*'),
-            false => pattern.is_empty(),
-        };
+        let is_any = |term: &Term| term.admits("");
         let is_all = [&self.data_id, &self.group, &self.content]
             .into_iter()
             .all(is_any)
             && self.app_name.is_none()
             && self.tags.is_empty()
             && self.kinds.is_none()
-            && !self.tenant.contains('*');
-        is_all.then(|| self.all.index().count(&self.tenant))
-    }
-
-    fn is_like(&self, pattern: &str, text: &str) -> bool {
-        match self.has_stars {
-            true => is_like(pattern, text),
-            false => pattern == text,
-        }
+            && self.tenant.like.is_none();
+        is_all.then(|| self.all.index().count(&self.tenant.text))
     }
 
     fn matches_name(&self, key: &Key) -> bool {
-        (self.data_id.is_empty() || self.is_like(&self.data_id, key.data_id()))
-            && (self.group.is_empty() || self.is_like(&self.group, key.group()))
+        self.data_id.admits(key.data_id()) && self.group.admits(key.group())
     }
 
     fn matches(&self, config: &Config) -> bool {
         let description = &config.description;
         let own_tags = description.tags.as_deref().unwrap_or_default();
         (self.app_name.is_none() || self.app_name.as_deref() == description.app_name.as_deref())
-            && (self.tags.is_empty()
-                || own_tags
-                    .split(',')
-                    .any(|tag| self.tags.iter().any(|is| is == tag)))
+            && (self.tags.is_empty() || own_tags.split(',').any(|tag| self.tags.contains(tag)))
             && (self.kinds.as_ref()).is_none_or(|kinds| kinds.contains(&config.kind))
-            && (self.content.is_empty() || self.is_like(&self.content, &config.content.text))
+            && self.content.admits(&config.content.text)
     }
 }
 
@@ -289,9 +329,9 @@ pub(super) fn page(app: &App, parameters: &Parameters, is_blur: bool) -> Result<
     let filter = Filter::new(parameters, is_blur, &state)?;
     let page = (number as usize, size as usize);
     if parameters.is("withContent", "false") {
-        return app.json(&filter.page(page, Brief::new));
+        return app.json(&filter.page(page, Brief::new)?);
     }
-    let page = filter.page(page, |key, config| Item::new(key, config, &data_keys));
+    let page = filter.page(page, |key, config| Item::new(key, config, &data_keys))?;
     let bytes: usize = page.page_items.iter().map(|item| item.content.len()).sum();
     if bytes > MAX_PAGE_BYTES {
         return Err(Refusal::illegal(format!(
@@ -316,23 +356,16 @@ pub(super) async fn of_namespace(
         encrypted_data_key: Option<()>,
     }
 
-    /// Makes each item while the answer is written, so that no list is kept beside the answer.
-    struct List<'a>(Filter<'a>);
-
-    impl Serialize for List<'_> {
-        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-            to.collect_seq(self.0.find().map(|(key, config)| Listed {
-                brief: Brief::new(key, config),
-                last_modified: config.modified_ms,
-                content: None,
-                encrypted_data_key: None,
-            }))
-        }
-    }
-
     checks::tenant(&parameters.required("tenant")?)?;
     let state = app.shared.state().config.clone();
-    app.json(&List(Filter::new(&parameters, false, &state)?))
+    let all =
+        Filter::new(&parameters, false, &state)?.page((1, usize::MAX), |key, config| Listed {
+            brief: Brief::new(key, config),
+            last_modified: config.modified_ms,
+            content: None,
+            encrypted_data_key: None,
+        })?;
+    app.json(&all.page_items)
 }
 
 #[derive(Serialize)]

@@ -4,12 +4,18 @@ use std::collections::BTreeSet;
 use std::io::{Cursor, Read};
 
 use encoding_rs::{Encoding, GBK, UTF_8};
+use memchr::memmem::find_iter;
 use zip::ZipArchive;
 
+use crate::app::cost;
+use crate::app::turns::Deadline;
+use crate::error::Refusal;
 use crate::http::charset::Charset;
 
 /// What file managers put into folders.
 const OF_SYSTEM: [&str; 4] = ["__MACOSX", ".DS_Store", "Thumbs.db", "desktop.ini"];
+/// The memory of an entry in the list of contents, without its name.
+const ENTRY_BYTES: usize = 1 << 10;
 
 #[derive(Debug)]
 pub(super) struct File {
@@ -19,22 +25,41 @@ pub(super) struct File {
     pub(super) text: Result<String, &'static str>,
 }
 
-/// Reads all files. `None`: the archive is damaged, or has more than `max_files` files or `room` bytes.
+/// Why an archive is not taken.
+#[derive(Debug)]
+pub(crate) enum Damage {
+    /// It is no zip file.
+    Archive,
+    /// What describes the configurations is unreadable.
+    Metadata,
+    /// It has too many files or bytes.
+    TooLarge,
+    /// The server has no memory or time left for it.
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Damage {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// Reads all files: at most `max_files`, with `room` bytes.
 pub(super) fn unzip(
     archive: &[u8],
     charset: Charset<'_>,
-    max_files: usize,
-    mut room: u64,
-) -> Option<Vec<File>> {
-    let mut zip = ZipArchive::new(Cursor::new(archive)).ok()?;
+    (max_files, mut room): (usize, u64),
+    deadline: Deadline,
+) -> Result<Vec<File>, Damage> {
     // Beside each file there may be a folder, and macOS's attributes of both.
-    if zip.len() > 4 * max_files {
-        return None;
-    }
+    charge_directory(archive, 4 * max_files)?;
+    let mut zip = ZipArchive::new(Cursor::new(archive)).map_err(|_| Damage::Archive)?;
     let (mut files, mut paths) = (Vec::new(), BTreeSet::new());
     for at in 0..zip.len() {
-        let file = zip.by_index(at).ok()?;
-        let path = name(file.name_raw(), charset).or_else(|| Some(file.name().ok()?.into()))?;
+        deadline.check()?;
+        let mut file = zip.by_index(at).map_err(|_| Damage::Archive)?;
+        let path = name(file.name_raw(), charset).or_else(|| Some(file.name().ok()?.into()));
+        let path = path.ok_or(Damage::Archive)?;
         let path = path.replace('\\', "/");
         if path.ends_with('/') {
             continue;
@@ -48,10 +73,12 @@ pub(super) fn unzip(
         } else if !paths.insert(path.to_owned()) {
             Err("an earlier file has the same name")
         } else {
-            let mut bytes = Vec::new();
-            // Its header may say less than there is.
-            let read = file.take(room + 1).read_to_end(&mut bytes).ok()?;
-            room = room.checked_sub(read as u64)?;
+            room = room.checked_sub(file.size()).ok_or(Damage::TooLarge)?;
+            let size = file.size() as usize;
+            let bytes = read(&mut file, size, deadline)?;
+            if str::from_utf8(&bytes).is_err() {
+                cost::charge(3 * size)?;
+            }
             text(bytes, charset).ok_or(
                 "it is no text in UTF-8. Save it in UTF-8, or name its encoding, as in charset=GBK",
             )
@@ -59,7 +86,54 @@ pub(super) fn unzip(
         let path = path.to_owned();
         files.push(File { path, text });
     }
-    (paths.len() <= max_files).then_some(files)
+    (paths.len() <= max_files)
+        .then_some(files)
+        .ok_or(Damage::TooLarge)
+}
+
+/// Charges the list of contents, which the library reads as a whole. It tries several places, so each record counts wherever it stands.
+fn charge_directory(archive: &[u8], max_entries: usize) -> Result<(), Damage> {
+    let number = |at: usize, length: usize| {
+        let bytes = archive.get(at..at + length).unwrap_or_default().iter();
+        bytes.rfold(0_usize, |sum, byte| {
+            sum.saturating_mul(256) | usize::from(*byte)
+        })
+    };
+    // An end record states the number of entries twice. The library reserves that many, unless the archive has fewer bytes.
+    let stated = |signature: &'static [u8], offset: usize, length: usize| {
+        let places =
+            find_iter(archive, signature).flat_map(|at| [at + offset, at + offset + length]);
+        let counts = places.map(|at| number(at, length));
+        counts
+            .filter(|count| *count <= archive.len())
+            .max()
+            .unwrap_or(0)
+    };
+    let entries = || find_iter(archive, b"PK\x01\x02");
+    let count = entries().count().max(stated(b"PK\x06\x06", 24, 8));
+    if count > max_entries {
+        return Err(Damage::TooLarge);
+    }
+    cost::charge(ENTRY_BYTES * count.max(stated(b"PK\x05\x06", 8, 2)))?;
+    // The name, the extra fields and the comment of each entry are decoded, and copied.
+    let lengths = entries().flat_map(|at| [28, 30, 32].map(|offset| number(at + offset, 2)));
+    Ok(cost::charge(
+        lengths.fold(0, usize::saturating_add).saturating_mul(16),
+    )?)
+}
+
+/// Unpacks a file, which has to have the size that the list of contents states.
+fn read(file: &mut impl Read, size: usize, deadline: Deadline) -> Result<Vec<u8>, Damage> {
+    cost::charge(size)?;
+    let mut bytes = vec![0; size];
+    for part in bytes.chunks_mut(64 << 10) {
+        deadline.check()?;
+        file.read_exact(part).map_err(|_| Damage::Archive)?;
+    }
+    // The last read also compares the checksum.
+    matches!(file.read(&mut [0]), Ok(0))
+        .then_some(bytes)
+        .ok_or(Damage::Archive)
 }
 
 /// Windows writes names in the encoding of its language, and does not say which. Most users of Nacos have GBK.

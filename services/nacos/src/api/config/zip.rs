@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Write};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use yaml_rust2::Event;
-use yaml_rust2::parser::Parser;
 use yaml_rust2::scanner::TScalarStyle;
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
-use super::unzip::{File, unzip};
+use super::unzip::{Damage, File, unzip};
+use crate::app::turns::Deadline;
+use crate::app::{cost, yaml};
 use crate::http::charset::Charset;
 
 /// Lines `group.name~extension.app=application`.
@@ -21,6 +22,10 @@ const METADATA_V2: &str = ".metadata.yml";
 pub(crate) const MAX_BYTES: u64 = 64 << 20;
 /// Their number.
 pub(crate) const MAX_FILES: usize = 10_000;
+/// The most descriptions. They may also be of files that were taken out of the archive.
+const MAX_DESCRIBED: usize = 4 * MAX_FILES;
+/// The time to pack or unpack an archive.
+const MAX_SECONDS: u64 = 30;
 
 /// A configuration in an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,21 +63,12 @@ impl Unpacked {
     }
 }
 
-/// Why an archive is not taken.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Damage {
-    /// It is no zip file, or too large.
-    Archive,
-    /// What describes the configurations is unreadable.
-    Metadata,
-}
-
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Metadata {
     metadata: Vec<Described>,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Described {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,9 +89,13 @@ struct Described {
 /// A name is too long for a zip file, or has a separator of paths.
 pub(crate) fn pack(items: &[Item], is_v2: bool) -> io::Result<Vec<u8>> {
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
+    let deadline = Deadline::after(MAX_SECONDS, "packing the archive");
     let mut add = |name: &str, text: &str| {
         zip.start_file(name, SimpleFileOptions::default())?;
-        zip.write_all(text.as_bytes())
+        text.as_bytes().chunks(16 << 10).try_for_each(|part| {
+            deadline.check().map_err(|it| io::Error::other(it.text))?;
+            zip.write_all(part)
+        })
     };
     for item in items {
         add(&file_name(item)?, &item.content)?;
@@ -162,8 +162,9 @@ fn app_key(item: &Item) -> String {
 /// # Errors
 /// It is damaged, or larger than [`MAX_BYTES`] or [`MAX_FILES`].
 pub(crate) fn unpack(archive: &[u8], charset: Charset<'_>) -> Result<Unpacked, Damage> {
+    let deadline = Deadline::after(MAX_SECONDS, "unpacking the archive");
     // One file describes the others.
-    let all = unzip(archive, charset, MAX_FILES + 1, MAX_BYTES).ok_or(Damage::Archive)?;
+    let all = unzip(archive, charset, (MAX_FILES + 1, MAX_BYTES), deadline)?;
     let mut unpacked = Unpacked::default();
     let (mut files, mut metadata) = (Vec::new(), BTreeMap::new());
     let top = top_folder(&all).to_owned();
@@ -173,6 +174,7 @@ pub(crate) fn unpack(archive: &[u8], charset: Charset<'_>) -> Result<Unpacked, D
         match text {
             text if name == METADATA || name == METADATA_V2 => {
                 let text = text.map_err(|_| Damage::Metadata)?;
+                cost::charge(12 * text.len())?; // Its texts and anchors, and their copies.
                 metadata.insert(name, text.trim_start_matches('\u{feff}').to_owned());
             }
             Ok(text) if path.starts_with(&top) && split(&name).is_some() => {
@@ -183,7 +185,7 @@ pub(crate) fn unpack(archive: &[u8], charset: Charset<'_>) -> Result<Unpacked, D
         }
     }
     match (metadata.get(METADATA_V2), metadata.get(METADATA)) {
-        (Some(text), _) => describe(text, files, unpacked),
+        (Some(text), _) => describe(read_metadata(text, deadline)?, files, unpacked),
         (None, text) => with_applications(text.map_or("", |text| text), files, unpacked),
     }
 }
@@ -221,6 +223,9 @@ fn with_applications(
     mut unpacked: Unpacked,
 ) -> Result<Unpacked, Damage> {
     let lines = text.split(['\r', '\n']).filter(|line| !line.is_empty());
+    if lines.clone().nth(MAX_DESCRIBED).is_some() {
+        return Err(Damage::TooLarge);
+    }
     let applications = lines.map(|line| line.split_once('=').ok_or(Damage::Metadata));
     let applications: BTreeMap<&str, &str> = applications.collect::<Result<_, _>>()?;
     for (name, content) in files {
@@ -240,26 +245,42 @@ fn with_applications(
 }
 
 /// Reads a list of texts with names, and nothing else that YAML has: neither aliases, which can multiply a text, nor deeper levels.
-fn read_metadata(text: &str) -> Option<Vec<Described>> {
-    let mut parser = Parser::new_from_str(text);
-    let mut next = || parser.next_token().ok().map(|(event, _)| event);
+fn read_metadata(text: &str, deadline: Deadline) -> Result<Vec<Described>, Damage> {
+    // This server writes JSON, of which the parser of YAML would keep every token.
+    if let Ok(Metadata { metadata }) = serde_json::from_str(text) {
+        return (metadata.len() <= MAX_DESCRIBED)
+            .then_some(metadata)
+            .ok_or(Damage::TooLarge);
+    }
+    let mut events = yaml::events(text, deadline);
+    let mut next = || {
+        events()?
+            .map(|(event, _)| event)
+            .map_err(|_| Damage::Metadata)
+    };
     let mut described = Vec::new();
     let (mut item, mut name): (Option<Described>, Option<String>) = (None, None);
     let mut is_list = false;
     loop {
         match next()? {
             Event::StreamStart | Event::DocumentStart => {}
-            Event::StreamEnd => return Some(described),
-            Event::DocumentEnd if is_list => return Some(described),
+            Event::StreamEnd => return Ok(described),
+            Event::DocumentEnd if is_list => return Ok(described),
             Event::MappingStart(..) if !is_list => {
                 let first = next()?;
                 let is_metadata = matches!(&first, Event::Scalar(name, ..) if name == "metadata");
                 if !is_metadata || !matches!(next()?, Event::SequenceStart(..)) {
-                    return None;
+                    return Err(Damage::Metadata);
                 }
                 is_list = true;
             }
-            Event::MappingStart(..) if item.is_none() => item = Some(Described::default()),
+            Event::MappingStart(..) if described.len() == MAX_DESCRIBED => {
+                return Err(Damage::TooLarge);
+            }
+            Event::MappingStart(..) if item.is_none() => {
+                cost::charge(2 * size_of::<Described>())?;
+                item = Some(Described::default());
+            }
             Event::Scalar(text, style, ..) => match (&mut item, name.take()) {
                 (Some(_), None) => name = Some(text),
                 // A field without a value.
@@ -276,22 +297,21 @@ fn read_metadata(text: &str) -> Option<Vec<Described>> {
                     "type" => item.kind = text,
                     _ => {}
                 },
-                (None, _) => return None,
+                (None, _) => return Err(Damage::Metadata),
             },
             // Of an item, or at the end.
             Event::MappingEnd if name.is_none() => described.extend(item.take()),
             Event::SequenceEnd if item.is_none() => {}
-            _ => return None,
+            _ => return Err(Damage::Metadata),
         }
     }
 }
 
 fn describe(
-    text: &str,
+    metadata: Vec<Described>,
     files: Vec<(String, String)>,
     mut unpacked: Unpacked,
 ) -> Result<Unpacked, Damage> {
-    let metadata = read_metadata(text).ok_or(Damage::Metadata)?;
     let is_blank = |item: &Described| {
         let texts = [&item.data_id, &item.group, &item.kind];
         texts.iter().any(|text| text.trim().is_empty())
@@ -339,7 +359,11 @@ mod tests {
     }
 
     fn describe(text: &str, files: Vec<(String, String)>) -> Result<Unpacked, Damage> {
-        super::describe(text, files, Unpacked::default())
+        super::describe(
+            read_metadata(text, Deadline::after(60, "the test"))?,
+            files,
+            Unpacked::default(),
+        )
     }
 
     type Files<'a> = &'a [(&'a str, &'a [u8])];
@@ -442,12 +466,15 @@ mod tests {
         let unpacked = describe(text, files.into()).expect("readable");
         assert_eq!(unpacked.items[0].desc.as_deref(), Some("it's"));
         assert_eq!((unpacked.items.len(), unpacked.unrecognized.len()), (1, 3));
-        assert_eq!(describe("metadata: []", Vec::new()), Err(Damage::Metadata));
+        assert!(matches!(
+            describe("metadata: []", Vec::new()),
+            Err(Damage::Metadata)
+        ));
         let deep = "[".repeat(100_000);
-        assert_eq!(describe(&deep, Vec::new()), Err(Damage::Metadata));
+        assert!(matches!(describe(&deep, Vec::new()), Err(Damage::Metadata)));
         let bomb =
             "a: &a [x,x,x,x,x,x,x,x,x]\nb: &b [*a,*a,*a,*a,*a,*a,*a,*a,*a]\nmetadata: [*b,*b]";
-        assert_eq!(describe(bomb, Vec::new()), Err(Damage::Metadata));
+        assert!(matches!(describe(bomb, Vec::new()), Err(Damage::Metadata)));
     }
 
     #[test]
@@ -460,9 +487,17 @@ mod tests {
         };
         let bomb = pack(&[item("a"), item("b")], false).expect("an archive");
         assert!(bomb.len() < 1_000, "{}", bomb.len());
-        let fits = |files, bytes| unzip(&bomb, Charset::default(), files, bytes).is_some();
+        let fits = |files, bytes| {
+            unzip(
+                &bomb,
+                Charset::default(),
+                (files, bytes),
+                Deadline::after(60, "the test"),
+            )
+            .is_ok()
+        };
         assert!(fits(2, 100_000) && !fits(2, 99_999) && !fits(1, 100_000));
-        assert_eq!(unpack(b"no archive"), Err(Damage::Archive));
+        assert!(matches!(unpack(b"no archive"), Err(Damage::Archive)));
     }
 
     #[test]

@@ -26,6 +26,7 @@ use self::failure::Failure;
 use self::shapes::{Asked, Reply};
 use self::v2::Route;
 use crate::app::App;
+use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 
@@ -79,14 +80,16 @@ async fn serve(
         .map_err(Refusal::internal)?;
     match shape.filter(|_| head.status.is_success()) {
         Some(shape) => {
+            cost::prepare(4 * body.len()).await?;
             let reply = Reply { asked, head, body };
             let data = shape(&reply)?;
-            let envelope = json!({ "code": 0, "message": "success", "data": data });
+            let mut envelope = json!({ "code": 0, "message": "success" });
+            envelope["data"] = data; // The macro would copy it.
             // The other headers describe a content: its type, its digest, its data key.
             let mut headers = reply.head.headers;
             headers.remove(header::CONTENT_TYPE);
             headers.remove(header::CONTENT_LENGTH);
-            Ok((headers, app.json(&envelope)).into_response())
+            Ok((headers, app.json(&envelope)?).into_response())
         }
         None => Err(Failure::of_v1(head.status, &body, route)),
     }

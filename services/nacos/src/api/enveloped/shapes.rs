@@ -8,6 +8,7 @@ use time::format_description::well_known::Iso8601;
 
 use super::failure::{Code, Failure};
 use crate::api::config::ModifiedMs;
+use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::store::naming::names::{DEFAULT_NAMESPACE, SEPARATOR, group_name, short_name};
@@ -85,6 +86,7 @@ pub(super) fn same(reply: &Reply) -> Data {
     if reply.body.is_empty() {
         return Err(Code::NOT_FOUND.because("it does not exist"));
     }
+    cost::charge_json(&reply.body)?;
     Ok(serde_json::from_slice(&reply.body).map_err(Refusal::internal)?)
 }
 

@@ -15,6 +15,7 @@ use crate::app::App;
 use crate::app::subscribers::Subscriber;
 use crate::error::Refusal;
 use crate::http::parameters::{Interface, Parameters};
+use crate::http::responses::body;
 use crate::store::access::permission::Action;
 use crate::store::naming::clock::now_ms;
 use crate::store::naming::hosts::{HostsCache, Query};
@@ -216,6 +217,7 @@ pub(super) async fn list(
 ) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let service = fields.service(Action::Read)?;
+    app.prepare_list(&service).await?;
     let request = ListRequest {
         namespace: service.namespace.to_string(),
         service: service.name.to_string(),
@@ -251,7 +253,7 @@ pub(super) async fn list(
         healthy_only: request.healthy_only,
     };
     let list = query.answer(&state, &HostsCache::default(), now_ms());
-    Ok(app.body(list.into_bytes())?.into_response())
+    Ok(body(list.into_bytes())?.into_response())
 }
 
 /// Where a client wants to hear of changes. It may name another address than that of its connection.

@@ -14,14 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, put};
-use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::app::App;
 use crate::error::Refusal;
+use crate::http::responses::json;
 use crate::store::naming::names::Rejection;
 use crate::store::naming::state::{Answer, Change};
 
@@ -111,11 +109,4 @@ impl App {
             answer => Ok(answer),
         }
     }
-}
-
-/// An answer in JSON.
-fn json(value: &impl Serialize) -> Result<Response, Refusal> {
-    let text = serde_json::to_string(value).map_err(Refusal::internal)?;
-    let kind = (header::CONTENT_TYPE, "application/json;charset=UTF-8");
-    Ok(([kind], text).into_response())
 }

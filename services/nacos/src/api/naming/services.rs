@@ -11,6 +11,7 @@ use super::fields::Fields;
 use super::json;
 use super::loose::metadata;
 use crate::app::App;
+use crate::app::cost;
 use crate::app::subscribers::SubscriberView;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
@@ -20,7 +21,7 @@ use crate::store::naming::names::{DEFAULT_GROUP, Rejection, check_cluster, numbe
 use crate::store::naming::service::{Cluster, HealthChecker, Service, ServiceKey};
 use crate::store::naming::state::{Change, Settings, State as NamingState};
 use crate::store::naming::views::{self, ServiceView};
-use crate::store::pattern::is_like;
+use crate::store::pattern::Like;
 
 pub(super) async fn create(
     State(app): State<Arc<App>>,
@@ -177,6 +178,13 @@ pub(super) async fn list(
         let why = "Param 'selector' is illegal, a list takes SERVICE.metadata.KEY = 'VALUE' or INSTANCE.metadata.KEY = 'VALUE'";
         return Err(Rejection::invalid(why).into());
     }
+    let count = state.services.len();
+    let read = if label.is_some() {
+        count
+    } else {
+        fields.page(count)?.len()
+    };
+    cost::prepare(read * 64).await?;
     let filter = label.map(|label| move |_: &str, it: &Service| label.selects(it));
     let (page, count) = page(&state, fields, group, filter)?;
     let names = page
@@ -223,8 +231,9 @@ pub(super) fn search(part: &str) -> impl Fn(&str) -> bool {
     let (end, rest) = rest.strip_suffix('$').map_or(("*", rest), |it| ("", it));
     let pieces: Vec<_> = rest.split(".*").collect();
     let pattern = [start, &pieces.join("*").replace("\\.", "."), end].concat();
+    let pattern = Like::new(&pattern);
     let is_plain = rest == part && !part.contains(".*") && !part.contains("\\.");
-    move |name| name.contains(part) || (!is_plain && is_like(&pattern, name))
+    move |name| name.contains(part) || (!is_plain && pattern.matches(name))
 }
 
 /// The names that contain `expr`, by namespace.

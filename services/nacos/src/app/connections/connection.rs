@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 use super::interests::Interests;
+use crate::app::cost::Budgets;
 use crate::store::config::listeners::Client;
 use crate::store::naming::claims::Claims;
 use crate::store::naming::clock::now_ms;
@@ -19,6 +20,7 @@ pub(crate) struct Connection {
     /// Unique within the run of this server.
     pub(crate) number: u64,
     pub(crate) peer: SocketAddr,
+    pub(crate) budgets: Budgets,
     pub(crate) opened: Instant,
     pub(crate) opened_ms: u64,
     /// When the last message came, in milliseconds since `opened`.
@@ -67,9 +69,10 @@ pub(crate) enum Ending {
 }
 
 impl Connection {
-    pub(super) fn new(number: u64, peer: SocketAddr) -> Self {
+    pub(super) fn new(number: u64, peer: SocketAddr, budgets: Budgets) -> Self {
         Self {
             number,
+            budgets,
             peer: SocketAddr::new(peer.ip().to_canonical(), peer.port()),
             opened: Instant::now(),
             opened_ms: now_ms(),

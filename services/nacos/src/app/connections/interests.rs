@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use common::budget::Charge;
+
 use super::pattern::{Name, Pattern};
 use super::schedule::Schedule;
 use crate::store::config::key::Key;
@@ -61,6 +63,7 @@ pub(super) struct Listener {
     is_confirmed: bool,
     /// Pushes since the last change.
     tries: u32,
+    _charge: Option<Charge>,
 }
 
 #[derive(Debug)]
@@ -75,6 +78,7 @@ pub(super) struct Subscription {
     tries: u32,
     /// The last `lastRefTime`. Clients drop a list unless it has a greater one.
     time_ms: u64,
+    _charge: Option<Charge>,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +88,7 @@ pub(super) struct Watch {
     /// The names that a search has found, until they are pushed.
     found: Vec<Name>,
     is_initializing: bool,
+    _charge: Option<Charge>,
 }
 
 #[derive(Debug)]
@@ -129,21 +134,23 @@ impl Interests {
         (self.listeners.len(), self.subscriptions.len())
     }
 
-    /// Adds or renews a listener, and returns whether its content is out of date.
+    /// Adds or renews a listener, and returns whether its content is out of date. A new one keeps `charge`.
     pub(super) fn listen(
         &mut self,
         listened: Listened,
         md5: String,
         client: &Client,
         state: &State,
+        charge: Option<Charge>,
     ) -> bool {
         let is_confirmed = md5 == current_md5(state, client, &listened.0);
-        let listener = Listener {
-            md5,
+        let listener = self.listeners.entry(listened).or_insert(Listener {
+            md5: String::new(),
             is_confirmed,
             tries: 0,
-        };
-        self.listeners.insert(listened, listener);
+            _charge: charge,
+        });
+        (listener.md5, listener.is_confirmed, listener.tries) = (md5, is_confirmed, 0);
         !is_confirmed
     }
 
@@ -195,6 +202,7 @@ impl Interests {
         subscribed: Subscribed,
         cache: Arc<HostsCache>,
         now: Instant,
+        charge: Option<Charge>,
     ) {
         let entry = self.subscriptions.entry(subscribed.clone());
         let subscription = entry.or_insert(Subscription {
@@ -205,6 +213,7 @@ impl Interests {
             awaited: None,
             tries: 0,
             time_ms: 0,
+            _charge: charge,
         });
         subscription.is_due = true;
         self.schedule.add(Topic::Service(subscribed), now + SPACING);
@@ -228,11 +237,15 @@ impl Interests {
     }
 
     /// Adds or renews a watch. From now on changes are pushed; [`sync`](Self::sync) brings what was there before.
-    pub(super) fn watch(&mut self, pattern: Pattern, known: Vec<Name>, is_initializing: bool) {
-        let known = known.into_iter().filter(|name| pattern.matches(name));
-        let known = known.take(MAX_MATCHES).collect();
+    pub(super) fn watch(
+        &mut self,
+        pattern: Pattern,
+        known: BTreeSet<Name>,
+        is_initializing: bool,
+        charge: Charge,
+    ) {
         let watch = self.watches.entry(pattern).or_default();
-        watch.known = known;
+        (watch.known, watch._charge) = (known, Some(charge));
         watch.is_initializing |= is_initializing;
     }
 
@@ -441,13 +454,14 @@ mod tests {
         fn listen(&mut self, md5: &str) -> Listened {
             let listened = (Key::new("", "g", "a"), "public".into());
             let (client, state) = (Client::default(), State::default());
-            self.0.listen(listened.clone(), md5.into(), &client, &state);
+            self.0
+                .listen(listened.clone(), md5.into(), &client, &state, None);
             listened
         }
 
         fn subscribe(&mut self) -> ServiceKey {
             let key = ServiceKey::new("public", "g@@s");
-            (self.0).subscribe((key.clone(), "".into()), Arc::default(), self.1);
+            (self.0).subscribe((key.clone(), "".into()), Arc::default(), self.1, None);
             key
         }
 

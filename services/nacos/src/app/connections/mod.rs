@@ -10,16 +10,18 @@ pub(crate) mod interests;
 pub(crate) mod pattern;
 mod schedule;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use common::budget::Charge;
 use tokio::sync::Notify;
 
 use self::connection::{Connection, Ending};
-use self::interests::{Interests, Listened, Subscribed, under};
+use self::interests::{Interests, Listened, MAX_MATCHES, Subscribed, under};
 use self::pattern::{Name, Pattern};
+use super::cost::{Budgets, WAITER_BYTES};
 use crate::store::config::key::Key;
 use crate::store::config::listeners::{Client, Known};
 use crate::store::feed::Changed;
@@ -81,10 +83,10 @@ impl Connections {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn open(&self, peer: SocketAddr) -> Arc<Connection> {
+    pub(crate) fn open(&self, peer: SocketAddr, budgets: Budgets) -> Arc<Connection> {
         let mut registry = self.registry();
         registry.last += 1;
-        let connection = Arc::new(Connection::new(registry.last, peer));
+        let connection = Arc::new(Connection::new(registry.last, peer, budgets));
         (registry.by_number).insert(connection.number, connection.clone());
         connection
     }
@@ -178,12 +180,17 @@ impl Connections {
         shared: &Shared,
     ) -> Result<bool, Full> {
         self.edit(connection, |registry, interests| {
+            let mut kept = None;
             if !interests.listeners.contains_key(&listened) {
+                kept = Some(charge(
+                    connection,
+                    listened.0.bytes() + listened.1.len() + md5.len(),
+                )?);
                 registry.check_room(interests)?;
                 let listeners = registry.listeners.entry(listened.0.clone());
                 listeners.or_default().insert(connection.number);
             }
-            Ok(interests.listen(listened, md5, client, &shared.state()))
+            Ok(interests.listen(listened, md5, client, &shared.state(), kept))
         })
     }
 
@@ -204,13 +211,19 @@ impl Connections {
         subscribed: Subscribed,
     ) -> Result<(), Full> {
         self.edit(connection, |registry, interests| {
+            let mut kept = None;
             if !interests.subscriptions.contains_key(&subscribed) {
+                // The cache of the service has the clusters too.
+                kept = Some(charge(
+                    connection,
+                    subscribed.0.name.len() + 2 * subscribed.1.len(),
+                )?);
                 registry.check_room(interests)?;
             }
             let subscribers = registry.subscribers.entry(subscribed.0.clone());
             let (numbers, cache) = subscribers.or_default();
             numbers.insert(connection.number);
-            interests.subscribe(subscribed, cache.clone(), Instant::now());
+            interests.subscribe(subscribed, cache.clone(), Instant::now(), kept);
             connection.wake.notify_one();
             Ok(())
         })
@@ -235,6 +248,11 @@ impl Connections {
         known: Vec<Name>,
         is_initializing: bool,
     ) -> Result<(), Full> {
+        let known = known.into_iter().filter(|name| pattern.matches(name));
+        let known: BTreeSet<Name> = known.take(MAX_MATCHES).collect();
+        // Further matches share their texts with the state.
+        let texts = 2 * pattern.text.len() + known.iter().map(Name::bytes).sum::<usize>();
+        let kept = charge(connection, texts + 3 * MAX_MATCHES * size_of::<Name>())?;
         self.edit(connection, |registry, interests| {
             let is_full =
                 interests.watches.len() >= MAX_WATCHES.0 || registry.watch_count >= MAX_WATCHES.1;
@@ -242,7 +260,7 @@ impl Connections {
                 return Err(Full);
             }
             registry.watchers.insert(connection.number);
-            interests.watch(pattern, known, is_initializing);
+            interests.watch(pattern, known, is_initializing, kept);
             Ok(())
         })
     }
@@ -330,6 +348,15 @@ impl Connections {
     }
 }
 
+/// Charges an interest that keeps `bytes` of its own.
+fn charge(connection: &Connection, bytes: usize) -> Result<Charge, Full> {
+    connection
+        .budgets
+        .waiting
+        .charge(WAITER_BYTES + bytes)
+        .map_err(|_| Full)
+}
+
 fn count(interests: &Interests) -> usize {
     interests.listeners.len() + interests.subscriptions.len()
 }
@@ -373,7 +400,7 @@ mod tests {
     #[test]
     fn a_connection_has_limits_and_leaves_nothing_behind() {
         let (connections, shared) = (Connections::new(1), Shared::default());
-        let connection = connections.open(([127, 0, 0, 1], 1).into());
+        let connection = connections.open(([127, 0, 0, 1], 1).into(), Budgets::default());
         let listen = |number: usize| {
             let listened = (Key::new("", "g", &number.to_string()), "".into());
             connections.listen(
@@ -401,7 +428,10 @@ mod tests {
             listen(0).is_ok() && watch(0).is_ok(),
             "a renewal needs no room"
         );
+        let waiting = &connection.budgets.waiting;
+        assert!(waiting.used() > MAX_INTERESTS.0 * WAITER_BYTES);
         connections.remove(&connection);
+        assert_eq!(waiting.used(), 0);
         assert!(listen(0).is_err(), "a request may outlive its connection");
         let registry = connections.registry();
         assert!(

@@ -8,7 +8,7 @@ use crate::store::config::key::{Key, normal_tenant};
 use crate::store::machine::State;
 use crate::store::naming::names::{DEFAULT_NAMESPACE, SEPARATOR, group_name, short_name};
 use crate::store::naming::service::ServiceKey;
-use crate::store::pattern::is_like;
+use crate::store::pattern::Like;
 
 /// The longest pattern, and the longest name that a client may claim to know.
 const MAX_BYTES: usize = 2 << 10;
@@ -24,6 +24,8 @@ pub(crate) struct Pattern {
     pub(crate) module: Module,
     /// As the client has sent it.
     pub(crate) text: Arc<str>,
+    /// The namespace, the group and the name, which each change is compared with.
+    prepared: Arc<(String, Like, Like)>,
 }
 
 /// A configuration or a service.
@@ -36,18 +38,27 @@ pub(crate) enum Name {
 impl Pattern {
     pub(crate) fn new(module: Module, text: &str) -> Option<Self> {
         let is_valid = text.len() <= MAX_BYTES && text.split(">>").count() == 3;
-        let text = text.into();
-        is_valid.then_some(Self { module, text })
+        let [namespace, group, name] = is_valid.then(|| Self::parts(text))?;
+        let prepared = (
+            normal_tenant(namespace).into(),
+            Like::new(group),
+            Like::new(name),
+        );
+        Some(Self {
+            module,
+            text: text.into(),
+            prepared: Arc::new(prepared),
+        })
     }
 
-    fn parts(&self) -> [&str; 3] {
-        let mut parts = self.text.split(">>");
+    fn parts(text: &str) -> [&str; 3] {
+        let mut parts = text.split(">>");
         [(); 3].map(|()| parts.next().unwrap_or_default())
     }
 
     /// All that it can match.
     pub(crate) fn resource(&self) -> Resource {
-        let [namespace, group, name] = self.parts();
+        let [namespace, group, name] = Self::parts(&self.text);
         match self.module {
             Module::Config => Resource::config(namespace, group, name),
             Module::Naming => Resource::service(namespace, group, name),
@@ -62,15 +73,13 @@ impl Pattern {
             }
             _ => return false,
         };
-        let [namespace, group, name] = self.parts();
-        normal_tenant(namespace) == normal_tenant(is[0])
-            && is_like(group, is[1])
-            && is_like(name, is[2])
+        let (namespace, group, name) = &*self.prepared;
+        namespace == normal_tenant(is[0]) && group.matches(is[1]) && name.matches(is[2])
     }
 
     /// Up to `most` names that it matches.
     pub(crate) fn search(&self, state: &State, most: usize) -> Vec<Name> {
-        let [namespace, ..] = self.parts();
+        let [namespace, ..] = Self::parts(&self.text);
         let all: Box<dyn Iterator<Item = Name>> = match self.module {
             Module::Config => {
                 let keys = (state.config.index()).starting_at(Key::new(namespace, "", ""));
@@ -99,6 +108,14 @@ impl Name {
                 Self::Service(ServiceKey::new(namespace, name))
             }
         })
+    }
+
+    /// The length of its parts.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Config(key) => key.bytes(),
+            Self::Service(key) => key.namespace.len() + key.name.len(),
+        }
     }
 
     pub(super) fn exists(&self, state: &State) -> bool {

@@ -35,6 +35,11 @@ impl Key {
         }
     }
 
+    /// The length of its three names.
+    pub(crate) fn bytes(&self) -> usize {
+        self.names.len()
+    }
+
     pub(crate) fn tenant(&self) -> &str {
         &self.names[..self.group_at as usize - 1]
     }

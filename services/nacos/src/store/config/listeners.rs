@@ -83,12 +83,6 @@ impl Client {
             None => !known.md5.is_empty(),
         }
     }
-
-    /// Those of the configurations that are different now.
-    pub(crate) fn changed<'a>(&self, known: &'a [Known], state: &State) -> Vec<&'a Known> {
-        let differs = |known: &&Known| self.differs(known, state.get(&known.key).map(|it| &**it));
-        known.iter().filter(differs).collect()
-    }
 }
 
 impl Listeners {

@@ -1,6 +1,6 @@
 //! A service: its instances by cluster, and how their health is judged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -192,7 +192,8 @@ impl Service {
     ) -> Vec<(&'a InstanceKey, &'a Instance)> {
         let all = self.instances.iter();
         let all = all.map(|(key, instance)| (key, &**instance));
-        all.filter(|(key, _)| names.is_empty() || names.contains(&&*key.cluster))
+        let names: BTreeSet<&str> = names.iter().copied().collect();
+        all.filter(|(key, _)| names.is_empty() || names.contains(&*key.cluster))
             .collect()
     }
 

@@ -1,0 +1,249 @@
+//! The cost of a request: its memory is charged to the budget before it is taken, and its slow work runs apart.
+//!
+//! Each request of HTTP and gRPC runs within [`meter`], where the other functions find it. Outside of a request they charge nothing.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+
+use axum::http::StatusCode;
+use common::budget::{Budget, Charge, Exhausted};
+use memchr::memchr2;
+
+use super::turns;
+use crate::error::Refusal;
+
+/// The memory of all requests and answers in flight, and of those of one connection.
+const REQUEST_BYTES: (usize, usize) = (512 << 20, 256 << 20);
+/// The memory of all listeners, subscriptions and watches, and of those of one connection.
+const WAITING_BYTES: (usize, usize) = (1 << 30, 64 << 20);
+/// The memory of a listener or a subscription without its names.
+pub(crate) const WAITER_BYTES: usize = 640;
+/// The tree of shorter JSON is not charged.
+const SHORT_JSON: usize = 2 << 10;
+/// Work that takes more memory is slow.
+const SLOW_BYTES: usize = 1 << 20;
+
+/// The budgets of the server or of a connection. Waiting clients have their own, so that they never stop requests.
+#[derive(Clone, Debug)]
+pub(crate) struct Budgets {
+    pub(crate) requests: Budget,
+    pub(crate) waiting: Budget,
+}
+
+impl Default for Budgets {
+    fn default() -> Self {
+        Self {
+            requests: Budget::new(REQUEST_BYTES.0),
+            waiting: Budget::new(WAITING_BYTES.0),
+        }
+    }
+}
+
+impl Budgets {
+    pub(crate) fn connection(&self) -> Self {
+        Self {
+            requests: self.requests.connection(REQUEST_BYTES.1),
+            waiting: self.waiting.connection(WAITING_BYTES.1),
+        }
+    }
+}
+
+impl From<Exhausted> for Refusal {
+    fn from(exhausted: Exhausted) -> Self {
+        if exhausted.is_server {
+            let text = format!("{} {exhausted}", Self::down().text);
+            return Self::new(StatusCode::SERVICE_UNAVAILABLE, text);
+        }
+        Self::illegal(format!("{exhausted}: send or ask for less at a time"))
+    }
+}
+
+struct Meter {
+    budget: Budget,
+    charge: RefCell<Charge>,
+    is_apart: Cell<bool>,
+}
+
+tokio::task_local! {
+    static METER: Meter;
+}
+
+/// Runs a request on the budget of its connection. Its charges end with it.
+pub(crate) fn meter<F: Future>(
+    budget: Budget,
+    mut request: Pin<&mut F>,
+) -> impl Future<Output = F::Output> {
+    let meter = Meter {
+        charge: RefCell::new(budget.empty_charge()),
+        budget,
+        is_apart: Cell::new(false),
+    };
+    METER.scope(meter, async move {
+        let quick = poll_fn(|context| match request.as_mut().poll(context) {
+            Poll::Pending if METER.with(|it| it.is_apart.get()) => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        match quick.await {
+            Some(answer) => answer,
+            None => Box::pin(turns::run(request)).await,
+        }
+    })
+}
+
+/// Moves the rest of the request off the threads that serve connections (`turns.rs`).
+pub(crate) async fn go_apart() {
+    if METER.try_with(|it| it.is_apart.replace(true)) == Ok(false) {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Prepares for work that takes this much memory: charges it, and goes apart if it is much.
+pub(crate) async fn prepare(bytes: usize) -> Result<(), Refusal> {
+    if bytes > SLOW_BYTES {
+        go_apart().await;
+    }
+    charge(bytes)
+}
+
+/// Charges memory until the request ends.
+pub(crate) fn charge(bytes: usize) -> Result<(), Refusal> {
+    let add = |meter: &Meter| {
+        let mut charge = meter.charge.borrow_mut();
+        let sum = charge.bytes().saturating_add(bytes);
+        meter.resize(&mut charge, sum)
+    };
+    METER.try_with(add).unwrap_or(Ok(()))
+}
+
+/// Charges the memory to parse JSON, and to copy the result once.
+pub(crate) fn charge_json(json: &[u8]) -> Result<(), Refusal> {
+    match json.len() {
+        0..=SHORT_JSON => Ok(()),
+        _ => charge(json_bytes(json).saturating_mul(2)),
+    }
+}
+
+/// Returns all of the request's charge but `bytes`, after its memory was freed.
+pub(crate) fn reduce_to(bytes: usize) {
+    let _ = METER.try_with(|meter| {
+        let mut charge = meter.charge.borrow_mut();
+        let rest = charge.bytes().min(bytes);
+        charge.settle(rest);
+    });
+}
+
+/// Sets a charge that outlasts the request, such as that of its answer.
+pub(crate) fn hold(held: &mut Option<Charge>, bytes: usize) -> Result<(), Refusal> {
+    let set = |meter: &Meter| {
+        meter.resize(
+            held.get_or_insert_with(|| meter.budget.empty_charge()),
+            bytes,
+        )
+    };
+    METER.try_with(set).unwrap_or(Ok(()))
+}
+
+impl Meter {
+    fn resize(&self, charge: &mut Charge, bytes: usize) -> Result<(), Refusal> {
+        charge.resize(bytes)?;
+        // `tests/costs` compares this with what is allocated.
+        tracing::trace!(charged = self.budget.used(), "memory of a connection");
+        Ok(())
+    }
+}
+
+/// The most memory that a text takes as a tree or a list, whatever its format is.
+pub(crate) fn tree_bytes(text: &[u8]) -> usize {
+    text.iter().map(|byte| node_bytes(*byte)).sum()
+}
+
+/// The most memory that JSON takes as a tree. Its strings stay strings.
+pub(crate) fn json_bytes(json: &[u8]) -> usize {
+    let (mut bytes, mut at) = (2 * json.len(), 0);
+    while let Some(&byte) = json.get(at) {
+        (bytes, at) = (bytes.saturating_add(node_bytes(byte)), at + 1);
+        if byte == b'"' {
+            while let Some(next) = json.get(at..).and_then(|rest| memchr2(b'"', b'\\', rest)) {
+                at += next + 1;
+                match json[at - 1] {
+                    b'"' => break,
+                    _ => at += 1,
+                }
+            }
+        }
+    }
+    bytes
+}
+
+/// The memory that a parser may take at a byte: the first node of a map or of a list, or a place in one that doubles.
+fn node_bytes(byte: u8) -> usize {
+    match byte {
+        b'{' => 704,
+        b'[' | b'\\' => 160,
+        b':' | b'=' => 96,
+        b',' => 64,
+        _ => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_charge_ends_with_its_request_and_a_refusal_names_the_budget() {
+        let server = Budgets::default();
+        let (mut answer, budget) = (None, server.connection().requests);
+        let request = async {
+            prepare(200 << 20).await.expect("within both budgets");
+            let own = charge(100 << 20).expect_err("beyond the connection's");
+            let _others = server.requests.charge(180 << 20).expect("room");
+            let all = charge(10 << 20).expect_err("beyond the server's");
+            hold(&mut answer, 7).expect("the reserve");
+            [own, all]
+        };
+        let [own, all] = meter(budget, pin!(request)).await;
+        assert!(
+            own.status == 400 && own.text.contains("268435456"),
+            "{own:?}"
+        );
+        assert!(
+            all.status == 503 && all.text.contains("536870912"),
+            "{all:?}"
+        );
+        assert_eq!(server.requests.used(), 7);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn slow_work_leaves_the_thread_to_other_requests_and_takes_turns() {
+        let (stop, stopped) = std::sync::mpsc::channel();
+        let (begin, begun) = tokio::sync::oneshot::channel();
+        let endless = async move {
+            go_apart().await;
+            begin.send(()).expect("the other request waits");
+            let deadline = turns::Deadline::after(60, "the wait");
+            while stopped.try_recv().is_err() {
+                deadline.check().expect("the other request runs");
+            }
+        };
+        let other = async move {
+            begun.await.expect("the first request runs");
+            go_apart().await;
+            stop.send(()).expect("the first request still runs");
+        };
+        tokio::spawn(async { meter(Budget::new(0), pin!(other)).await });
+        let endless = tokio::spawn(async { meter(Budget::new(0), pin!(endless)).await });
+        endless.await.expect("no panic");
+    }
+
+    #[test]
+    fn only_brackets_outside_of_strings_count() {
+        let brackets = "{".repeat(1_000);
+        assert!(json_bytes(format!(r#""\"{brackets}""#).as_bytes()) < 3_000);
+        assert!(json_bytes(format!(r#""\\"{brackets}"\"#).as_bytes()) > 600_000);
+    }
+}

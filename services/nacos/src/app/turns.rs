@@ -1,0 +1,112 @@
+//! Slow work of requests. It runs apart from the threads that serve connections and probes, on at most half of the cores.
+//!
+//! A request computes only while it has a turn. It gives the turn up while it awaits something, and passes it on when it checks its
+//! [`Deadline`]. So a short job does not wait for the end of a long one.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::LazyLock;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use std::{mem, thread};
+
+use axum::http::StatusCode;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::block_in_place;
+
+use crate::error::Refusal;
+
+/// The most requests that take turns, each on a thread. Further ones wait without a thread.
+const MAX_THREADS: usize = 32;
+/// A turn lasts as long as its request has waited for it, within these bounds.
+const MIN_TURN: Duration = Duration::from_micros(100);
+const MAX_TURN: Duration = Duration::from_millis(5);
+
+static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
+static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    Semaphore::new((cores / 2).max(1))
+});
+
+thread_local! {
+    /// The turn of this thread, and its end.
+    static TURN: RefCell<Option<(SemaphorePermit<'static>, Instant)>> = const { RefCell::new(None) };
+}
+
+/// Ends the thread's turn, also after a panic.
+struct EndsTurn;
+
+impl Drop for EndsTurn {
+    fn drop(&mut self) {
+        TURN.set(None);
+    }
+}
+
+/// Awaits `request`, with a turn for each poll.
+pub(super) async fn run<F: Future>(mut request: Pin<&mut F>) -> F::Output {
+    loop {
+        let thread = THREADS.acquire().await;
+        let polled = poll_fn(|context| {
+            Poll::Ready(block_in_place(|| {
+                let _ends = EndsTurn;
+                next_turn();
+                request.as_mut().poll(context)
+            }))
+        });
+        if let Poll::Ready(answer) = polled.await {
+            return answer;
+        }
+        drop(thread);
+        // The request has the waker of this task.
+        let mut is_woken = false;
+        let woken = poll_fn(|_| match mem::replace(&mut is_woken, true) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        });
+        woken.await;
+    }
+}
+
+/// Lets the threads that wait for this core, and the requests that wait for a turn, go first.
+fn next_turn() {
+    let asked = Instant::now();
+    thread::yield_now();
+    TURN.set(None);
+    let turn = Handle::current().block_on(TURNS.acquire());
+    let end = Instant::now() + asked.elapsed().clamp(MIN_TURN, MAX_TURN);
+    TURN.set(turn.ok().map(|turn| (turn, end)));
+}
+
+/// The time at which a job is given up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline {
+    end: Instant,
+    seconds: u64,
+    job: &'static str,
+}
+
+impl Deadline {
+    pub(crate) fn after(seconds: u64, job: &'static str) -> Self {
+        let end = Instant::now() + Duration::from_secs(seconds);
+        Self { end, seconds, job }
+    }
+
+    /// Passes the turn on if it is over. The caller must hold no lock: the next request may need it.
+    ///
+    /// # Errors
+    /// The deadline has passed.
+    pub(crate) fn check(&self) -> Result<(), Refusal> {
+        let (Self { end, seconds, job }, now) = (*self, Instant::now());
+        if end <= now {
+            let text =
+                format!("{job} was given up after {seconds} s: send or ask for less at a time");
+            return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text));
+        }
+        if TURN.with_borrow(|turn| turn.as_ref().is_some_and(|(_, end)| *end <= now)) {
+            next_turn();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! What holds for all routes before a handler runs: the length and the memory of parameters, and which requests are slow.
+
+use std::collections::BTreeMap;
+
+use axum::http::Method;
+
+use crate::app::cost::tree_bytes;
+use crate::error::Refusal;
+
+/// The longest parameter without a limit of its own.
+const MAX_VALUE: usize = 64 << 10;
+/// The longest name of a sender. An import stores it with each configuration.
+pub(super) const MAX_SENDER: usize = 512;
+/// The trees of shorter parameters are not charged.
+const SHORT_VALUE: usize = 1 << 10;
+
+/// The longest value of a parameter. `None`: it is a text whose handlers limit it, and charge what they make of it.
+fn max_bytes(name: &str) -> Option<usize> {
+    match name {
+        "content" | "Listening-Configs" | "schema" => None,
+        "instances" | "ids" | "keys" => Some(4 << 20),
+        "src_user" | "srcUser" => Some(MAX_SENDER),
+        _ => Some(MAX_VALUE),
+    }
+}
+
+/// Returns the memory that handlers may take to parse these parameters.
+///
+/// # Errors
+/// A parameter is too long. Its repetitions count together, because handlers join them.
+pub(super) fn check(values: &[(String, String)]) -> Result<usize, Refusal> {
+    let limited = values
+        .iter()
+        .filter_map(|(name, value)| Some((name, value, max_bytes(name)?)));
+    if limited
+        .clone()
+        .map(|(_, value, _)| value.len())
+        .sum::<usize>()
+        <= MAX_SENDER
+    {
+        return Ok(0);
+    }
+    let (mut lengths, mut bytes) = (BTreeMap::new(), 0_usize);
+    for (name, value, max) in limited {
+        let length = lengths.entry(name).or_insert(0);
+        *length += value.len();
+        if *length > max {
+            return Err(Refusal::illegal(format!(
+                "Param '{name:.100}' is illegal, the param length should not exceed {max}."
+            )));
+        }
+        if *length > SHORT_VALUE {
+            // A tree, and a copy of it.
+            bytes = bytes.saturating_add(tree_bytes(value.as_bytes()).saturating_mul(2));
+        }
+    }
+    Ok(bytes)
+}
+
+/// Whether a request may go through much of the state, however short it is. That holds for every read but the probes and those of
+/// clients, whose handlers decide by themselves.
+pub(super) fn is_slow(method: &Method, path: &str) -> bool {
+    const QUICK_READS: [&str; 11] = [
+        "/cs/configs",
+        "/cs/config",
+        "/ns/instance/list",
+        "/ns/instance",
+        "/ns/service/list",
+        "/liveness",
+        "/readiness",
+        "/health",
+        "/health/server",
+        "/metrics",
+        "/state",
+    ];
+    /// These routes take any method, or change many instances.
+    const SLOW_OTHERS: [&str; 4] = ["/statuses", "/names", "/instances", "/batch"];
+    match *method {
+        Method::GET | Method::HEAD => !QUICK_READS.iter().any(|end| path.ends_with(end)),
+        _ => SLOW_OTHERS.iter().any(|end| path.ends_with(end)),
+    }
+}
