@@ -7,6 +7,7 @@ use ringraft::sim::{Cluster, Rng};
 use super::command::Change;
 use super::conditional::PublishIf;
 use super::machine::{Machine, Shared, State};
+use super::version::Version;
 use super::{config, locks, naming, raftcore};
 
 fn datum(random: &mut Rng) -> raftcore::Change {
@@ -70,4 +71,20 @@ fn all_servers_have_the_same_state_whatever_fails() {
             state.config.check().and_then(|()| state.naming.check())
         })
         .check(0..5);
+}
+
+#[test]
+fn earlier_servers_read_a_snapshot_until_all_members_are_upgraded() {
+    for (version, is_readable) in [(Version::GRPC, true), (Version::OVERRIDES, false)] {
+        let (state, mut bytes) = (
+            State {
+                version,
+                ..State::default()
+            },
+            Vec::new(),
+        );
+        state.write_to(&mut bytes).unwrap();
+        assert_eq!(postcard::from_bytes::<State>(&bytes).is_ok(), is_readable);
+        assert_eq!(State::read_from(&bytes).unwrap().version, version);
+    }
 }

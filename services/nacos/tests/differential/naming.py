@@ -39,7 +39,7 @@ class Round:
     def __init__(self, random, namespace, major):
         self.random, self.pick, self.namespace = random, random.choice, namespace
         self.versions = ["v1", "v2"] if major < 3 else ["v3/admin"]
-        self.group, self.processes = self.pick(["DEFAULT_GROUP", "shop"]), []
+        self.group, self.processes, self.protected = self.pick(["DEFAULT_GROUP", "shop"]), [], {"db"}
         # Nacos keeps one client for each address, across namespaces.
         self.ports = itertools.count(random.randrange(1000, 60000))
 
@@ -137,9 +137,11 @@ class Round:
     def configure(self, process):
         settings = {"protectThreshold": self.pick([0.1, 0.5, 1]), "metadata": self.pick([None, self.metadata()]), "selector": self.pick([None, {"type": "none"}])}
         yield self.http("PUT service", process.service, settings)
+        self.protected.add(process.service)
         if process.service == "db":
-            process.values["healthy"] = self.pick([True, False])
-            yield self.http("PUT health/instance", "db", process.address | {"healthy": process.values["healthy"]})
+            request = self.http("PUT health/instance", "db", process.address | {"healthy": process.values["healthy"]})
+            # The health stays as it is, so the round goes on although Nacos refuses.
+            yield dataclasses.replace(request, reads=True)
         yield self.http("POST service", "empty", settings | {"ephemeral": self.pick([None, True, False])}, self.versions[-1])
         yield self.http("GET service", "empty")
         yield self.http("DELETE service", "empty")
@@ -180,9 +182,13 @@ class Round:
                 self.http("GET instance/list", service, {"clusterName": process.address["clusterName"]}, "v3/client"),
                 self.http("GET service/list", None, search | {"ignoreEmptyService": True}),
             ])
+        # In v1 a threshold also counts disabled instances, and protects a list with `healthyOnly`.
+        if service not in self.protected:
+            common += 3 * [self.http("GET instance/list", service, {"clusters": cluster, "healthyOnly": only}, "v1")]
+        elif all(it.values["enabled"] and not it.is_edited for it in self.processes if it.service == service):
+            common += 3 * [self.http("GET instance/list", service, {"clusters": cluster}, "v1")]
         return self.pick([
             *common,
-            self.http("GET instance/list", service, {"clusters": cluster}, "v1"),
             self.http("GET instance/list", service, {"clusterName": cluster, "healthyOnly": only}, "v2"),
             self.http("GET instance/statuses", None, {"key": f"{self.namespace}##{self.group}@@{service}"}, "v1"),
             self.http("GET service/list", None, PAGE),
@@ -200,4 +206,25 @@ ACCEPTED = [
     Accepted(".*/metrics", r".*\.(cpu|load|mem)", "the figures of the machine are left to its own monitoring", lambda it: it.ours == ABSENT),
     Accepted(r"\w+ v1/.*", "status", "v1 keeps the status 500 of Nacos 1.4 for some refusals", lambda it: it.statuses in ((500, 400), (500, 404))),
     Accepted("GET v1/ns/service/names", r"body\.count", "v1 counts the namespaces of a search, as Nacos 1.4 does", lambda it: it.ours == 1),
+    Accepted("GET v1/ns/instance/list", r"body\.cacheMillis", "v1 lets a client without pushes ask every 3 s, as Nacos 1.4 does", lambda it: it.ours == 3000),
+    Accepted(".*", r".*\.instanceId", "Nacos gives no id to an instance that v2 has registered", lambda it: it.theirs in (None, ABSENT)),
+    Accepted(
+        "GET .*/(catalog/services|service/list)",
+        r".*\[\]\.(namespace|namespaceId|ephemeral|protectThreshold|selector|clusterMap\.\w+\.(?!hosts)\w+)",
+        "in a list with instances, Nacos shows defaults in place of the settings",
+        lambda it: it.ours != ABSENT and it.theirs in (None, 0, 80, True),
+    ),
+    Accepted(
+        ".*/instance",
+        "status",
+        "Nacos's check of parameters fails with status 500 on unreadable metadata",
+        lambda it: it.statuses == (400, 500) and it.request.fields.get("metadata") == "odd",
+    ),
+    Accepted(".* v1/ns/instance", "body", "Nacos answers unreadable metadata with an error page", lambda it: it.statuses[0] == 500 and it.request.fields.get("metadata") == "odd"),
+    Accepted(
+        "PUT .*/health/instance",
+        "status",
+        "Nacos cannot set the health of a persistent instance: it registers the instance again as an ephemeral one",
+        lambda it: it.statuses[0] == 200 and "can't register ephemeral" in str(it.theirs),
+    ),
 ]

@@ -1,6 +1,6 @@
 //! Services and instances for those who look at them: consoles and operators.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -15,7 +15,8 @@ use crate::error::Refusal;
 use crate::http::parameters::{Interface, Parameters};
 use crate::store::access::permission::Action;
 use crate::store::naming::names::{Rejection, group_name, short_name};
-use crate::store::naming::service::{Cluster, Metadata, Service, ServiceKey};
+use crate::store::naming::service::{Cluster, InstanceKey, Metadata, Service, ServiceKey};
+use crate::store::naming::state::State as NamingState;
 use crate::store::naming::views::{
     ClusterView, HealthCheckerView, InstanceView, SelectorView, ServiceView,
 };
@@ -32,8 +33,9 @@ pub(super) async fn service(
 
     let (key, service) = find(&app, &parameters)?;
     if !Fields(&parameters).is_v1() {
+        let state = app.shared.state().naming.clone();
         return json(&Described::new(
-            &app,
+            &state,
             &key.namespace,
             (&key.name, &service),
             false,
@@ -131,29 +133,43 @@ pub(super) async fn services(
             count,
         });
     }
-    if fields.is_v1() {
-        return json(&page.map(Detail::new).collect::<Vec<_>>());
-    }
     let namespace = fields.listed_namespace()?;
-    let service_list = page
-        .map(|it| Described::new(&app, namespace, *it, true))
-        .collect();
-    json(&Page {
-        service_list,
-        count,
-    })
+    let described =
+        page.map(|it| Described::new(&state, namespace, *it, fields.is_v1()).with_hosts(*it));
+    let service_list: Vec<_> = described.collect();
+    match fields.is_v1() {
+        true => json(&service_list),
+        false => json(&Page {
+            service_list,
+            count,
+        }),
+    }
 }
 
 /// The clusters with instances or settings. v1 also shows those that once had an instance.
-fn used_clusters(service: &Service) -> impl Iterator<Item = (&Arc<str>, &Arc<Cluster>)> {
-    let used: HashSet<_> = service.instances.keys().map(|key| &key.cluster).collect();
+fn shown_clusters(
+    service: &Service,
+    is_v1: bool,
+) -> impl Iterator<Item = (&Arc<str>, &Arc<Cluster>)> {
+    let has_instance = |cluster: &Arc<str>| {
+        let first = InstanceKey {
+            cluster: cluster.clone(),
+            ip: "".into(),
+            port: i32::MIN,
+            is_ephemeral: false,
+        };
+        service
+            .instances
+            .get_next(&first)
+            .is_some_and(|(key, _)| key.cluster == *cluster)
+    };
     service
         .clusters
         .iter()
-        .filter(move |(name, it)| used.contains(name) || ***it != Cluster::default())
+        .filter(move |(name, it)| is_v1 || has_instance(name) || ***it != Cluster::default())
 }
 
-/// A service in v2 and v3.
+/// A service with its settings and clusters.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Described<'a> {
@@ -182,42 +198,46 @@ struct DescribedCluster<'a> {
 
 impl<'a> Described<'a> {
     fn new(
-        app: &App,
+        state: &NamingState,
         namespace: &'a str,
         (name, service): (&'a str, &'a Service),
-        with_hosts: bool,
+        is_v1: bool,
     ) -> Self {
-        let mut hosts = BTreeMap::<_, Vec<_>>::new();
-        for (key, instance) in service.instances.iter().take_while(|_| with_hosts) {
-            hosts
-                .entry(&key.cluster)
-                .or_default()
-                .push(InstanceView::new(name, key, instance));
-        }
-        let clusters = used_clusters(service).map(|(cluster_name, cluster)| DescribedCluster {
-            cluster_name,
-            health_checker: HealthCheckerView(&cluster.checker),
-            healthy_check_port: cluster.check_port,
-            use_instance_port_for_check: cluster.checks_instance_port,
-            metadata: &cluster.metadata,
-            hosts: with_hosts.then(|| hosts.remove(cluster_name).unwrap_or_default()),
-        });
-        let ephemeral = app
-            .shared
-            .state()
-            .naming
-            .is_ephemeral(&ServiceKey::new(namespace, name));
+        let clusters =
+            shown_clusters(service, is_v1).map(|(cluster_name, cluster)| DescribedCluster {
+                cluster_name,
+                health_checker: HealthCheckerView(&cluster.checker),
+                healthy_check_port: cluster.check_port,
+                use_instance_port_for_check: cluster.checks_instance_port,
+                metadata: &cluster.metadata,
+                hosts: None,
+            });
         Self {
             namespace,
             namespace_id: namespace,
             group_name: group_name(name),
             service_name: short_name(name),
-            ephemeral,
+            ephemeral: state.is_ephemeral(&ServiceKey::new(namespace, name)),
             protect_threshold: service.protect_threshold,
             metadata: &service.metadata,
             selector: SelectorView(service.selector.as_deref()),
             cluster_map: clusters.map(|it| (it.cluster_name, it)).collect(),
         }
+    }
+
+    fn with_hosts(mut self, (name, service): (&'a str, &'a Service)) -> Self {
+        // Instances and clusters have the same order.
+        let mut instances = service.instances.iter().peekable();
+        for cluster in self.cluster_map.values_mut() {
+            let own = std::iter::from_fn(|| {
+                instances.next_if(|(key, _)| *key.cluster == *cluster.cluster_name)
+            });
+            cluster.hosts = Some(
+                own.map(|(key, it)| InstanceView::new(name, key, it))
+                    .collect(),
+            );
+        }
+        self
     }
 }
 
@@ -239,63 +259,10 @@ impl<'a> Line<'a> {
         Self {
             name: short_name(name),
             group_name: group_name(name),
-            cluster_count: if is_v1 {
-                service.clusters.len()
-            } else {
-                used_clusters(service).count()
-            },
+            cluster_count: shown_clusters(service, is_v1).count(),
             ip_count: all,
             healthy_instance_count: healthy,
             trigger_flag: (healthy as f32 / all as f32 <= service.protect_threshold).to_string(),
-        }
-    }
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Detail<'a> {
-    service_name: &'a str,
-    group_name: &'a str,
-    cluster_map: BTreeMap<&'a str, Hosts<'a>>,
-    metadata: &'a Metadata,
-}
-
-#[derive(Default, Serialize)]
-struct Hosts<'a> {
-    hosts: Vec<Host<'a>>,
-}
-
-#[derive(Serialize)]
-struct Host<'a> {
-    valid: bool,
-    metadata: &'a Metadata,
-    port: i32,
-    ip: &'a str,
-    weight: f64,
-    enabled: bool,
-}
-
-impl<'a> Detail<'a> {
-    fn new((name, service): &(&'a str, &'a Service)) -> Self {
-        let clusters = service.clusters.keys();
-        let mut cluster_map: BTreeMap<&str, Hosts<'_>> =
-            clusters.map(|name| (&**name, Hosts::default())).collect();
-        for (key, instance) in &service.instances {
-            let of_cluster = cluster_map.entry(&key.cluster).or_default();
-            of_cluster.hosts.push(Host {
-                valid: instance.is_healthy,
-                metadata: &instance.metadata,
-                port: key.port,
-                ip: &key.ip,
-                weight: instance.weight,
-                enabled: instance.is_enabled,
-            });
-        }
-        Self {
-            service_name: short_name(name),
-            group_name: group_name(name),
-            cluster_map,
-            metadata: &service.metadata,
         }
     }
 }

@@ -180,6 +180,8 @@ pub(crate) struct InstanceView<'a> {
     cluster_name: &'a str,
     service_name: &'a str,
     metadata: &'a Metadata,
+    /// The name of `healthy` in a list of services of v1.
+    valid: bool,
     /// The registration: beats are not replicated.
     last_beat: u64,
     marked: bool,
@@ -202,6 +204,7 @@ impl<'a> InstanceView<'a> {
             cluster_name: &key.cluster,
             service_name: service,
             metadata: &instance.metadata,
+            valid: instance.is_healthy,
             last_beat: instance.registered_at,
             marked: false,
             app: &instance.app,
