@@ -66,7 +66,7 @@ fn main() -> io::Result<ExitCode> {
     let mut worst = 0_f64;
     let mut print = |name: &str, count, p99: Duration, max: Duration| {
         let ratio = p99.div_duration_f64(alone);
-        println!("{name:42} {count:8} {p99:9.1?} {ratio:6.2} {max:9.1?}");
+        println!("{name:42} {count:8} {p99:>9.1?} {ratio:6.2} {max:>9.1?}");
         worst = worst.max(ratio);
     };
     print("none", 0, alone, max);

@@ -58,6 +58,8 @@ pub(crate) struct Clients {
     pub(crate) light: LightRequests,
     /// Operators share one pace, because each of their questions has its own connection.
     operators: Pace,
+    /// The address and the pace of the last heavy connection that has ended.
+    departed: Option<(IpAddr, Pace)>,
     pub(crate) slots: Slots<Connection>,
     by_session: HashMap<i64, ConnectionId>,
     /// Connections from which something was received since the last call of [`take_alive`](Self::take_alive).
@@ -256,9 +258,11 @@ impl Clients {
         self.by_ip.get(&ip).copied().unwrap_or(0)
     }
 
-    /// Counts a new connection.
-    pub(crate) fn begin(&mut self, ip: IpAddr) {
+    /// Counts a new connection. Returns its pace: connecting anew ends no pause.
+    pub(crate) fn begin(&mut self, ip: IpAddr) -> Pace {
         *self.by_ip.entry(ip).or_default() += 1;
+        let departed = self.departed.take_if(|(from, _)| *from == ip);
+        departed.map(|(_, pace)| pace).unwrap_or_default()
     }
 
     /// Forgets a connection that was served for the last time.
@@ -278,6 +282,9 @@ impl Clients {
         }
         self.sent_before += connection.packets_sent as i64;
         self.counters.dropped += 1;
+        if connection.pace.is_heavy(Instant::now()) {
+            self.departed = Some((connection.socket.peer.ip(), connection.pace));
+        }
     }
 
     pub(crate) fn id(&self, at: usize) -> ConnectionId {

@@ -25,6 +25,8 @@ pub(crate) struct Pace {
     /// The end of the last heavy request, and the count of light ones at that time.
     last_heavy: Option<(Instant, u64)>,
     is_paused: bool,
+    /// When the pause first held a request back. The others may have been quiet before only because they waited.
+    held_since: Option<Instant>,
 }
 
 impl Pace {
@@ -36,7 +38,8 @@ impl Pace {
 
     /// Records the end of a heavy request.
     pub(crate) fn note_heavy(&mut self, light: &LightRequests, now: Instant) {
-        self.is_paused = self.competes(light, now);
+        self.is_paused = self.competes(light, now) || self.is_paused(light, now);
+        self.held_since = None;
         self.last_heavy = Some((now, light.count));
     }
 
@@ -52,7 +55,8 @@ impl Pace {
         if self.is_paused
             && let Some((since, count)) = self.last_heavy
         {
-            let busy = light.last.map_or(since, |last| last.max(since));
+            let held = *self.held_since.get_or_insert(now);
+            let busy = light.last.map_or(held, |last| last.max(held));
             self.is_paused = light.count - count < PAUSE_REQUESTS
                 && now - busy < QUIET
                 && now - since < MAX_PAUSE;
@@ -60,7 +64,7 @@ impl Pace {
         self.is_paused
     }
 
-    fn is_heavy(&self, now: Instant) -> bool {
+    pub(super) fn is_heavy(&self, now: Instant) -> bool {
         self.last_heavy.is_some_and(|(at, _)| now - at < HEAVY_FOR)
     }
 }

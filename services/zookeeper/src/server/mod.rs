@@ -287,8 +287,8 @@ impl Service for Server {
     }
 
     fn accepted(&mut self, socket: Socket, listener: usize) -> Connection {
-        self.clients.begin(socket.peer.ip());
         let mut connection = Connection::new(socket, self.clients.memory.open_account());
+        connection.pace = self.clients.begin(connection.socket.peer.ip());
         connection.is_admin = self.admin_listener == Some(listener);
         connection
     }

@@ -34,13 +34,13 @@ impl Server {
                 self.clients.slots.mark_ready(at);
                 break Ok(Taken::Later);
             }
-            let pending = connection.pending.len();
+            let (pending, is_first) = (connection.pending.len(), connection.phase == Phase::New);
             match self.take_first(connection, at, &input[used..]) {
                 Ok((0, taken)) => break Ok(taken),
                 Ok((len, _)) => {
                     used += len;
-                    // No limit of requests in flight holds for those that are answered at once.
-                    if connection.pending.len() == pending {
+                    // No limit of requests in flight holds for the first packet, or for those that are answered at once.
+                    if connection.pending.len() == pending || is_first {
                         *work += len + connection.ids.size() + ENVELOPE_BYTES;
                     }
                 }
@@ -181,7 +181,8 @@ impl Server {
                     connection: attached.connection,
                     xid: number,
                 };
-                let asked = self.asked(Pending::Update, operation, number);
+                let mut asked = self.asked(Pending::Update, operation, number);
+                asked.is_heavy = cost.is_heavy;
                 Ok(self.propose(connection, at, asked, |_, out| command.write(out)))
             }
             op::RECONFIG if !self.config.may_reconfigure => {
