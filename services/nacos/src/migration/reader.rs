@@ -168,7 +168,18 @@ impl Reader {
         &self,
         namespace: &Namespace,
     ) -> Result<BTreeSet<Name>, Failure> {
-        let search = [("search", "accurate"), ("withContent", "false")];
+        match self.search(namespace, "accurate").await {
+            // With its embedded database, Nacos decrypts the items of this list without their data keys, and a plug-in may fail.
+            // The other list has the keys, but takes the namespace for a pattern.
+            Err(failure) if failure.status.is_some_and(|it| it.is_server_error()) => {
+                self.search(namespace, "blur").await
+            }
+            names => names,
+        }
+    }
+
+    async fn search(&self, namespace: &Namespace, mode: &str) -> Result<BTreeSet<Name>, Failure> {
+        let search = [("search", mode), ("withContent", "false")];
         let form = [&self.key(namespace, "", "")[..], &search].concat();
         let mut names = BTreeSet::new();
         let take = |item: Value| {

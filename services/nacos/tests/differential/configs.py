@@ -24,9 +24,10 @@ def requests(random, namespace, major):
     created = {"customNamespaceId": namespace, "namespaceId": namespace, "namespaceName": "n", "namespaceDesc": "d"}
     route = "v1/console/namespaces" if major < 3 else "v3/admin/core/namespace"
     yield http(f"POST {route}", created)
-    kinds = [draw.publish] * 4 + [draw.read, draw.search] * 3 + [draw.remove, draw.detail, draw.listen, draw.transfer]
-    # Nacos 2.5 also keeps a history of gray releases, and this server does not: a round has one or the other.
-    kinds += [draw.beta if draw.is_gray else draw.history] * 2
+    kinds = [draw.publish] * 4 + [draw.read, draw.search] * 3 + [draw.detail, draw.listen, draw.transfer]
+    # Nacos 2.5 also keeps a history of gray releases, and this server does not. After a removal, Nacos has the gray releases
+    # in its database and not in its cache, so its answers contradict each other.
+    kinds += [draw.beta] * 2 if draw.is_gray else [draw.history] * 2 + [draw.remove]
     for _ in range(80):
         yield random.choice(kinds)()
     yield http(f"DELETE {route}", {"namespaceId": namespace})
@@ -96,7 +97,8 @@ class Draw:
         fields = self.key() | {"tag": self.gray("canary", "other")}
         if self.maybe(True, chance=0.5):
             return self.call("ConfigQueryRequest", fields, reads=True)
-        return self.http(["GET v1/cs/configs", "GET v2/cs/config", "GET v3/client/cs/config"], fields, headers={"Vipserver-Tag": self.gray("canary")})
+        headers = {"Vipserver-Tag": self.gray("canary") if self.major < 3 else None}  # v3 has no such header.
+        return self.http(["GET v1/cs/configs", "GET v2/cs/config", "GET v3/client/cs/config"], fields, headers=headers)
 
     def remove(self):
         if self.maybe(True):
@@ -199,8 +201,10 @@ ACCEPTED = [
     Accepted(".* v[23]/.*", "body", "the refusal of an invalid name has the envelope too", lambda it: it.statuses[0] == 400 and isinstance(it.theirs, str)),
     Accepted(".*", r"headers\.vipserver-tag", "the answer names the selected tag, as in Nacos 1", lambda it: it.theirs == ABSENT),
     Accepted("ConfigQueryRequest", r"body\.tag", "a refusal does not repeat the tag of its request", lambda it: it.statuses[0] == 300),
+    Accepted("GET v3/client/.*", r"headers\..*", "a content has the same headers in all versions", lambda it: it.theirs == ABSENT),
+    Accepted("POST v3/.*clone", r"body\.message", "an empty clone has Nacos's code, and words of its own", values("nothing was imported", "Imported file data is empty")),
     Accepted("GET v3/client/.*", r"body\.data", "a refusal says why", values("config data not exist", None)),
-    Accepted(DETAILS, r".*\.desc", KEPT + "a publication without a description does not erase it", lambda it: it.theirs is None),
+    Accepted(DETAILS, r".*\.desc", KEPT + "a publication without a description does not erase it", lambda it: it.theirs is None and it.ours != ABSENT),
     Accepted(DETAILS, r".*\.createUser", KEPT + "createUser is the creator, and in Nacos the last publisher", lambda it: ABSENT not in (it.ours, it.theirs)),
     Accepted("GET v3/.*", r".*\.id", KEPT + "an id of v3 is a number, not a text", lambda it: isinstance(it.ours, int)),
     Accepted("POST v[23]/.*", "status", KEPT + "a failed compare-and-set has status 409, not 500", lambda it: it.statuses == (409, 500) and it.theirs["body"]["code"] == 20005),

@@ -235,10 +235,13 @@ fn an_encrypted_configuration_arrives_with_its_key_or_is_named_and_skipped() {
     };
     publish(&source, "a", "1");
     publish(&source, "b", "1");
-    // A Nacos with the plug-in for `b` gives the plain text, and the digest of the stored content.
+    // A Nacos with the plug-in for `b` gives the plain text, and the digest of the stored content. One of its lists fails.
     let from = &url(proxy(source.port(0), |head| {
         let shown = r#"{"dataId":"cipher-b","content":"plain","md5":"c4ca4238a0b923820dcc509a6f75849b","encryptedDataKey":"k"}"#;
-        head.contains("cipher-b").then_some((200, shown))
+        let failure = head
+            .contains("search=accurate")
+            .then_some((500, "serialize page error"));
+        failure.or(head.contains("cipher-b").then_some((200, shown)))
     }));
     let read = |name| target.get(0, "cs/configs", &[("dataId", name), ("group", "G")]);
     assert_says(

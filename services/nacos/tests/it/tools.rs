@@ -122,8 +122,4 @@ fn a_client_with_the_label_of_a_gray_release_gets_it_and_hears_of_its_changes() 
     assert_eq!(listened["data"]["listenersStatus"]["a+G"], read["md5"]);
     publish("content=later&tag=blue");
     client.until_push(|push| push["dataId"] == "a");
-    play(
-        &servers,
-        r#"GET /v3/client/cs/config?dataId=a&groupName=G&tag=blue => 200 0 {"content":"later"}"#,
-    );
 }

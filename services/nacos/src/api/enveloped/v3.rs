@@ -18,7 +18,7 @@ pub(super) fn routes() -> Vec<Route> {
     let exact_list = "GET cs/configs?search=accurate&withContent=false&dataId=&group=&pageNo=1&pageSize=100";
     let list = "GET cs/configs?search=blur&withContent=false&dataId=&group=&pageNo=1&pageSize=100";
     vec![
-        route("GET client/cs/config", "GET cs/configs", &[CONFIG, "tag"], to::content),
+        route("GET client/cs/config", "GET cs/configs", &[CONFIG], to::content),
         route("POST client/ns/instance?heartBeat=true", "PUT ns/instance/beat", &[SERVICE, INSTANCE], to::beat),
         route("POST client/ns/instance", "POST ns/instance", &[SERVICE, INSTANCE], to::text),
         route("DELETE client/ns/instance", "DELETE ns/instance", &[SERVICE, INSTANCE], to::text),
