@@ -123,3 +123,29 @@ fn a_client_with_the_label_of_a_gray_release_gets_it_and_hears_of_its_changes() 
     publish("content=later&tag=blue");
     client.until_push(|push| push["dataId"] == "a");
 }
+
+#[test]
+fn a_clone_of_v3_has_the_new_name_and_the_data_key() {
+    let servers = grpc::start(1);
+    play(
+        &servers,
+        "POST /v2/cs/config?dataId=a&group=G&content=1 => 200 0 true
+        POST /v2/cs/config?dataId=cipher-b&group=G&content=2&encryptedDataKey=k => 200 0 true",
+    );
+    let body =
+        br#"[{"configId":1,"targetGroupName":"H"},{"configId":2,"targetDataId":"cipher-c"}]"#;
+    let path = "/v3/admin/cs/config/clone?namespaceId=public&policy=SKIP";
+    let answer = servers.send(
+        0,
+        "POST",
+        path,
+        &[("content-type", "application/json")],
+        body,
+    );
+    assert_eq!(answer.expect("an answer").json()["data"]["succCount"], 2);
+    play(
+        &servers,
+        r#"GET /v3/client/cs/config?dataId=a&groupName=H => 200 0 {"content":"1","encryptedDataKey":null}
+        GET /v3/client/cs/config?dataId=cipher-c&groupName=G => 200 0 {"content":"2","encryptedDataKey":"k"}"#,
+    );
+}

@@ -1,13 +1,13 @@
 //! Export, import, and copies from one namespace to another.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
-use super::search::Filter;
+use super::search::{Filter, copy_state};
 use super::unzip::Damage;
 use super::zip::{Item, MAX_BYTES, MAX_FILES, Unpacked, Unrecognized, pack, unpack};
 use super::{checks, ids, source};
@@ -18,6 +18,7 @@ use crate::http::charset::Charset;
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, body, file_date};
 use crate::store::access::permission::Action;
+use crate::store::conditional::PublishIf;
 use crate::store::config::content::{Content, Kind};
 use crate::store::config::key::Key;
 use crate::store::config::state::{Answer, Change, Config, Description, Policy, Publish, Target};
@@ -168,12 +169,13 @@ fn policy(parameters: &Parameters) -> Result<Policy, Refusal> {
 }
 
 /// Publishes all together, or one after the other if the order matters: the first that exists may end it, or a key occurs twice.
-/// Nothing is published unless the sender may write all.
+/// Nothing is published unless the sender may write all. `data_keys` has the keys of the encrypted items, by position.
 async fn publish(
     app: &App,
     parameters: &Parameters,
     namespace: &str,
     items: Vec<Item>,
+    mut data_keys: BTreeMap<usize, Arc<str>>,
 ) -> Result<Outcome, Refusal> {
     let (policy, source) = (policy(parameters)?, source(parameters));
     cost::charge(items.iter().map(|it| ITEM_BYTES + it.content.len()).sum())?;
@@ -186,7 +188,7 @@ async fn publish(
         checked.push((key, item));
     }
     let keys: BTreeSet<_> = checked.iter().map(|(key, _)| key).collect();
-    let is_ordered = policy == Policy::Abort || keys.len() < checked.len();
+    let is_ordered = policy == Policy::Abort || keys.len() < checked.len() || !data_keys.is_empty();
     let (mut names, mut changes, mut toml) = (Vec::new(), Vec::new(), None);
     for (key, item) in checked {
         let named = Named {
@@ -219,8 +221,18 @@ async fn publish(
     }
     let mut answers = Vec::new();
     if is_ordered {
-        for change in changes {
-            answers.push(app.propose(change).await?);
+        for (at, change) in changes.into_iter().enumerate() {
+            answers.push(match (change, data_keys.remove(&at)) {
+                (Change::Publish(publish), data_key @ Some(_)) => {
+                    let change = PublishIf {
+                        publish,
+                        md5: None,
+                        data_key,
+                    };
+                    app.propose(change).await?
+                }
+                (change, _) => app.propose(change).await?,
+            });
             if policy == Policy::Abort && answers.last() == Some(&Answer::Refused) {
                 break;
             }
@@ -299,7 +311,14 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
         true => Failed::Empty.code(),
         false => (200, "导入成功"),
     };
-    let outcome = publish(app, &parameters, &namespace, unpacked.items).await?;
+    let outcome = publish(
+        app,
+        &parameters,
+        &namespace,
+        unpacked.items,
+        BTreeMap::new(),
+    )
+    .await?;
     let outcome = outcome.with_unrecognized(unpacked.unrecognized);
     app.json(&RestResult::new(code, Some(message), Some(outcome)))
 }
@@ -334,7 +353,7 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
     let Some(namespace) = namespace(app, &parameters, "tenant")? else {
         return Failed::NoNamespace.answer(app);
     };
-    let state = app.shared.state().config.clone();
+    let (state, all_data_keys) = copy_state(app);
     let (mut originals, mut copies, mut bytes) = (Vec::new(), Unpacked::default(), 0);
     for selected in selected {
         // A number, or the same as text.
@@ -353,7 +372,11 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
         originals.push((found, selected));
     }
     cost::charge(bytes as usize)?;
+    let mut data_keys = BTreeMap::new();
     for (found, selected) in originals {
+        if let Some(data_key) = all_data_keys.get(found.0, &found.1.content) {
+            data_keys.insert(copies.items.len(), data_key.clone());
+        }
         let given = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
         let mut item = item(found);
         item.data_id = given(selected.data_id).unwrap_or(item.data_id);
@@ -363,7 +386,7 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
     if copies.items.is_empty() {
         return Failed::Empty.answer(app);
     }
-    let outcome = publish(app, &parameters, &namespace, copies.items).await?;
+    let outcome = publish(app, &parameters, &namespace, copies.items, data_keys).await?;
     let message = Some(match copies.unrecognized.is_empty() {
         true => "Clone Completed Successfully",
         false => "Clone incomplete: unrecognizedData names the ids that do not exist",

@@ -96,7 +96,7 @@ fn data_key(data_keys: &DataKeys, key: &Key, content: &Content) -> Arc<str> {
 }
 
 /// The configurations and their data keys at one moment. Clients read and change the state while a search runs.
-fn copy_state(app: &App) -> (crate::store::config::State, DataKeys) {
+pub(super) fn copy_state(app: &App) -> (crate::store::config::State, DataKeys) {
     let state = app.shared.state();
     (state.config.clone(), state.data_keys.clone())
 }
