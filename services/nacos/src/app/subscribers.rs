@@ -434,7 +434,7 @@ mod tests {
     fn subscribers_with_long_texts_meet_the_budget_until_they_are_forgotten() {
         let (server, agent) = (Server::new(), "a".repeat(60_000));
         let subscribe = |port: &u16| {
-            (server.subscribers).subscribe(client(*port), &agent, &server.state, server.at(0))
+            (server.subscribers).subscribe(client(*port), (&agent, ""), &server.state, server.at(0))
         };
         assert!((1..100).take_while(subscribe).count() * agent.len() < 1 << 20);
         server.due(60_000);
