@@ -12,6 +12,7 @@ import zipfile
 import grpc
 
 TIMEOUT_S = 30
+KEEP_ALIVE_S = 5
 COMPARED_HEADERS = ("config-type", "content-md5", "encrypted-data-key", "isbeta", "vipserver-tag")
 
 
@@ -75,6 +76,16 @@ class Connection:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{host}:{port} does not accept the set-up of a connection")
             time.sleep(0.01)
+        self.closed = threading.Event()
+        threading.Thread(target=self.keep_alive, daemon=True).start()
+
+    def keep_alive(self):
+        """Sends health checks as Nacos's clients do. Nacos may close a connection that is idle for 20 s."""
+        try:
+            while not self.closed.wait(KEEP_ALIVE_S):
+                self.call("HealthCheckRequest", {})
+        except (grpc.RpcError, ValueError):
+            return  # The connection is closed.
 
     def acknowledge(self, pushes):
         try:
@@ -87,6 +98,7 @@ class Connection:
         return decode(self.channel.unary_unary("/Request/request")(encode(kind, body), timeout=TIMEOUT_S))
 
     def close(self):
+        self.closed.set()
         self.outgoing.put(None)
         self.channel.close()
 
