@@ -4,6 +4,7 @@
 //! makes the inputs, and a test replays those of `fuzz/corpus/nacos`.
 
 use crate::api::{config, naming};
+use crate::app::cost;
 use crate::console;
 use crate::grpc;
 use crate::http::parameters;
@@ -13,6 +14,7 @@ pub fn check(data: &[u8]) {
     let Some((kind, data)) = data.split_first() else {
         return;
     };
+    assert!(cost::json_bytes(data) <= 2 * data.len() + cost::tree_bytes(data));
     match kind {
         b'a' => config::fuzzing::archive(data),
         b'b' => naming::fuzzing::beat(&String::from_utf8_lossy(data)),
@@ -81,6 +83,11 @@ mod tests {
             .iter()
             .flat_map(|it| grpc::fuzzing::framed(it));
         seeds.push(std::iter::once(b'g').chain(frames).collect());
+        seeds.push(text(
+            's',
+            "<!DOCTYPE a [<!ENTITY % p 'b'><!ENTITY e \"%p;\">]><a xmlns:n='&e;' n:c=''>&e;</a>",
+        ));
+        seeds.push(text('f', "dataId=**a***b*&group=cab"));
         seeds
     }
 

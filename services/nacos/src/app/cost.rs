@@ -148,10 +148,14 @@ pub(crate) fn hold(held: &mut Option<Charge>, bytes: usize) -> Result<(), Refusa
 impl Meter {
     fn resize(&self, charge: &mut Charge, bytes: usize) -> Result<(), Refusal> {
         charge.resize(bytes)?;
-        // `tests/costs` compares this with what is allocated.
-        tracing::trace!(charged = self.budget.used(), "memory of a connection");
+        log_use(&self.budget);
         Ok(())
     }
+}
+
+/// Logs the charges of a connection. `tests/costs` compares them with what is allocated.
+pub(crate) fn log_use(budget: &Budget) {
+    tracing::trace!(charged = budget.used(), "memory of a connection");
 }
 
 /// The most memory that a text takes as a tree or a list, whatever its format is.

@@ -14,7 +14,7 @@ use super::turns::Deadline;
 use crate::error::Refusal;
 
 /// The most memory of the tokens around one punctuation mark.
-const MARK_BYTES: usize = 512;
+const MARK_BYTES: usize = 640;
 /// The marks that are charged at a time.
 const STEP: usize = 256;
 

@@ -20,6 +20,8 @@ const MAX_NAMESPACES: usize = 200;
 /// It also copies the name of a namespace for each attribute.
 const MAX_NAMESPACE_BYTES: usize = 1_000;
 const MAX_ATTRIBUTES: usize = 1_000;
+/// The parser of YAML makes the ends of all open levels at once.
+const MAX_YAML_DEPTH: usize = 1_000;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Problem {
@@ -106,6 +108,10 @@ fn yaml(content: &str, deadline: Deadline) -> Result<(), End> {
             *is_key = !*is_key;
         }
         match event {
+            _ if open.len() > MAX_YAML_DEPTH => {
+                let text = format!("more than {MAX_YAML_DEPTH} levels are open");
+                return Err(Problem::new(mark.line(), text).into());
+            }
             Event::MappingStart(..) => open.push(Some((BTreeSet::new(), true))),
             Event::SequenceStart(..) => open.push(None),
             Event::MappingEnd | Event::SequenceEnd => drop(open.pop()),

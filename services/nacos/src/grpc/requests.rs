@@ -73,6 +73,7 @@ async fn try_answer(
     connection: &Connection,
     request: Bytes,
 ) -> Result<(&'static str, Object), Failure> {
+    cost::log_use(&connection.budgets.requests);
     let message = Message::decode(request).map_err(Failure::unreadable)?;
     if !app.is_serving() {
         // A false "not found" would make the client delete its copy of a configuration.

@@ -307,6 +307,12 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
         Err(Damage::Metadata) => return Failed::Metadata.answer(app),
     };
     skip_unfit(&mut unpacked, &namespace);
+    let contents = unpacked.items.iter().map(|it| it.content.capacity());
+    let skipped = unpacked
+        .unrecognized
+        .iter()
+        .map(|it| ITEM_BYTES + it.name.len());
+    cost::reduce_to(parameters.bytes() + contents.chain(skipped).sum::<usize>());
     let (code, message) = match unpacked.items.is_empty() {
         true => Failed::Empty.code(),
         false => (200, "导入成功"),

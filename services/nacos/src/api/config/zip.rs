@@ -223,9 +223,11 @@ fn with_applications(
     mut unpacked: Unpacked,
 ) -> Result<Unpacked, Damage> {
     let lines = text.split(['\r', '\n']).filter(|line| !line.is_empty());
-    if lines.clone().nth(MAX_DESCRIBED).is_some() {
+    let count = lines.clone().count();
+    if count > MAX_DESCRIBED {
         return Err(Damage::TooLarge);
     }
+    cost::charge(160 * count)?; // They are listed, sorted, and put into a map.
     let applications = lines.map(|line| line.split_once('=').ok_or(Damage::Metadata));
     let applications: BTreeMap<&str, &str> = applications.collect::<Result<_, _>>()?;
     for (name, content) in files {
