@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,6 +35,7 @@ use crate::http::parameters::{MAX_CONTENT, Peer};
 use crate::ids::Assigned;
 use crate::options::{Options, Server};
 use crate::own_address::{self, Listening};
+use crate::store::access::state::Secret;
 use crate::store::machine::{Machine, Shared};
 use crate::tasks::{self, readiness};
 use crate::{console, grpc, ids};
@@ -43,6 +44,8 @@ use crate::{console, grpc, ids};
 const MAX_CONNECTIONS: usize = 50_000;
 /// Clients add this to the port that they are given, and speak gRPC there.
 const GRPC_PORT_OFFSET: u16 = 1_000;
+/// A port for gRPC that is taken is tried again so often.
+const BIND_RETRY: Duration = Duration::from_secs(1);
 /// How long requests under way may take when the server ends.
 const END_LIMIT: Duration = Duration::from_secs(5);
 /// A server that has guessed the ids asks the others for theirs so often.
@@ -68,6 +71,8 @@ pub struct Setup {
     pod: Option<Pod>,
     /// Operators have to log in, also if clients do not.
     operators_log_in: bool,
+    /// The file of settings, with its content at the start.
+    file: Option<(PathBuf, Secret<Vec<u8>>)>,
 }
 
 impl Setup {
@@ -76,7 +81,9 @@ impl Setup {
     /// # Errors
     /// Names the file and the line.
     pub fn read(file: &Path) -> Result<Self, String> {
+        let content = file.is_file().then(|| std::fs::read(file).ok()).flatten();
         Ok(Self {
+            file: content.map(|content| (file.into(), Secret(content))),
             server_ip: Options::read_server_ip(file)?,
             ..Options::read(file)?.into()
         })
@@ -114,6 +121,7 @@ impl From<Options> for Setup {
             grpc_port: None,
             pod: None,
             operators_log_in: false,
+            file: None,
         }
     }
 }
@@ -133,8 +141,9 @@ pub fn serve(options: Options) -> Result<(), String> {
 pub fn serve_with(setup: &Setup) -> Result<(), String> {
     let setup = &mut setup.clone();
     let options = &mut setup.options;
-    options.check(|name| Some(std::env::var_os(name)?.to_string_lossy().into()))?;
-    setup.operators_log_in = options.take_operator_login();
+    options.check()?;
+    tracing::info!("protection: {}", options.describe_protection());
+    setup.operators_log_in = options.take_protection();
     process::raise_open_files();
     let stop = process::handle_signals()?;
     let mut secrets = Secrets::new(&options.guard);
@@ -184,7 +193,11 @@ fn run(
     let listener = runtime
         .block_on(TcpListener::bind(&listen))
         .map_err(|error| format!("{listen}: {error}"))?;
-    let grpc = runtime.block_on(listen_for_grpc(&listener, setup.grpc_port));
+    let http = listener
+        .local_addr()
+        .map_err(|error| format!("{listen}: {error}"))?;
+    let grpc_port = setup.grpc_port;
+    let bound = runtime.block_on(listen_for_grpc(http, grpc_port));
     let run = getrandom::u64().map_err(|error| format!("no random number: {error}"))?;
     let shared = Arc::new(Shared::default());
     let mut config = node_config(&options, listening)?;
@@ -207,9 +220,6 @@ fn run(
         &options.guard,
         options.client_tls.as_ref(),
     );
-    if let Some(endpoint) = metrics {
-        monitor.report(endpoint);
-    }
     let budgets = Budgets::default();
     let app = App {
         monitor,
@@ -220,11 +230,26 @@ fn run(
         naming: Local::new(&budgets),
         budgets,
         connections: Connections::new(run),
+        liveness: Default::default(),
         passwords: Default::default(),
         readiness: Default::default(),
     };
+    let app = Arc::new(app);
+    if let Some(endpoint) = metrics {
+        let running = Arc::downgrade(&app);
+        app.monitor.report_if(endpoint, move || {
+            match running.upgrade().is_some_and(|app| app.serves_grpc()) {
+                true => Ok(()),
+                false => Err("the port for gRPC is not open".into()),
+            }
+        });
+    }
+    if let Some(file) = setup.file.clone() {
+        runtime.spawn(tasks::settings::watch(file));
+    }
+    let grpc = until_listening(bound, http, grpc_port);
     process::notify_ready();
-    let revised = runtime.block_on(accept(listener, grpc, Arc::new(app), listed, stop));
+    let revised = runtime.block_on(accept(listener, grpc, app, listed, stop));
     if let Some(endpoint) = metrics {
         monitor::withdraw(endpoint);
     }
@@ -234,25 +259,34 @@ fn run(
     Ok(revised)
 }
 
-/// Opens the port for gRPC. Without it the server still serves HTTP.
-async fn listen_for_grpc(http: &TcpListener, port: Option<u16>) -> Option<TcpListener> {
-    let bound = async {
-        let mut addr = http.local_addr()?;
-        let port = port.or(addr.port().checked_add(GRPC_PORT_OFFSET));
-        addr.set_port(
-            port.ok_or_else(|| io::Error::other("the port for HTTP plus 1,000 is no port"))?,
-        );
-        let listener = TcpListener::bind(addr).await;
-        let listener = listener.map_err(|error| io::Error::other(format!("{addr}: {error}")))?;
-        tracing::info!("listening for gRPC on {}", listener.local_addr()?);
-        io::Result::Ok(listener)
-    };
-    let warn = |error| {
+/// Opens the port for gRPC beside the address for HTTP.
+async fn listen_for_grpc(mut addr: SocketAddr, port: Option<u16>) -> io::Result<TcpListener> {
+    let port = port.or(addr.port().checked_add(GRPC_PORT_OFFSET));
+    addr.set_port(port.ok_or_else(|| io::Error::other("the port for HTTP plus 1,000 is no port"))?);
+    let listener = TcpListener::bind(addr).await;
+    let listener = listener.map_err(|error| io::Error::other(format!("{addr}: {error}")))?;
+    tracing::info!("listening for gRPC on {}", listener.local_addr()?);
+    Ok(listener)
+}
+
+/// Repeats [`listen_for_grpc`] if the first attempt has failed.
+async fn until_listening(
+    mut bound: io::Result<TcpListener>,
+    http: SocketAddr,
+    port: Option<u16>,
+) -> TcpListener {
+    if let Err(error) = &bound {
         tracing::warn!(
-            "gRPC is not served: {error}. Clients of Nacos 2 and 3 cannot connect until the server is restarted with a free port"
-        )
-    };
-    bound.await.map_err(warn).ok()
+            "gRPC is not served: {error}. Clients of Nacos 2 and 3 cannot connect, so the server is not ready. Free the port, or set --grpc-port"
+        );
+    }
+    loop {
+        if let Ok(listener) = bound {
+            return listener;
+        }
+        sleep(BIND_RETRY).await;
+        bound = listen_for_grpc(http, port).await;
+    }
 }
 
 fn node_config(options: &Options, listening: &Listening) -> Result<ringraft::Config, String> {
@@ -314,7 +348,7 @@ async fn revise_ids(app: Arc<App>, listed: Option<Arc<Options>>) -> Vec<Server> 
 /// Serves clients until a signal comes, the node has stopped by itself, or the servers get other ids.
 async fn accept(
     listener: TcpListener,
-    grpc: Option<TcpListener>,
+    grpc: impl Future<Output = TcpListener> + Send + 'static,
     app: Arc<App>,
     listed: Option<Arc<Options>>,
     stop: &AtomicBool,
@@ -338,7 +372,7 @@ async fn accept(
     tokio::spawn(readiness::keep(app.clone()));
     tokio::spawn(tasks::run(app.clone()));
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let grpc = grpc.map(|it| tokio::spawn(accept_grpc(it, app.clone(), connections.clone())));
+    let grpc = tokio::spawn(accept_grpc(grpc, app.clone(), connections.clone()));
     let graceful = GracefulShutdown::new();
     let routes = routes(app.clone());
     tracing::trace!(?routes, "routes of HTTP"); // `tests/costs` needs a case for each.
@@ -363,14 +397,29 @@ async fn accept(
         });
     };
     drop(listener);
-    grpc.inspect(|accepting| accepting.abort());
-    app.connections.send_all_away();
+    grpc.abort();
     app.shared.listeners.end();
-    let _ = tokio::time::timeout(END_LIMIT, graceful.shutdown()).await;
+    // Each connection of gRPC sends its GOAWAY.
+    let sent_away = async {
+        while !app.connections.all().is_empty() {
+            app.connections.send_all_away();
+            sleep(STOP_CHECK).await;
+        }
+    };
+    let _ = timeout(END_LIMIT, async {
+        tokio::join!(sent_away, graceful.shutdown())
+    })
+    .await;
     revised
 }
 
-async fn accept_grpc(listener: TcpListener, app: Arc<App>, connections: Arc<Semaphore>) {
+async fn accept_grpc(
+    listener: impl Future<Output = TcpListener>,
+    app: Arc<App>,
+    connections: Arc<Semaphore>,
+) {
+    let listener = listener.await;
+    app.readiness.serves_grpc.store(true, Ordering::Relaxed);
     loop {
         let (stream, client, _, permit) = admit(&listener, &connections).await;
         let app = app.clone();

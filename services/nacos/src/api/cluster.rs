@@ -34,7 +34,7 @@ async fn nodes(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
         known.ok_or_else(|| Refusal::illegal(format!("Illegal state: {state}")))
     });
     let state = state.transpose()?;
-    let mut servers = list_servers(&app, false);
+    let mut servers = list_servers(&app, false).await;
     servers.retain(|it| {
         it.address.starts_with(&*prefix) && state.is_none_or(|state| state == it.state)
     });
@@ -43,7 +43,7 @@ async fn nodes(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
 
 /// Lists the addresses of the servers that are up.
 async fn addresses(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
-    let servers = list_servers(&app, true);
+    let servers = list_servers(&app, true).await;
     let addresses: Vec<_> = servers.into_iter().map(|it| it.address).collect();
     app.json(&RestResult::success(addresses))
 }
@@ -58,7 +58,7 @@ async fn own_state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
 
 async fn own(app: &Arc<App>) -> Result<Server, Refusal> {
     let id = app.node.status().id.0;
-    let servers = list_servers(app, false);
+    let servers = list_servers(app, false).await;
     servers
         .into_iter()
         .find(|it| it.id == id)

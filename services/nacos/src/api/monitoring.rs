@@ -59,7 +59,7 @@ async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, &'static str) {
     let has_caught_up =
         async { matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(()))) };
     let is_recovering = || app.node.status().why_recovering().is_some();
-    match app.is_serving() && has_caught_up.await && !is_recovering() {
+    match app.is_serving() && app.serves_grpc() && has_caught_up.await && !is_recovering() {
         true => (StatusCode::OK, "OK"),
         false => (StatusCode::INTERNAL_SERVER_ERROR, "not ready"),
     }

@@ -5,12 +5,15 @@ pub(crate) mod beats;
 pub(crate) mod connections;
 pub(crate) mod cost;
 pub(crate) mod holds;
+mod liveness;
+mod logins;
 mod many;
 mod passwords;
 mod proposals;
 mod readiness;
+pub(crate) mod running_clock;
 pub(crate) mod subscribers;
-pub(crate) mod token;
+mod token;
 pub(crate) mod turns;
 pub(crate) mod yaml;
 
@@ -22,6 +25,7 @@ use ringraft::Node;
 use self::beats::Beats;
 use self::connections::Connections;
 use self::cost::Budgets;
+use self::liveness::Liveness;
 use self::passwords::Passwords;
 use self::readiness::Readiness;
 use self::subscribers::{SubscriberView, Subscribers};
@@ -42,6 +46,7 @@ pub(crate) struct App {
     pub(crate) operators_log_in: bool,
     pub(crate) budgets: Budgets,
     pub(crate) connections: Connections,
+    pub(crate) liveness: Liveness,
     pub(crate) naming: Local,
     pub(crate) passwords: Passwords,
     pub(crate) readiness: Readiness,

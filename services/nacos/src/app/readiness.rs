@@ -18,9 +18,15 @@ use crate::options::LIMIT;
 pub(crate) struct Readiness {
     pub(crate) is_ready: AtomicBool,
     pub(crate) has_caught_up: Notify,
+    /// Whether the port for gRPC is open. Without it the server answers by HTTP, and tells probes that it is not ready.
+    pub(crate) serves_grpc: AtomicBool,
 }
 
 impl App {
+    pub(crate) fn serves_grpc(&self) -> bool {
+        self.readiness.serves_grpc.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is_serving(&self) -> bool {
         self.readiness.is_ready.load(Ordering::Acquire) && self.node.is_member()
     }

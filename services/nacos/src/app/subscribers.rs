@@ -14,6 +14,8 @@ use serde::Serialize;
 
 use super::connections::connection::Connection;
 use super::cost::WAITER_BYTES;
+use crate::store::access;
+use crate::store::access::state::Login;
 use crate::store::indexed_map::Named;
 use crate::store::naming::service::{Service, ServiceKey};
 use crate::store::naming::state::State;
@@ -69,6 +71,8 @@ struct Watched {
 pub(crate) struct Subscriber {
     pub(crate) addr: SocketAddr,
     pub(crate) request: ListRequest,
+    /// The user who has asked, if clients have to log in.
+    pub(crate) login: Option<Login>,
 }
 
 #[derive(Debug)]
@@ -222,7 +226,13 @@ impl Subscribers {
     }
 
     /// The datagrams to send now: of services that have changed, and those without an answer.
-    pub(crate) fn due(&self, state: &State, now: Instant, now_ms: u64) -> Vec<Datagram> {
+    pub(crate) fn due(
+        &self,
+        state: &State,
+        access: &access::State,
+        now: Instant,
+        now_ms: u64,
+    ) -> Vec<Datagram> {
         let mut all = self.lock();
         let all = &mut *all;
         if all.services.is_empty() {
@@ -263,6 +273,13 @@ impl Subscribers {
                 .is_none_or(|last| now.duration_since(last) >= MIN_INTERVAL);
             let (mut datagrams, mut has_work) = (HashMap::new(), false);
             for (subscriber, subscription) in subscribers {
+                let is_denied = |login| !access.may_hear(login, &service.into());
+                if subscription.revision != revision
+                    && may_push
+                    && subscriber.login.as_ref().is_some_and(is_denied)
+                {
+                    continue;
+                }
                 if subscription.revision != revision {
                     if !may_push {
                         has_work = true;
@@ -370,6 +387,7 @@ mod tests {
 
     fn client(port: u16) -> Subscriber {
         Subscriber {
+            login: None,
             addr: ([127, 0, 0, 1], port).into(),
             request: ListRequest {
                 namespace: "public".into(),
@@ -423,7 +441,9 @@ mod tests {
 
         /// The ports that get a datagram.
         fn due(&self, ms: u64) -> Vec<u16> {
-            let due = self.subscribers.due(&self.state, self.at(ms), 5);
+            let due = self
+                .subscribers
+                .due(&self.state, &Default::default(), self.at(ms), 5);
             let mut ports: Vec<u16> = due.iter().map(|(to, _)| to.port()).collect();
             ports.sort_unstable();
             ports
@@ -502,7 +522,9 @@ mod tests {
         let mut server = Server::new();
         server.subscribe(1, 0);
         let datagram = |server: &Server, ms| {
-            let due = server.subscribers.due(&server.state, server.at(ms), 5);
+            let due = server
+                .subscribers
+                .due(&server.state, &Default::default(), server.at(ms), 5);
             due.first().map(|(_, datagram)| datagram.clone())
         };
         server.change(1);

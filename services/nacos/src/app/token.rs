@@ -1,13 +1,15 @@
-//! Tokens as Nacos makes them (JSON Web Tokens, RFC 7519, signed with HMAC and SHA-256): any server of the cluster accepts them, and so
+//! Tokens as Nacos makes them (JSON Web Tokens, RFC 7519, signed with HMAC): any server of the cluster accepts them, and so
 //! does a Nacos with the same key.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
+use sha2::{Sha256, Sha384, Sha512};
 
-/// The only algorithm that is accepted, whatever a token says.
+use crate::store::access::state::Login;
+
+/// Nacos and all releases of this server accept this algorithm with a key of any length.
 const HEADER: &str = r#"{"alg":"HS256"}"#;
 
 #[derive(Serialize, Deserialize)]
@@ -15,6 +17,9 @@ struct Claims {
     sub: String,
     /// In seconds since the Unix epoch.
     exp: u64,
+    /// [`Login::generation`], unless that is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    generation: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -24,15 +29,20 @@ pub(crate) enum Invalid {
 }
 
 pub(crate) fn mac(key: &[u8], text: &str) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("any length is possible");
-    mac.update(text.as_bytes());
+    mac_with(key, text)
+}
+
+fn mac_with<M: Mac + KeyInit>(key: &[u8], text: &str) -> M {
+    let mut mac = M::new_from_slice(key).expect("any length is possible");
+    Mac::update(&mut mac, text.as_bytes());
     mac
 }
 
 /// A token for a user, valid until this time.
-pub(crate) fn sign(key: &[u8], user: &str, until_s: u64) -> String {
+pub(crate) fn sign(key: &[u8], login: &Login, until_s: u64) -> String {
     let claims = Claims {
-        sub: user.into(),
+        sub: login.name.clone(),
+        generation: Some(login.generation).filter(|it| *it > 0),
         exp: until_s,
     };
     let claims = serde_json::to_vec(&claims).expect("a text and a number");
@@ -46,17 +56,24 @@ pub(crate) fn sign(key: &[u8], user: &str, until_s: u64) -> String {
 }
 
 /// The user of a token.
-pub(crate) fn verify(key: &[u8], token: &str, now_s: u64) -> Result<String, Invalid> {
+pub(crate) fn verify(key: &[u8], token: &str, now_s: u64) -> Result<Login, Invalid> {
     let (signed, signature) = token.rsplit_once('.').ok_or(Invalid::Wrong)?;
     let decode = |text| URL_SAFE_NO_PAD.decode(text).map_err(|_| Invalid::Wrong);
-    // In constant time.
-    mac(key, signed)
-        .verify_slice(&decode(signature)?)
-        .map_err(|_| Invalid::Wrong)?;
+    let signature = decode(signature)?;
+    // The length tells the algorithm, so nothing is parsed before it is verified. The comparison takes constant time.
+    let verified = match signature.len() {
+        48 => mac_with::<Hmac<Sha384>>(key, signed).verify_slice(&signature),
+        64 => mac_with::<Hmac<Sha512>>(key, signed).verify_slice(&signature),
+        _ => mac(key, signed).verify_slice(&signature),
+    };
+    verified.map_err(|_| Invalid::Wrong)?;
     let (_, claims) = signed.split_once('.').ok_or(Invalid::Wrong)?;
     let claims: Claims = serde_json::from_slice(&decode(claims)?).map_err(|_| Invalid::Wrong)?;
     match claims.exp > now_s {
-        true => Ok(claims.sub),
+        true => Ok(Login {
+            name: claims.sub,
+            generation: claims.generation.unwrap_or(0),
+        }),
         false => Err(Invalid::Expired),
     }
 }
@@ -65,14 +82,19 @@ pub(crate) fn verify(key: &[u8], token: &str, now_s: u64) -> Result<String, Inva
 mod tests {
     use super::*;
 
+    fn login(name: &str, generation: u64) -> Login {
+        let name = name.into();
+        Login { name, generation }
+    }
+
     #[test]
     fn only_a_token_with_the_right_signature_names_a_user() {
         let key = [7; 32];
-        let token = sign(&key, "ann", 100);
-        assert_eq!(verify(&key, &token, 99), Ok("ann".into()));
+        let token = sign(&key, &login("ann", 2), 100);
+        assert_eq!(verify(&key, &token, 99), Ok(login("ann", 2)));
         assert_eq!(verify(&key, &token, 100), Err(Invalid::Expired));
         assert_eq!(verify(&[8; 32], &token, 99), Err(Invalid::Wrong));
-        let other = sign(&key, "bob", 100);
+        let other = sign(&key, &login("bob", 0), 100);
         let claims = other.split('.').nth(1).expect("three parts");
         let mut parts: Vec<&str> = token.split('.').collect();
         parts[1] = claims;
@@ -91,6 +113,13 @@ mod tests {
     #[test]
     fn tokens_are_those_of_other_implementations() {
         let expected = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJuYWNvcyIsImV4cCI6MTAwfQ.BibuDcsToA-k7UuR0HHgADUhv9Dk7PNqQitgyTJk1oA";
-        assert_eq!(sign(&[1; 32], "nacos", 100), expected);
+        assert_eq!(sign(&[1; 32], &login("nacos", 0), 100), expected);
+        for longer in [
+            "eyJhbGciOiJIUzM4NCJ9.eyJzdWIiOiJuYWNvcyIsImV4cCI6MTAwfQ.H2B9zpi6GhmhidE5BNPfMcFTkU5nHOHZKxBomXsNxVJiN03Rk1XtG7ITK1QHZaDi",
+            "eyJhbGciOiJIUzUxMiJ9.eyJzdWIiOiJuYWNvcyIsImV4cCI6MTAwfQ.caNYSw17wb0IpHDzJIWTx-hPXuQ9iH0pyK_8X-p8nnaI0jyYgoW-pGe2Pi3xa9ubVdumJkjLfMj9Xsg4-suLDQ",
+        ] {
+            assert_eq!(verify(&[1; 64], longer, 99), Ok(login("nacos", 0)));
+            assert_eq!(verify(&[2; 64], longer, 99), Err(Invalid::Wrong));
+        }
     }
 }

@@ -4,11 +4,9 @@ use super::answer::Failure;
 use super::envelope::Message;
 use crate::app::App;
 use crate::app::connections::connection::{Connection, Setup};
-use crate::app::token::{Invalid, verify};
 use crate::error::Refusal;
 use crate::http::user::User;
 use crate::store::access::permission::{Action, Resource};
-use crate::store::naming::clock::now_ms;
 
 #[derive(Debug)]
 pub(super) struct Call<'a> {
@@ -43,14 +41,7 @@ pub(super) fn authenticate(app: &App, message: &Message) -> Result<Option<User>,
     let bearer = || message.header("Authorization")?.strip_prefix("Bearer ");
     let token = message.header("accessToken").or_else(bearer);
     let token = token.ok_or_else(|| refused("user not found!"))?;
-    let key = app.token_key().ok_or_else(|| refused("token invalid!"))?;
-    let name = verify(&key, token, now_ms() / 1_000).map_err(|invalid| match invalid {
-        Invalid::Expired => refused("token expired!"),
-        Invalid::Wrong => refused("token invalid!"),
-    })?;
     let access = app.shared.state().access.clone();
-    match access.users.contains_key(&*name) {
-        true => Ok(Some(User { name, access })),
-        false => Err(refused("user not found!")),
-    }
+    let name = app.user_of(token, &access).map_err(refused)?;
+    Ok(Some(User { name, access }))
 }

@@ -1,6 +1,9 @@
 //! Holds what a connection writes until its task has nothing more to do.
 //!
 //! `h2` flushes after a message of 256 B or more, and again after the trailers. With a cork, an answer leaves in one write.
+//!
+//! The cork also limits reads. `h2` reads all that a socket has before it hands out a call, and closes a connection on which too many
+//! calls were reset until then. After a stall the socket may have any number of these, so `h2` gets them in portions.
 
 use std::future::poll_fn;
 use std::io;
@@ -8,10 +11,13 @@ use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// The most bytes that are held. Longer writes go to the socket directly.
 const MAX_HELD: usize = 16 << 10;
+
+/// The most bytes that are read before [`Cork::next_portion`].
+pub(super) const PORTION_BYTES: usize = 8 << 10;
 
 /// A socket whose flush does nothing. Use it by reference, and only within [`Cork::around`].
 pub(super) struct Cork<S>(Mutex<Corked<S>>);
@@ -19,6 +25,8 @@ pub(super) struct Cork<S>(Mutex<Corked<S>>);
 struct Corked<S> {
     socket: S,
     held: Vec<u8>,
+    /// The bytes that are left of the portion.
+    readable: usize,
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
@@ -37,7 +45,16 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
 impl<S> Cork<S> {
     pub(super) fn new(socket: S) -> Self {
         let held = Vec::new();
-        Self(Mutex::new(Corked { socket, held }))
+        Self(Mutex::new(Corked {
+            socket,
+            held,
+            readable: PORTION_BYTES,
+        }))
+    }
+
+    /// Allows the next portion. Returns whether the last one was used up: then nothing wakes the reader, and it has to read again.
+    pub(super) fn next_portion(&self) -> bool {
+        std::mem::replace(&mut self.lock().readable, PORTION_BYTES) == 0
     }
 
     /// Never contended: one task has the connection.
@@ -66,7 +83,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for &Cork<S> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.lock().socket).poll_read(context, into)
+        let own = &mut *self.lock();
+        if own.readable == 0 {
+            return Poll::Pending;
+        }
+        let mut portion = (&mut own.socket).take(own.readable as u64);
+        let polled = Pin::new(&mut portion).poll_read(context, into);
+        own.readable = portion.limit() as usize;
+        polled
     }
 }
 

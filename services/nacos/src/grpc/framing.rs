@@ -3,7 +3,7 @@
 
 use std::future::poll_fn;
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use common::budget::Charge;
 use h2::{RecvStream, SendStream};
 use prost::bytes::Bytes;
@@ -23,9 +23,26 @@ impl Status {
     pub(super) const TOO_LONG: Self = Self(8, "the message is too long");
     pub(super) const BUSY: Self = Self(8, "too many requests are in flight");
     pub(super) const NO_METHOD: Self = Self(12, "unknown method");
-    pub(super) const COMPRESSED: Self = Self(12, "compressed messages are not supported");
+    pub(super) const ENCODING: Self = Self(12, "compressed messages are not supported");
+    pub(super) const COMPRESSED: Self = Self(13, "a compressed message has no grpc-encoding");
+    pub(super) const NOT_GRPC: Self = Self(13, "the content-type is not application/grpc");
+    pub(super) const NOT_POST: Self = Self(13, "the method is not POST");
     pub(super) const INCOMPLETE: Self = Self(13, "the stream ends within a message");
     pub(super) const NOT_ONE: Self = Self(13, "a call takes exactly one message");
+
+    /// The only response to a call that is refused.
+    pub(super) fn refusal(self) -> Response<()> {
+        let mut head = head();
+        *head.status_mut() = match self {
+            Self::NOT_GRPC => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            Self::NOT_POST => StatusCode::METHOD_NOT_ALLOWED,
+            _ => StatusCode::OK,
+        };
+        let headers = head.headers_mut();
+        headers.extend(self.trailers());
+        headers.insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+        head
+    }
 
     pub(super) fn trailers(self) -> HeaderMap {
         let mut trailers = HeaderMap::new();

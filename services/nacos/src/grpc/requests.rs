@@ -108,6 +108,9 @@ async fn try_answer(
         if message.body.len() > MAX_UNPERMITTED {
             admit_long(&message, user.as_ref()).await?;
         }
+        if let Some(user) = &user {
+            connection.interests().note_user(&user.name, &user.access);
+        }
         let request = parse(&message)?;
         drop(message); // The memory of a long content.
         let call = &Call {

@@ -19,6 +19,7 @@ use super::pushes;
 use crate::app::App;
 use crate::app::connections::connection::{Connection, Setup};
 use crate::app::cost;
+use crate::app::running_clock::RunningClock;
 use crate::store::config::listeners::Client;
 use crate::store::naming::clock::now_ms;
 
@@ -30,6 +31,8 @@ pub(super) const TRANSFER_LIMIT: Duration = Duration::from_secs(30);
 const SILENCE: Duration = Duration::from_secs(20);
 /// It has this time to answer.
 const DETECTION_LIMIT: Duration = Duration::from_secs(5);
+/// The stream looks for the answer each second. A longer time between two looks than this one is a pause of the server.
+const MAX_STEP: Duration = Duration::from_millis(1_500);
 /// A long push for which there is no memory waits for this time.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -162,7 +165,11 @@ async fn push(
             )
         };
         let Some(((id, push), state)) = due else {
-            let check = next_tick(detection.next_time(connection.heard()));
+            let check = next_tick(detection.next_time(connection.heard(), now));
+            if next_time.is_some_and(|time| time <= now) {
+                tokio::task::consume_budget().await;
+                continue;
+            }
             let until = next_time.map_or(check, |time| time.min(check));
             let _ = timeout_at(until.into(), connection.wake.notified()).await;
             continue;
@@ -207,31 +214,32 @@ fn next_tick(time: Instant) -> Instant {
 /// Finds clients that are frozen, or gone without a word.
 #[derive(Debug, Default)]
 struct Detection {
-    asked: Option<Instant>,
+    asked: Option<(Instant, RunningClock)>,
 }
 
 impl Detection {
-    /// Whether the client has to be asked now. Its time runs from the question, so a server that was stalled loses no client.
+    /// Whether the client has to be asked now. Its time runs from the question, and only while the server runs.
     fn is_due(&mut self, heard: Instant, now: Instant) -> Result<bool, &'static str> {
         if now < heard + SILENCE {
             self.asked = None;
             return Ok(false);
         }
-        match self.asked {
-            Some(asked) if heard + SILENCE <= asked && asked + DETECTION_LIMIT <= now => {
-                Err("it does not answer")
-            }
-            Some(asked) if heard + SILENCE <= asked => Ok(false),
-            _ => {
-                self.asked = Some(now);
-                Ok(true)
-            }
+        let asked = self
+            .asked
+            .as_mut()
+            .filter(|(asked, _)| heard + SILENCE <= *asked);
+        let Some((asked, clock)) = asked else {
+            self.asked = Some((now, RunningClock::new(now, MAX_STEP)));
+            return Ok(true);
+        };
+        match clock.read(now) < *asked + DETECTION_LIMIT {
+            true => Ok(false),
+            false => Err("it does not answer"),
         }
     }
 
-    fn next_time(&self, heard: Instant) -> Instant {
-        self.asked
-            .map_or(heard + SILENCE, |asked| asked + DETECTION_LIMIT)
+    fn next_time(&self, heard: Instant, now: Instant) -> Instant {
+        self.asked.as_ref().map_or(heard + SILENCE, |_| now)
     }
 }
 
@@ -250,8 +258,12 @@ mod tests {
             // The server was stalled.
             (21, 100, Ok(true)),
             (101, 200, Ok(true)),
-            (101, 204, Ok(false)),
-            (101, 205, Err("it does not answer")),
+            // The server was stalled with the answer in its socket.
+            (101, 300, Ok(false)),
+            (101, 301, Ok(false)),
+            (101, 302, Ok(false)),
+            (101, 303, Ok(false)),
+            (101, 304, Err("it does not answer")),
         ] {
             assert_eq!(detection.is_due(at(heard), at(now)), expected, "{now}");
         }

@@ -1,21 +1,23 @@
 //! A TCP connection of a gRPC client: HTTP/2 without an upgrade, its two methods, and its limits.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::{HeaderName, Method, Request, header};
 use common::budget::Charge;
 use common::clients;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
+use h2::{Reason, RecvStream};
 use prost::bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{sleep, timeout};
 
-use super::cork::Cork;
+use super::cork::{Cork, PORTION_BYTES};
 use super::framing::{self, Reader, SEND_BUFFER, Status};
 use super::requests;
 use super::rerun::rerun;
@@ -33,6 +35,10 @@ const MAX_STREAMS: u32 = 256;
 const CALL_BYTES: usize = 2 << 10;
 /// A connection has this time to send its set-up.
 const SETUP_LIMIT: Duration = Duration::from_secs(20);
+/// A call and its reset take at least these bytes: the heads of two frames, and an error code.
+const MIN_RESET_BYTES: usize = 22;
+/// A socket has this time to take the GOAWAY.
+const GOAWAY_LIMIT: Duration = Duration::from_millis(100);
 
 /// Serves a client until its connection ends.
 pub(crate) async fn serve(
@@ -43,28 +49,16 @@ pub(crate) async fn serve(
     app.shared.feed.open();
     let connection = app.connections.open(peer, app.budgets.connection());
     let _registration = Registration(&app, &connection);
-    let unset = async {
-        sleep(SETUP_LIMIT).await;
-        if connection.setup().is_some() {
-            std::future::pending::<()>().await;
-        }
-    };
     let socket = Cork::new(socket);
-    let accepting = pin!(accept(&socket, &app, &connection));
+    let accepting = pin!(speak(&socket, &app, &connection));
     let accepting = pin!(rerun(accepting));
-    tokio::select! {
-        biased;
-        // A stream that ends alone would leave some clients without their instances: they only notice a closed socket.
-        () = connection.until_ended() => {}
-        () = unset => clients::cut_off(peer, "it has sent no set-up in time"),
-        served = socket.around(accepting) => match served {
-            Ok(Ok(())) => {}
-            Err(error) => clients::failed(peer, &error),
-            Ok(Err(error)) => match error.get_io() {
-                Some(error) => clients::failed(peer, error),
-                None if error.is_remote() => {}
-                None => clients::cut_off_with(peer, "it has broken the rules of HTTP/2", error),
-            },
+    match socket.around(accepting).await {
+        Ok(Ok(())) => {}
+        Err(error) => clients::failed(peer, &error),
+        Ok(Err(error)) => match error.get_io() {
+            Some(error) => clients::failed(peer, error),
+            None if error.is_remote() => {}
+            None => clients::cut_off_with(peer, "it has broken the rules of HTTP/2", error),
         },
     }
 }
@@ -87,26 +81,66 @@ impl Drop for EndsOnDrop {
     }
 }
 
-/// Calls run in the task of their connection, so most are read, answered and written in one turn. The stream has a task of its own.
-async fn accept(
-    socket: impl AsyncRead + AsyncWrite + Unpin,
+/// Speaks HTTP/2, from the handshake to the GOAWAY.
+async fn speak<S: AsyncRead + AsyncWrite + Unpin>(
+    socket: &Cork<S>,
     app: &Arc<App>,
     connection: &Arc<Connection>,
 ) -> Result<(), h2::Error> {
     let handshake = Builder::new()
         .max_concurrent_streams(MAX_STREAMS)
-        // After a stall, all calls that have timed out arrive together with their resets.
-        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        // More than fit into a portion and the rest of the one before.
+        .max_pending_accept_reset_streams(2 * PORTION_BYTES / MIN_RESET_BYTES)
         .max_header_list_size(16 << 10)
         .initial_window_size(256 << 10)
         .initial_connection_window_size(256 << 10)
         .max_send_buffer_size(SEND_BUFFER)
         .handshake::<_, Bytes>(socket);
-    let mut http = Box::pin(handshake).await?;
+    let unset = async {
+        sleep(SETUP_LIMIT).await;
+        if connection.setup().is_some() {
+            std::future::pending::<()>().await;
+        }
+    };
+    let mut http = None;
+    let accepting = async {
+        let http = http.insert(Box::pin(handshake).await?);
+        accept(http, socket, app, connection).await
+    };
+    tokio::select! {
+        biased;
+        // A stream that ends alone would leave some clients without their instances: they only notice a closed socket.
+        () = connection.until_ended() => {}
+        () = unset => clients::cut_off(connection.peer, "it has sent no set-up in time"),
+        accepted = accepting => accepted?,
+    }
+    if let Some(http) = &mut http {
+        // The GOAWAY names the last call that may have had an effect. The client can repeat later ones elsewhere.
+        http.abrupt_shutdown(Reason::NO_ERROR);
+        let _ = timeout(GOAWAY_LIMIT, poll_fn(|context| http.poll_closed(context))).await;
+    }
+    Ok(())
+}
+
+/// Calls run in the task of their connection, so most are read, answered and written in one turn. The stream has a task of its own.
+async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    http: &mut h2::server::Connection<&Cork<S>, Bytes>,
+    socket: &Cork<S>,
+    app: &Arc<App>,
+    connection: &Arc<Connection>,
+) -> Result<(), h2::Error> {
     let budget = connection.budgets.requests.connection(MAX_TRANSFER_BYTES);
     // Both end with the connection.
     let (mut calls, mut streams) = (FuturesUnordered::new(), JoinSet::new());
     loop {
+        let next = poll_fn(|context| {
+            loop {
+                let polled = http.poll_accept(context);
+                if polled.is_ready() || !socket.next_portion() {
+                    return polled;
+                }
+            }
+        });
         let (request, mut respond) = tokio::select! {
             biased;
             Some(ended) = calls.next() => match ended {
@@ -116,19 +150,24 @@ async fn accept(
                     return Ok(());
                 }
             },
-            accepted = http.accept() => match accepted {
+            accepted = next => match accepted {
                 Some(accepted) => accepted?,
                 None => return Ok(()),
             },
         };
+        let kind = request.headers().get(header::CONTENT_TYPE);
+        let is_grpc = kind.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
         match request.uri().path() {
+            _ if !is_grpc => refuse(respond, Status::NOT_GRPC),
+            _ if request.method() != Method::POST => refuse(respond, Status::NOT_POST),
             // A call that its client has reset no longer counts for HTTP/2, but may still wait for the log.
             "/Request/request" if calls.len() >= 2 * MAX_STREAMS as usize => {
                 refuse(respond, Status::BUSY)
             }
             "/Request/request" => match budget.charge(CALL_BYTES).map_err(|_| Status::BUSY) {
                 Ok(memory) => {
-                    calls.push(call(app, connection, memory, request.into_body(), respond))
+                    let body = (has_encoding(&request), request.into_body());
+                    calls.push(call(app, connection, memory, body, respond))
                 }
                 Err(status) => refuse(respond, status),
             },
@@ -154,10 +193,16 @@ async fn accept(
     }
 }
 
+/// Whether a request names a compression. Each of its messages may still be plain.
+fn has_encoding(request: &Request<RecvStream>) -> bool {
+    let encoding = request
+        .headers()
+        .get(const { HeaderName::from_static("grpc-encoding") });
+    encoding.is_some_and(|it| it != "identity")
+}
+
 fn refuse(mut respond: SendResponse<Bytes>, status: Status) {
-    let mut head = framing::head();
-    head.headers_mut().extend(status.trailers());
-    let _ = respond.send_response(head, true); // It may be reset already.
+    let _ = respond.send_response(status.refusal(), true); // It may be reset already.
 }
 
 /// Answers one request. Returns the client's fault if the connection has to end.
@@ -165,7 +210,7 @@ async fn call(
     app: &App,
     connection: &Connection,
     mut memory: Charge,
-    body: RecvStream,
+    (has_encoding, body): (bool, RecvStream),
     mut respond: SendResponse<Bytes>,
 ) -> End {
     let mut reader = Reader::new(body, MAX_MESSAGE);
@@ -180,7 +225,10 @@ async fn call(
         .await
         .unwrap_or(Err(Status::TIMEOUT));
     let answer = async {
-        let request = request?;
+        let request = request.map_err(|status| match status {
+            Status::COMPRESSED if has_encoding => Status::ENCODING,
+            other => other,
+        })?;
         connection.hear();
         let answer = requests::answer(app, connection, request).await;
         framing::grow(&mut memory, answer.len()).map(|()| answer)

@@ -1,6 +1,6 @@
 //! The sender of a request, if clients have to log in.
 
-use crate::store::access::state::State;
+use crate::store::access::state::{Login, State};
 
 /// A user who has logged in, with the permissions at the time of its request.
 #[derive(Debug)]
@@ -10,6 +10,10 @@ pub(crate) struct User {
 }
 
 impl User {
+    pub(crate) fn login(&self) -> Login {
+        self.access.login(&self.name)
+    }
+
     pub(crate) fn is_admin(&self) -> bool {
         self.access.is_admin(&self.name)
     }

@@ -2,19 +2,22 @@
 
 mod list;
 mod placeholders;
+mod protection;
 mod settings;
+mod sources;
 #[cfg(test)]
 mod tests;
+mod token_key;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use net::TlsServer;
 use ringraft::{Guard, Member, NodeId};
+
+pub use self::token_key::TokenKey;
 
 /// How long a change waits for a leader and for room. Clients give up after a few seconds more.
 pub(crate) const LIMIT: Duration = Duration::from_secs(5);
@@ -68,37 +71,6 @@ pub struct Server {
     pub clients: Address,
     /// Its port for the other servers: `?raft_port=`, or 1,000 less than that for clients.
     pub raft_port: u16,
-}
-
-/// A key that signs tokens. It is not printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct TokenKey(Vec<u8>);
-
-impl TokenKey {
-    pub(crate) fn bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl fmt::Debug for TokenKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenKey")
-    }
-}
-
-impl FromStr for TokenKey {
-    type Err = &'static str;
-
-    /// From Base64, as in Nacos's files. As in Nacos 2, another text is the key itself.
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let decoded = STANDARD
-            .decode(text)
-            .or_else(|_| STANDARD_NO_PAD.decode(text));
-        match decoded.unwrap_or_else(|_| text.into()) {
-            key if key.len() >= 32 => Ok(Self(key)),
-            _ => Err("is too short: it must have 32 bytes, or more, in Base64"),
-        }
-    }
 }
 
 impl Default for Options {

@@ -1,33 +1,21 @@
 //! Spring's placeholders in values: `${NAME}` and `${NAME:default}`.
 
-use common::properties::Property;
-
 /// The most placeholders that one value may lead to. Options that refer to each other lead to more.
 const MAX_PLACEHOLDERS: usize = 100;
 
-/// Finds a variable of the environment.
-pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+/// Finds the value of a variable or an option.
+type Find<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Replaces each placeholder with the variable of its name, or else with the option of that name, or else with its default.
+/// Replaces each placeholder with the value of its name, or else with its default.
 ///
 /// # Errors
 /// The rest of a sentence that begins with the name of the option.
-pub(super) fn resolve(
-    value: &str,
-    entries: &[Property],
-    variables: Variables<'_>,
-) -> Result<String, String> {
-    let mut resolver = Resolver {
-        entries,
-        variables,
-        count: 0,
-    };
-    resolver.resolve(value)
+pub(super) fn resolve(value: &str, find: Find<'_>) -> Result<String, String> {
+    Resolver { find, count: 0 }.resolve(value)
 }
 
 struct Resolver<'a> {
-    entries: &'a [Property],
-    variables: Variables<'a>,
+    find: Find<'a>,
     count: usize,
 }
 
@@ -52,14 +40,7 @@ impl Resolver<'_> {
             Some((name, default)) => (name, Some(default)),
             None => (placeholder, None),
         };
-        // Spring also finds `my.port` as `MY_PORT`.
-        let as_variable = name.replace(['.', '-'], "_").to_ascii_uppercase();
-        if let Some(value) = (self.variables)(name).or_else(|| (self.variables)(&as_variable)) {
-            return Ok(value);
-        }
-        let entry = self.entries.iter().rfind(|entry| entry.key == name);
-        let value = entry.map(|entry| entry.value.as_deref().unwrap_or_default());
-        match value.or(default) {
+        match (self.find)(name).as_deref().or(default) {
             Some(value) => self.resolve(value),
             None => Err(format!(
                 "needs {name}, which is not set. Set that variable, or write ${{{name}:default}}"

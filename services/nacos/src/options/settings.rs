@@ -1,38 +1,14 @@
-//! Nacos's own settings: `application.properties`, the `cluster.conf` beside it, and the variables of its container image.
-//!
-//! The server never protects less than Nacos does with the same settings: a login that one of them asks for is on, or the server
-//! does not start.
+//! Makes the options from Nacos's settings (`sources.rs`) and its `cluster.conf`. `protection.rs` has the switches of login and TLS.
 
 use std::io;
 use std::path::Path;
 
-use common::properties::{self, Property};
+use common::properties;
 
-use super::placeholders::{Variables, resolve};
+use super::protection::{LOGIN_SYSTEM, TOKEN_KEY};
+use super::sources::{Rank, Setting, Sources, Variables, environment, letters, names_sources};
 use super::{OWN_HOST_KEYS, Options, bracketed};
 
-/// Makes clients and operators log in.
-pub(super) const LOGIN: &str = "nacos.core.auth.enabled";
-/// Since Nacos 3, these make only operators log in.
-const ADMIN_LOGIN: &str = "nacos.core.auth.admin.enabled";
-const CONSOLE_LOGIN: &str = "nacos.core.auth.console.enabled";
-/// Where the users come from.
-const LOGIN_SYSTEM: &str = "nacos.core.auth.system.type";
-/// The variables that turn a login on: those of Nacos's container image, and Spring's names for the options.
-const LOGIN_VARIABLES: [(&str, &str); 6] = [
-    ("NACOS_AUTH_ENABLE", LOGIN),
-    ("NACOS_CORE_AUTH_ENABLED", LOGIN),
-    ("NACOS_AUTH_ADMIN_ENABLE", ADMIN_LOGIN),
-    ("NACOS_CORE_AUTH_ADMIN_ENABLED", ADMIN_LOGIN),
-    ("NACOS_AUTH_CONSOLE_ENABLE", CONSOLE_LOGIN),
-    ("NACOS_CORE_AUTH_CONSOLE_ENABLED", CONSOLE_LOGIN),
-];
-/// The key for tokens in the files of Nacos 1.2 to 2.2. Whoever knows a key can sign tokens, so this one is never used.
-const SHIPPED_KEY: &str = "SecretKey012345678901234567890123456789012345678901234567890123456789";
-/// Makes Nacos use HTTPS.
-const HTTPS: &str = "server.ssl.enabled";
-/// So does each of these, unless that option is off.
-const HTTPS_KEYS: [&str; 2] = ["server.ssl.key-store", "server.ssl.certificate"];
 /// Where Nacos finds the other servers.
 const LOOKUP: &str = "nacos.core.member.lookup.type";
 const LIST: &str = "nacos.member.list";
@@ -40,13 +16,12 @@ const LIST: &str = "nacos.member.list";
 const PORT: &str = "server.port";
 const ADDRESS: &str = "server.address";
 const PATH: &str = "server.servlet.contextPath";
-const TOKEN_KEY: &str = "nacos.core.auth.plugin.nacos.token.secret.key";
 const TOKEN_SECONDS: &str = "nacos.core.auth.plugin.nacos.token.expire.seconds";
 const DATA: &str = "nacos.data.dir";
 
-/// The options that have an effect, each with its names in all versions of Nacos. If a file has several, the first name counts, but for
-/// tokens the last line. Then the variable of the image, which counts if the file has none of them.
-const SETTINGS: [(&[&str], Option<&str>); 12] = [
+/// The options that have an effect, each with its names in all versions of Nacos. If a source has several, the first name counts, but for
+/// tokens the last line. Then the variable of the image, which counts if no source has any of them.
+const SETTINGS: [(&[&str], Option<&str>); 8] = [
     (
         &[PORT, "nacos.server.main.port"],
         Some("NACOS_APPLICATION_PORT"),
@@ -56,9 +31,6 @@ const SETTINGS: [(&[&str], Option<&str>); 12] = [
         &[PATH, "nacos.server.contextPath"],
         Some("SERVER_SERVLET_CONTEXTPATH"),
     ),
-    (&[LOGIN], None),
-    (&[ADMIN_LOGIN], None),
-    (&[CONSOLE_LOGIN], None),
     (&[LOGIN_SYSTEM], Some("NACOS_AUTH_SYSTEM_TYPE")),
     (
         &[TOKEN_KEY, "nacos.core.auth.default.token.secret.key"],
@@ -72,26 +44,25 @@ const SETTINGS: [(&[&str], Option<&str>); 12] = [
         Some("NACOS_AUTH_TOKEN_EXPIRE_SECONDS"),
     ),
     (&[DATA], None),
-    (&[HTTPS], None),
     (&[LOOKUP], None),
 ];
 
 impl Options {
-    /// Reads Nacos's `application.properties`, the `cluster.conf` in the same directory if there is one, and the variables of Nacos's
-    /// container image.
+    /// Reads Nacos's `application.properties`, the `cluster.conf` in the same directory if there is one, and the variables and
+    /// further files that Nacos reads.
     ///
     /// # Errors
     /// Names the file and the line, or the variable.
     pub fn read(file: &Path) -> Result<Self, String> {
-        Self::from_sources(Some(file), &properties::read(file)?, &environment)
+        Self::from_sources(Some(file), &environment())
     }
 
-    /// The default options, changed by the variables of Nacos's container image.
+    /// The default options, changed by the variables that Nacos and its container image read.
     ///
     /// # Errors
     /// Names the variable.
     pub fn from_variables() -> Result<Self, String> {
-        Self::from_sources(None, &[], &environment)
+        Self::from_sources(None, &environment())
     }
 
     /// The host by which the list names this server, if the file has `nacos.server.ip` or `nacos.inetutils.ip-address`.
@@ -100,10 +71,13 @@ impl Options {
     /// # Errors
     /// The file cannot be read, or a placeholder has no value.
     pub fn read_server_ip(file: &Path) -> Result<Option<String>, String> {
-        let entries = properties::read(file)?;
-        for entry in OWN_HOST_KEYS.iter().filter_map(|key| last(&entries, key)) {
-            let host = value(entry, &entries, &environment);
-            let host = host.map_err(|error| in_line(Some(file), entry, &error))?;
+        let variables = environment();
+        let sources = Sources::read(Some(file), &variables)?;
+        for setting in OWN_HOST_KEYS
+            .iter()
+            .filter_map(|key| sources.in_main_file(key))
+        {
+            let host = sources.value(setting)?;
             if !host.is_empty() {
                 return Ok(Some(host));
             }
@@ -111,67 +85,57 @@ impl Options {
         Ok(None)
     }
 
-    pub(super) fn from_sources(
-        file: Option<&Path>,
-        entries: &[Property],
-        variables: Variables<'_>,
-    ) -> Result<Self, String> {
+    pub(super) fn from_sources(file: Option<&Path>, variables: &Variables) -> Result<Self, String> {
+        let sources = &Sources::read(file, variables)?;
         let mut options = Self::default();
         if file.is_some() {
             options.listen.host = "0.0.0.0".into(); // As Nacos does.
         }
-        for entry in entries {
-            let noted = options.note_if_unknown(entry);
-            noted.map_err(|error| in_line(file, entry, &error))?;
+        options.read_protection(sources)?;
+        for setting in sources.settings.iter().filter(|it| !names_sources(&it.key)) {
+            if SETTINGS
+                .iter()
+                .all(|(names, _)| precedence(setting, names).is_none())
+            {
+                options.ignore_or_refuse(setting, sources)?;
+            }
         }
-        if HTTPS_KEYS.iter().any(|key| last(entries, key).is_some()) {
-            options.ignore(HTTPS, true);
-        }
-        let given = |name| variables(name).filter(|value| !value.trim().is_empty());
+        let given = |name| sources.variable(name);
         for (names, variable) in SETTINGS {
-            let mut found = names.iter().filter_map(|name| last(entries, name));
-            let entry = match names[0] {
-                TOKEN_KEY | TOKEN_SECONDS => found.max_by_key(|entry| entry.line),
-                _ => found.next(),
-            };
-            if let Some(entry) = entry {
-                let set = match value(entry, entries, variables) {
+            let found = sources
+                .settings
+                .iter()
+                .filter_map(|it| Some((it, precedence(it, names)?)));
+            if let Some((setting, _)) =
+                found.max_by_key(|(it, precedence)| (it.source, *precedence))
+            {
+                match sources.value(setting) {
                     // The file of the image has `${NACOS_AUTH_TOKEN}`. Without a key the servers agree on one.
-                    Err(_) if names[0] == TOKEN_KEY => options.set(TOKEN_KEY, SHIPPED_KEY),
-                    value => value.and_then(|value| options.set(names[0], &value)),
-                };
-                set.map_err(|error| in_line(file, entry, &error))?;
+                    Err(_) if names[0] == TOKEN_KEY => options.ignore(TOKEN_KEY, true),
+                    value => options
+                        .set(names[0], &value?)
+                        .map_err(|error| setting.error(error))?,
+                }
             } else if let Some((name, value)) = variable.and_then(|it| Some((it, given(it)?))) {
-                let set = options.set(names[0], value.trim());
+                let set = options.set(names[0], value);
                 set.map_err(|error| format!("variable {name}: {error}"))?;
             }
         }
-        for (name, key) in LOGIN_VARIABLES {
-            if let Some(value) = given(name)
-                && switch(name, value.trim())?
-            {
-                options.set(key, "true")?;
-            }
-        }
+        options.drop_published_key();
         let is_alone = given("MODE").is_some_and(|mode| mode == "standalone");
         match (given("NACOS_SERVERS").filter(|_| !is_alone), file) {
             (Some(list), _) => {
-                let set = options.set_list(&list);
+                let set = options.set_list(list);
                 set.map_err(|error| format!("variable NACOS_SERVERS: {error}"))?;
             }
-            (None, Some(file)) => options.read_list(file, entries, variables)?,
+            (None, Some(file)) => options.read_list(file, sources)?,
             (None, None) => {}
         }
         Ok(options)
     }
 
     /// As in Nacos, `cluster.conf` goes before `nacos.member.list`.
-    fn read_list(
-        &mut self,
-        file: &Path,
-        entries: &[Property],
-        variables: Variables<'_>,
-    ) -> Result<(), String> {
+    fn read_list(&mut self, file: &Path, sources: &Sources<'_>) -> Result<(), String> {
         let cluster = file.with_file_name("cluster.conf");
         let set = match properties::read_text(&cluster) {
             Ok(text) => self.set_list(&text),
@@ -179,31 +143,16 @@ impl Options {
             Err(error) => Err(error.to_string()),
         };
         set.map_err(|error| format!("{}: {error}", cluster.display()))?;
-        let Some(entry) = last(entries, LIST).filter(|_| self.servers.is_empty()) else {
+        let Some(setting) = sources
+            .in_main_file(LIST)
+            .filter(|_| self.servers.is_empty())
+        else {
             return Ok(());
         };
-        self.ignored.retain(|key| !is_same(key, LIST));
-        let set = value(entry, entries, variables)
-            .and_then(|list| self.set_servers(list.split([',', ' ']).filter(|it| !it.is_empty())));
-        set.map_err(|error| in_line(Some(file), entry, &error))
-    }
-
-    /// Lists an option that has no effect.
-    fn note_if_unknown(&mut self, entry: &Property) -> Result<(), String> {
-        let (key, value) = (&*entry.key, entry.value.as_deref().unwrap_or_default());
-        let mut names = SETTINGS.iter().flat_map(|(names, _)| *names);
-        if names.any(|name| is_same(key, name)) {
-            return Ok(());
-        }
-        if let Some(login) = resembled_login(key)
-            && switch(key, value) != Ok(false)
-        {
-            return Err(format!(
-                "{key:?} may turn the login on, and is not understood. Write {login}=true or false, in UTF-8"
-            ));
-        }
-        self.ignore(key, true);
-        Ok(())
+        self.ignore(&setting.key, false);
+        let list = sources.value(setting)?;
+        let set = self.set_servers(list.split([',', ' ']).filter(|it| !it.is_empty()));
+        set.map_err(|error| setting.error(error))
     }
 
     /// Sets an option by its first name in [`SETTINGS`].
@@ -221,9 +170,7 @@ impl Options {
                     path => format!("/{path}"),
                 };
             }
-            LOGIN => self.auth = switch(key, value)?,
             TOKEN_KEY if value.is_empty() => {}
-            TOKEN_KEY if value == SHIPPED_KEY => self.ignore(key, true),
             TOKEN_KEY => {
                 let wrong = |error| format!("the key for tokens {error}");
                 self.token_key = Some(value.parse().map_err(wrong)?);
@@ -236,35 +183,27 @@ impl Options {
             DATA => self.data_dir = value.into(),
             LOGIN_SYSTEM => self.ignore(key, !matches!(&*value.to_lowercase(), "" | "nacos")),
             LOOKUP => self.ignore(key, !matches!(&*value.to_lowercase(), "" | "file")),
-            // Switches without a field. `check` and `take_operator_login` look for them.
-            _ => self.ignore(key, switch(key, value)?),
+            _ => self.ignore(key, true),
         }
         Ok(())
     }
 
-    fn ignore(&mut self, key: &str, is_ignored: bool) {
+    pub(super) fn ignore(&mut self, key: &str, is_ignored: bool) {
         self.ignored.retain(|other| other != key);
         self.ignored.extend(is_ignored.then(|| key.into()));
     }
 
-    fn ignores(&self, key: &str) -> bool {
+    pub(super) fn ignores(&self, key: &str) -> bool {
         self.ignored.iter().any(|ignored| ignored == key)
     }
 
-    fn operators_log_in(&self) -> bool {
-        self.auth || self.ignores(ADMIN_LOGIN) || self.ignores(CONSOLE_LOGIN)
+    /// Refuses options with which the server would fail later, or protect less than Nacos does with the same settings.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.check_with(&environment())
     }
 
-    /// Whether operators have to log in. The options that say so have no field, and are no longer listed as ignored afterwards.
-    pub(crate) fn take_operator_login(&mut self) -> bool {
-        let operators_log_in = self.operators_log_in();
-        self.ignore(ADMIN_LOGIN, false);
-        self.ignore(CONSOLE_LOGIN, false);
-        operators_log_in
-    }
-
-    /// Refuses options with which the server would fail later, or protect less than Nacos does with the same file and `variable`s.
-    pub(crate) fn check(&self, variable: impl Fn(&str) -> Option<String>) -> Result<(), String> {
+    pub(super) fn check_with(&self, variables: &Variables) -> Result<(), String> {
+        let environment = Sources::of_variables(variables)?;
         let path = &self.context_path;
         let is_plain = |part: &str| {
             !part.is_empty() && !part.starts_with([':', '*']) && !part.contains(['{', '}'])
@@ -275,7 +214,7 @@ impl Options {
                 "{PATH} is {path:?}, and must be a plain path like /nacos"
             ));
         }
-        let wants_cluster = match variable("MODE").as_deref() {
+        let wants_cluster = match environment.variable("MODE") {
             Some("cluster") => Some("MODE=cluster"),
             Some("standalone") => None,
             _ => self.ignores(LOOKUP).then_some(LOOKUP),
@@ -285,90 +224,17 @@ impl Options {
                 "{name} asks for a cluster, and there is no list of servers. Name them in cluster.conf, NACOS_SERVERS or --servers"
             ));
         }
-        if self.ignores(HTTPS) && self.client_tls.is_none() {
-            return Err(format!(
-                "server.ssl.* asks for HTTPS, and this server does not read these options. Start it with --client-tls-cert and \
-                 --client-tls-key, or set {HTTPS}=false"
-            ));
-        }
-        if self.operators_log_in() && self.ignores(LOGIN_SYSTEM) {
-            return Err(format!(
-                "{LOGIN_SYSTEM}: this server knows only its own users. Set it to nacos, and create them"
-            ));
-        }
-        // For a program that has made its options by itself.
-        let is_unmet = |(name, key): &(&str, &str)| {
-            let is_met = self.auth || (*key != LOGIN && self.operators_log_in());
-            let value = variable(name).unwrap_or_default();
-            !is_met && !value.trim().is_empty() && switch(name, value.trim()) != Ok(false)
-        };
-        match LOGIN_VARIABLES.into_iter().find(is_unmet) {
-            Some((name, _)) => Err(format!(
-                "{name} asks for a login, and this server would answer everybody. Set {LOGIN}=true or start it with --auth, so that \
-                 all clients log in; or set {name}=false"
-            )),
-            None => Ok(()),
-        }
+        self.check_protection(&environment)
     }
 }
 
-fn environment(name: &str) -> Option<String> {
-    Some(std::env::var_os(name)?.to_string_lossy().into())
-}
-
-/// The entry that sets an option: as in Java, the last one.
-fn last<'a>(entries: &'a [Property], name: &str) -> Option<&'a Property> {
-    entries.iter().rfind(|entry| is_same(&entry.key, name))
-}
-
-fn value(
-    entry: &Property,
-    entries: &[Property],
-    variables: Variables<'_>,
-) -> Result<String, String> {
-    match resolve(
-        entry.value.as_deref().unwrap_or_default(),
-        entries,
-        variables,
-    ) {
-        Ok(value) => Ok(value.trim().into()),
-        Err(error) => Err(format!("{} {error}", entry.key)),
+/// The precedence of a setting within its source, if it sets the option with these names.
+fn precedence(setting: &Setting, names: &[&str]) -> Option<usize> {
+    let key = letters(&setting.key);
+    let place = names.iter().rev().position(|name| letters(name) == key)?;
+    match names[0] {
+        TOKEN_KEY | TOKEN_SECONDS | LOGIN_SYSTEM => Some(0),
+        DATA => (setting.source.0 == Rank::MainFile).then_some(place),
+        _ => (setting.source.0 != Rank::NearbyFile).then_some(place),
     }
-}
-
-fn in_line(file: Option<&Path>, entry: &Property, error: &str) -> String {
-    let file = file.unwrap_or(Path::new("")).display();
-    format!("{file}, line {}: {error}", entry.line)
-}
-
-/// On or off, in the words that Spring knows.
-fn switch(key: &str, value: &str) -> Result<bool, String> {
-    match &*value.to_ascii_lowercase() {
-        "true" | "yes" | "on" | "1" => Ok(true),
-        "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("{key} is {value:?}, and must be true or false")),
-    }
-}
-
-/// Whether a key names an option. Spring ignores case and punctuation. A login has one spelling, so that no other one overrides it.
-fn is_same(key: &str, name: &str) -> bool {
-    match [LOGIN, ADMIN_LOGIN, CONSOLE_LOGIN].contains(&name) {
-        true => key == name,
-        false => letters(key) == letters(name),
-    }
-}
-
-/// The login for whose name Nacos may take this one.
-fn resembled_login(key: &str) -> Option<&'static str> {
-    let key = letters(key);
-    // Also with one wrong letter: the variables of the container image lack the last one.
-    let resembles = |login: &&str| strsim::osa_distance(&key, &letters(login)) <= 1;
-    [LOGIN, ADMIN_LOGIN, CONSOLE_LOGIN]
-        .into_iter()
-        .find(resembles)
-}
-
-fn letters(text: &str) -> String {
-    let letters = text.chars().filter(char::is_ascii_alphanumeric);
-    letters.map(|letter| letter.to_ascii_lowercase()).collect()
 }

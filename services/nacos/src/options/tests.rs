@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use common::properties;
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
-use super::settings::LOGIN;
+use super::protection::LOGIN;
 use super::*;
 
 #[test]
@@ -71,7 +72,7 @@ fn a_weak_key_for_tokens_is_refused_and_no_key_is_printed() {
     );
     let phrase = "no Base64, but a long enough phrase";
     let key = with(phrase).expect(phrase).token_key;
-    assert_eq!(key.as_ref().map(TokenKey::bytes), Some(phrase.as_bytes()));
+    assert_eq!(key.expect("a key").readings(), [phrase.as_bytes()]);
     assert!(options.token_key.is_some() && !format!("{options:?}").contains("107"));
 }
 
@@ -123,12 +124,16 @@ fn started(
     if let Some(list) = list {
         fs::write(dir.path().join("cluster.conf"), list).expect("a file");
     }
-    let variable = |name: &str| {
-        let found = variables.iter().find(|(is, _)| *is == name);
-        found.map(|(_, value)| (*value).to_owned())
-    };
-    let options = Options::from_sources(Some(&file), &properties::read(&file)?, &variable)?;
-    options.check(variable).map(|()| options)
+    started_from(&file, variables)
+}
+
+fn started_from(file: &std::path::Path, variables: &[(&str, &str)]) -> Result<Options, String> {
+    let variables = variables
+        .iter()
+        .map(|&(name, value)| (name.into(), value.into()))
+        .collect();
+    let options = Options::from_sources(Some(file), &variables)?;
+    options.check_with(&variables).map(|()| options)
 }
 
 fn checked(text: &str) -> Result<Options, String> {
@@ -167,7 +172,7 @@ fn the_files_of_each_generation_start_a_server() {
         assert_eq!((&*options.context_path, options.auth), ("/nacos", false));
         // A key that everybody knows signs nothing.
         assert_eq!(options.token_key, None, "{text}");
-        assert_eq!(options.take_operator_login(), text == third, "{text}");
+        assert_eq!(options.take_protection(), text == third, "{text}");
     }
 }
 
@@ -342,7 +347,9 @@ fn a_login_switch_that_is_not_understood_is_never_off() {
         let error = checked(&text.replace("KEY", LOGIN)).expect_err(text);
         assert!(error.contains(says), "{text:?}: {error}");
     }
-    let with = |value: &str| Options::default().check(|_| Some(value.into()));
+    let with = |value: &str| {
+        Options::default().check_with(&[("NACOS_AUTH_ENABLE".into(), value.into())].into())
+    };
     assert!(with("true").is_err() && with("maybe").is_err());
     assert_eq!((with("false"), with("")), (Ok(()), Ok(())));
 }
@@ -355,4 +362,203 @@ fn a_context_path_is_plain() {
         assert!(with(path).expect_err(path).contains("plain path"));
     }
     assert!(with("/").is_ok() && with("/a/b.c/").is_ok());
+}
+
+/// The outcome of a start with one setting, from each kind of source in turn. The main file turns the login off.
+fn from_each_source(key: &str, value: &str) -> Vec<(String, Result<Options, String>)> {
+    let (line, off) = (format!("{key}={value}"), format!("{LOGIN}=false"));
+    let (root, rest) = key.split_once('.').expect("a dotted name");
+    let json = format!(r#"{{"{root}":{{"{rest}":"{value}"}}}}"#);
+    let mut all = Vec::new();
+    for (name, text) in [
+        (key, value.to_owned()),
+        (&key.replace(['.', '-'], "_").to_uppercase(), value.into()),
+        ("JAVA_OPT", format!("-Xmx1g -D{line}")),
+        ("JAVA_OPT", format!("-Dspring.application.json={json}")),
+        ("JAVA_OPT_EXT", format!("--{line}")),
+        ("CUSTOM_NACOS_MEMORY", format!("-D{line}")),
+        ("JAVA_TOOL_OPTIONS", format!("'-D{line}'")),
+        ("JDK_JAVA_OPTIONS", format!("-D{line}")),
+        ("_JAVA_OPTIONS", format!("-D{line}")),
+        ("SPRING_APPLICATION_JSON", json.clone()),
+    ] {
+        all.push((
+            format!("{name}={text}"),
+            started(off.as_bytes(), None, &[(name, &text)]),
+        ));
+    }
+    let yaml = format!("{root}:\n  {rest}: {value}\n---\n");
+    let conditional = format!("{line}\n#---\nspring.config.activate.on-profile=x\n{off}");
+    for (main, name, text) in [
+        (
+            "spring.profiles.active=a, b",
+            "conf/application-b.properties",
+            &line,
+        ),
+        (
+            "spring.profiles.include[0]=${P:b}",
+            "conf/application-b.yaml",
+            &yaml,
+        ),
+        (
+            "spring.config.import=optional:none.yml,more.properties",
+            "conf/more.properties",
+            &line,
+        ),
+        (
+            "spring.config.additional-location=file:../else/",
+            "else/application.properties",
+            &line,
+        ),
+        (
+            "spring.config.name=other",
+            "conf/other.properties",
+            &conditional,
+        ),
+        ("", "conf/application.yml", &yaml),
+        ("", "conf/application-default.properties", &line),
+        ("", "init.d/custom.properties", &line),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("conf/application.properties");
+        for (path, text) in [
+            (&file, &format!("{main}\n{off}")),
+            (&dir.path().join(name), text),
+        ] {
+            fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+            fs::write(path, text).expect("a file");
+        }
+        all.push((name.into(), started_from(&file, &[])));
+    }
+    all
+}
+
+#[test]
+fn a_protection_from_any_source_is_on_or_stops_the_start() {
+    for (source, options) in from_each_source(LOGIN, "true") {
+        assert_eq!(options.map(|it| it.auth), Ok(true), "{source}");
+    }
+    for (source, options) in from_each_source("nacos.core.auth.default.token.expire.seconds", "9") {
+        assert_eq!(options.map(|it| it.token_seconds), Ok(9), "{source}");
+    }
+    for (key, value, says) in [
+        (LOGIN, "maybe", "true or false"),
+        ("server.ssl.key-store", "a.p12", "--client-tls-cert"),
+        (
+            "nacos.remote.server.rpc.tls.enableTls",
+            "true",
+            "--client-tls-cert",
+        ),
+        (
+            "nacos.remote.peer.rpc.tls.enableTls",
+            "true",
+            "with --tls-cert",
+        ),
+        (
+            "nacos.remote.server.rpc.tls.enable",
+            "true",
+            "cannot honour",
+        ),
+        ("nacos.core.auth.allow-guests", "false", "cannot honour"),
+        ("spring.security.user.password", "hidden", "cannot honour"),
+    ] {
+        for (source, options) in from_each_source(key, value) {
+            let error = options.expect_err(&source);
+            assert!(
+                error.contains(says) && !error.contains("hidden"),
+                "{source}: {error}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_source_that_cannot_be_read_stops_the_start() {
+    for (name, value) in [
+        ("SPRING_APPLICATION_JSON", "{"),
+        ("SPRING_CONFIG_IMPORT", "optional:configtree:secrets/"),
+        ("SPRING_CONFIG_LOCATION", "file:missing/"),
+        ("JAVA_OPT", "@missing"),
+    ] {
+        let error = started(b"", None, &[(name, value)]).expect_err(name);
+        assert!(error.contains(name), "{error}");
+    }
+}
+
+#[test]
+fn settings_that_protect_nothing_let_the_server_start() {
+    let text = "management.security.enabled=false\nnacos.security.ignore.urls=/a\nnacos.core.auth.caching.enabled=true\n\
+                nacos.core.auth.ldap.timeout=1\nserver.tomcat.accesslog.enabled=true\nserver.ssl.enabled=false\nserver.ssl.ciphers=A";
+    let variables = [
+        ("NACOS_AUTH_IDENTITY_KEY", "k"),
+        ("SSL_CERT_FILE", "a.pem"),
+        ("SERVER_PORT", "tcp://127.0.0.1:1"),
+        ("SERVER_SSL_KEY_STORE", "a.p12"),
+        (
+            "JAVA_OPT",
+            "-Dserver.address=::1 -Dnacos.data.dir=x -Djava.security.egd=y",
+        ),
+    ];
+    let options = started(text.as_bytes(), None, &variables).expect("valid");
+    assert_eq!(options.listen.to_string(), "[::1]:8848");
+    assert!(options.ignores("nacos.data.dir") && options.data_dir.ends_with("data"));
+}
+
+#[test]
+fn the_flags_for_tls_have_to_give_all_that_the_settings_ask_for() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [file, pem, key] = ["a.properties", "a.pem", "a.key"].map(|it| dir.path().join(it));
+    let made = rcgen::generate_simple_self_signed(["localhost".into()]).expect("a certificate");
+    fs::write(&pem, made.cert.pem()).expect("a file");
+    fs::write(&key, made.signing_key.serialize_pem()).expect("a file");
+    for (line, expected) in [
+        ("server.ssl.enabled-protocols=TLSv1.2,TLSv1.3", [true, true]),
+        ("server.ssl.client-auth=need", [false, true]),
+        (
+            "nacos.remote.server.rpc.tls.mutualAuthEnable=true",
+            [false, true],
+        ),
+        ("server.ssl.enabled-protocols=TLSv1.3", [false, false]),
+        ("nacos.remote.server.rpc.tls.ciphers=A", [false, false]),
+    ] {
+        let text =
+            format!("server.ssl.key-store=a\nnacos.remote.server.rpc.tls.enableTls=true\n{line}");
+        fs::write(&file, text).expect("a file");
+        let start = |authorities| {
+            let mut options = Options::from_sources(Some(&file), &[].into())?;
+            options.client_tls = Some(TlsServer::load(&pem, &key, authorities).expect("valid"));
+            options.check_with(&[].into())
+        };
+        assert_eq!(
+            [None, Some(&*pem)].map(|it| start(it).is_ok()),
+            expected,
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_published_key_signs_nothing_in_any_form_and_others_are_read_as_in_nacos() {
+    let with = |key: &str| {
+        started(b"", None, &[("NACOS_AUTH_TOKEN", key)])
+            .expect(key)
+            .token_key
+    };
+    let example = STANDARD.encode("ThisIsMyCustomSecretKey012345678");
+    for key in [
+        &*example,
+        &example[..43],
+        &format!("\"{example}\""),
+        &SHIPPED_KEY[..68],
+        &STANDARD.encode(SHIPPED_KEY),
+    ] {
+        assert_eq!(with(key), None, "{key}");
+    }
+    for (length, bytes) in [(49, 36), (50, 37), (51, 38)] {
+        let text = "/".repeat(length);
+        assert_eq!(
+            with(&text).expect("a key").readings(),
+            [text.into_bytes(), vec![255; bytes]]
+        );
+    }
 }

@@ -28,6 +28,9 @@ impl Change {
             Self::Naming(change) => change.version(),
             Self::Config(config::Change::Publish(it)) if it.kind == Kind::Toml => Version::GRPC,
             Self::PublishIf(_) | Self::Lock(_) => Version::GRPC,
+            Self::Access(access::Change::RetireUser(_) | access::Change::AddAdmin(_)) => {
+                Version::OVERRIDES
+            }
             _ => Version::BASE,
         }
     }

@@ -40,6 +40,7 @@ struct Version1 {
 #[derive(Serialize, Deserialize)]
 struct Version3 {
     naming: naming::state::Version3,
+    generations: access::state::Generations,
 }
 
 /// Begins a snapshot of version 3. Earlier servers refuse it, because no number of postcard is so long. [`Service::version`] stays 2: a
@@ -55,6 +56,7 @@ impl State {
             to.write_all(VERSION_3)?;
             let added = Version3 {
                 naming: self.naming.version3(),
+                generations: self.access.generations.clone(),
             };
             postcard::to_io(&(self, added), to)
         };
@@ -68,6 +70,7 @@ impl State {
         };
         let (mut state, added): (Self, Version3) = postcard::from_bytes(bytes)?;
         state.naming.restore_version3(added.naming);
+        state.access.generations = added.generations;
         Ok(state)
     }
 
@@ -84,14 +87,20 @@ impl State {
             locks,
         } = self;
         let sums = (data.sum, data_keys.sum, locks.sum);
-        digest::hash(&(
-            config.digest(),
-            naming.digest(),
-            sums,
-            access,
-            servers,
-            version,
-        ))
+        // Without retired users the digest is that of earlier servers.
+        let retired = access
+            .generations
+            .iter()
+            .fold(0, |sum, it| sum ^ digest::hash(&it));
+        retired
+            ^ digest::hash(&(
+                config.digest(),
+                naming.digest(),
+                sums,
+                access,
+                servers,
+                version,
+            ))
     }
 }
 

@@ -70,10 +70,11 @@ impl Suspects {
             self.graces.retain(|number, _| held.contains_key(number));
             self.graces.values_mut().for_each(|end| *end = now + GRACE);
         }
-        self.looked = now;
-        if has_leader {
+        // A server that was paused has its full time to find the leader.
+        if has_leader || self.looked + STALL < now {
             self.had_leader = now;
         }
+        self.looked = now;
         for &(number, notice) in notices {
             self.numbers.insert(number);
             if let Notice::Ended(ending) = notice
@@ -92,6 +93,11 @@ impl Suspects {
         self.numbers.extend(over.map(|(number, _)| number));
     }
 
+    /// Whether the clients with instances have to move.
+    fn is_cut_off(&self) -> bool {
+        self.had_leader + MAX_ALONE < self.looked
+    }
+
     fn take(&mut self) -> Vec<u64> {
         let numbers = std::mem::take(&mut self.numbers).into_iter();
         numbers.filter(|it| !self.graces.contains_key(it)).collect()
@@ -108,6 +114,8 @@ pub(crate) async fn keep(app: Arc<App>) {
     tokio::spawn(probe(app.clone(), is_heard.clone()));
     loop {
         let _ = timeout(PERIOD, connections.holder_ended.notified()).await;
+        // The clock is read last, so that a pause before a notice is seen with it.
+        let notices = connections.take_notices();
         let now = Instant::now();
         let has_leader = watch.state().leader.is_some() && is_heard.load(Ordering::Relaxed);
         let held = app
@@ -118,18 +126,13 @@ pub(crate) async fn keep(app: Arc<App>) {
             .runs
             .get(&connections.run)
             .cloned();
-        suspects.look(
-            held.unwrap_or_default(),
-            &connections.take_notices(),
-            has_leader,
-            now,
-        );
+        suspects.look(held.unwrap_or_default(), &notices, has_leader, now);
         if !suspects.known.is_empty() && reported + PERIOD / 2 <= now {
             app.report_run();
             reported = now;
         }
         if !has_leader {
-            if suspects.had_leader + MAX_ALONE < now {
+            if suspects.is_cut_off() {
                 send_holders_away(&app, now);
             }
             continue;
@@ -291,5 +294,16 @@ mod tests {
         assert!(server.second(Some(Ending::SentAway), true).is_empty());
         assert!((0..100).all(|_| server.second(None, false).is_empty()));
         assert_eq!(server.seconds_until_release(), Some(GRACE.as_secs() + 1));
+    }
+
+    #[test]
+    fn a_server_that_was_paused_keeps_its_connections_while_it_looks_for_the_leader() {
+        let mut server = Server::new();
+        server.1 += 60;
+        let seconds = (0..100).find(|_| {
+            server.second(None, false);
+            server.0.is_cut_off()
+        });
+        assert_eq!(seconds, Some(MAX_ALONE.as_secs() + 1));
     }
 }

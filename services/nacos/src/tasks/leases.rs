@@ -1,7 +1,7 @@
 //! Ephemeral instances are leases that beats renew. Any server takes beats, and reports them to the leader beside the log. The leader
 //! decides by its own clock who was silent for too long, and puts only that into the log.
 //!
-//! - A new leader grants every lease its full time.
+//! - A new leader grants every lease its full time, and so does one that was stalled. A shorter pause does not count as silence.
 //! - A decision names a registration. Whoever registers again, or recovers, has another one (`store/naming/state.rs`).
 
 use std::collections::HashMap;
@@ -18,6 +18,7 @@ use super::runs::Runs;
 use crate::app::App;
 use crate::app::beats::{MAX_LEASES, decode};
 use crate::app::holds::reported_run;
+use crate::app::running_clock::RunningClock;
 use crate::options::LIMIT;
 use crate::store::command;
 use crate::store::naming::state::{Change, Place, State};
@@ -109,11 +110,47 @@ impl Leases {
     }
 }
 
+/// The leases of instances and of runs, during one term as the leader.
+#[derive(Debug)]
+struct Expiry {
+    term: u64,
+    leases: Leases,
+    runs: Runs,
+    clock: RunningClock,
+    checked: Instant,
+}
+
+impl Expiry {
+    fn new(term: u64, now: Instant) -> Self {
+        Self {
+            term,
+            leases: Leases::default(),
+            runs: Runs::default(),
+            clock: RunningClock::new(now, PERIOD * 3 / 2),
+            checked: now,
+        }
+    }
+
+    /// Takes the reports of the servers, and returns the decisions.
+    fn check(&mut self, state: &State, messages: &[Box<[u8]>], now: Instant) -> Vec<Change> {
+        // Measured from check to check, because a pause may also begin while a decision is in flight.
+        if now.duration_since(self.checked) > STALL {
+            *self = Self::new(self.term, now);
+        }
+        self.checked = now;
+        let now = self.clock.read(now);
+        let beats: Vec<u64> = messages.iter().flat_map(|it| decode(it)).collect();
+        let reported: Vec<_> = messages.iter().filter_map(|it| reported_run(it)).collect();
+        let mut changes = self.leases.check(state, &beats, now);
+        changes.extend(self.runs.check(state, &reported, now));
+        changes
+    }
+}
+
 /// Reports beats, and watches over the leases while this server leads. Runs as long as the server.
 pub(crate) async fn keep(app: Arc<App>) {
-    let (mut leases, mut runs) = (Leases::default(), Runs::default());
-    let (mut leading, mut last) = (None, Instant::now());
-    let mut had_leader = last;
+    let mut expiry: Option<Expiry> = None;
+    let mut had_leader = Instant::now();
     let watch = app.node.watch();
     loop {
         sleep(PERIOD).await;
@@ -125,26 +162,15 @@ pub(crate) async fn keep(app: Arc<App>) {
         }
         let is_alone = now.duration_since(had_leader) > MAX_ALONE;
         app.naming.beats.is_alone.store(is_alone, Ordering::Relaxed);
-        let term = (role.role == Role::Leader).then_some(role.term);
-        if term != leading || now.duration_since(last) > STALL {
-            leading = term;
-            (leases, runs) = Default::default();
-        }
         let messages: Vec<_> = std::iter::from_fn(|| Some(app.node.next_message()?.1)).collect();
-        let beats: Vec<u64> = messages.iter().flat_map(|it| decode(it)).collect();
-        let reported: Vec<_> = messages.iter().filter_map(|it| reported_run(it)).collect();
-        if leading.is_some() {
+        expiry.take_if(|it| role.role != Role::Leader || it.term != role.term);
+        if role.role == Role::Leader {
             let state = app.shared.state().naming.clone();
-            let expiries = runs.check(&state, &reported, now);
-            for change in leases
-                .check(&state, &beats, now)
-                .into_iter()
-                .chain(expiries)
-            {
+            let expiry = expiry.get_or_insert_with(|| Expiry::new(role.term, now));
+            for change in expiry.check(&state, &messages, now) {
                 decide(&app.node, change).await;
             }
         }
-        last = Instant::now();
     }
 }
 
@@ -281,5 +307,19 @@ mod tests {
         leader.state.apply(off, 0);
         leader.check(0, &[]);
         assert_eq!(leader.check(100, &[]), (vec![1], vec![]));
+    }
+
+    #[test]
+    fn a_pause_of_the_leader_is_no_silence_of_an_instance() {
+        let Leader { state, begin, .. } =
+            Leader::new(1, &[("preserved.heart.beat.timeout", "2000")]);
+        for pause_ms in [2_500, 60_000] {
+            let mut expiry = Expiry::new(1, begin);
+            assert_eq!(expiry.check(&state, &[], begin), []);
+            let resumed = begin + Duration::from_millis(pause_ms);
+            let first =
+                (0..9).find(|at| !expiry.check(&state, &[], resumed + PERIOD * *at).is_empty());
+            assert!(first.expect("real silence counts") > 2, "{pause_ms}");
+        }
     }
 }

@@ -9,6 +9,7 @@ mod leases;
 mod push;
 pub(crate) mod readiness;
 mod runs;
+pub(crate) mod settings;
 mod upgrade;
 
 use std::sync::Arc;

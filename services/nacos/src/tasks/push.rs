@@ -65,7 +65,8 @@ pub(crate) async fn run(app: Arc<App>) {
                     continue;
                 }
                 let state = app.shared.state().naming.clone();
-                for (to, datagram) in subscribers.due(&state, Instant::now(), now_ms()) {
+                let access = app.shared.state().access.clone();
+                for (to, datagram) in subscribers.due(&state, &access, Instant::now(), now_ms()) {
                     let _ = socket.send_to(&datagram, to).await; // It is repeated.
                 }
             }

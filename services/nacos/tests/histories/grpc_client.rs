@@ -16,6 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use ureq::http::Request;
+use ureq::http::response::Parts;
 
 pub(crate) const CALL: &str = "/Request/request";
 pub(crate) const STREAM: &str = "/BiRequestStream/requestBiStream";
@@ -164,6 +165,16 @@ impl Client {
             let answer = messages.next().await?;
             assert_eq!(messages.0.trailers().await.ok()??["grpc-status"], "0");
             Some(Ok(answer))
+        })
+    }
+
+    /// Sends bytes with any head, and returns the head of the response.
+    pub(crate) fn head_for(&self, request: Request<()>, bytes: Vec<u8>) -> Option<Parts> {
+        self.within(async {
+            let mut http = self.http.clone().ready().await.ok()?;
+            let (response, mut sender) = http.send_request(request, false).ok()?;
+            let _ = sender.send_data(bytes.into(), true); // The answer may be there already.
+            Some(response.await.ok()?.into_parts().0)
         })
     }
 

@@ -418,11 +418,24 @@ fn each_request_needs_a_token_and_its_permission() {
 }
 
 #[test]
-fn a_server_whose_port_for_grpc_is_taken_says_so_and_serves_http() {
+fn a_server_whose_port_for_grpc_is_taken_serves_http_and_is_ready_once_it_is_free() {
     let mut servers = Servers::prepare(1);
-    let _taken = TcpListener::bind(address(&servers, 0)).expect("a free port");
-    servers.restart(0);
+    let taken = TcpListener::bind(address(&servers, 0)).expect("a free port");
+    let mut ports = test_support::ports::Ports::claim();
+    let metrics = format!("127.0.0.1:{}", ports.next());
+    servers.restart_with(0, &["--metrics", &metrics]);
     servers.leader();
     publish_by_http(&servers, 0, "a", "1");
     servers.until("the warning", || servers.log("gRPC is not served"));
+    let probes = || {
+        let own = ureq::get(format!("http://{metrics}/readyz")).call().is_ok();
+        [
+            own,
+            servers.get(0, "console/health/readiness", &[]).status == 200,
+        ]
+    };
+    assert_eq!(probes(), [false; 2]);
+    drop(taken);
+    connect(&servers, 0);
+    servers.until("it is ready", || (probes() == [true; 2]).then_some(()));
 }

@@ -72,7 +72,7 @@ fn a_wrong_request_gets_an_error_and_the_connection_goes_on() {
     let valid = client.encode("HealthCheckRequest", "{}");
     for (method, bytes, status) in [
         (CALL, b"\0\x7f\xff\xff\xff".to_vec(), "8"),
-        (CALL, b"\x01\0\0\0\0".to_vec(), "12"),
+        (CALL, b"\x01\0\0\0\0".to_vec(), "13"),
         (CALL, valid[..9].to_vec(), "13"),
         (CALL, valid.repeat(2), "13"),
         ("/Other/method", valid.clone(), "12"),
@@ -142,4 +142,34 @@ fn a_client_that_floods_and_never_reads_delays_no_other() {
     );
     assert_eq!(other.call("ConfigQueryRequest", query)["content"], content);
     assert!(other.register("s", 1));
+}
+
+#[test]
+fn the_head_of_a_call_is_judged_as_grpc_specifies() {
+    let servers = start(1);
+    let client = connect(&servers, 0);
+    for (method, kind, is_compressed, expected) in [
+        ("POST", "application/grpc+proto", 0, (200, None)),
+        ("POST", "application/grpc", 1, (200, Some("12"))),
+        ("POST", "text/plain", 0, (415, Some("13"))),
+        ("PUT", "application/grpc", 0, (405, Some("13"))),
+    ] {
+        let request = ureq::http::Request::builder()
+            .method(method)
+            .uri(format!("http://nacos{CALL}"));
+        let request = request
+            .header("content-type", kind)
+            .header("grpc-encoding", "gzip");
+        let mut message = client.encode("HealthCheckRequest", "{}");
+        message[0] = is_compressed;
+        let head = client
+            .head_for(request.body(()).expect("valid"), message)
+            .expect("a response");
+        let header = |name| head.headers.get(name).and_then(|it| it.to_str().ok());
+        assert_eq!((head.status.as_u16(), header("grpc-status")), expected);
+        assert_eq!(
+            header("grpc-accept-encoding"),
+            expected.1.map(|_| "identity")
+        );
+    }
 }

@@ -120,3 +120,15 @@ fn a_login_to_an_open_server_succeeds_with_a_token_that_opens_nothing_later() {
     };
     assert_eq!((status(&real), status(&guessed)), (200, 403));
 }
+
+#[test]
+fn a_login_that_is_written_into_the_file_of_a_running_server_gets_a_warning() {
+    let mut servers = Servers::prepare(1);
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    servers.restart_with(0, &[file.path().to_str().expect("UTF-8")]);
+    servers.leader();
+    std::fs::write(&file, "nacos.core.auth.enabled=true").expect("a file");
+    servers.until("the warning", || {
+        servers.log("take effect at the next start")
+    });
+}

@@ -11,6 +11,7 @@ mod enveloped;
 mod grpc;
 #[path = "../histories/grpc_client.rs"]
 mod grpc_client;
+mod grpc_frames;
 mod grpc_input;
 mod histories;
 #[path = "../histories/holder.rs"]
@@ -29,6 +30,7 @@ mod pages;
 #[path = "../histories/player.rs"]
 mod player;
 mod raftcore;
+mod revocation;
 mod rights;
 mod servers;
 mod tls;

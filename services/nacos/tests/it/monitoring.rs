@@ -101,3 +101,30 @@ fn with_a_login_probes_are_open_and_metrics_and_targets_are_for_administrators()
         assert!(with(path, &admin).1.contains(text), "{path}");
     }
 }
+
+#[test]
+fn every_server_says_which_member_is_down() {
+    use rustix::process::Signal;
+
+    let mut servers = Servers::start(3);
+    let third = (servers.leader() + 1) % 3;
+    let until_state = |servers: &Servers, state| {
+        let mut expected = ["UP"; 3];
+        expected[third] = state;
+        for at in (0..3).filter(|at| *at != third) {
+            servers.until(&format!("server {at} says {expected:?}"), || {
+                let nodes = servers.get(at, "core/cluster/nodes", &[]).json();
+                (0..3)
+                    .all(|of| nodes["data"][of]["state"] == expected[of])
+                    .then_some(())
+            });
+        }
+    };
+    until_state(&servers, "UP");
+    servers.signal(third, Signal::STOP);
+    until_state(&servers, "DOWN");
+    servers.signal(third, Signal::CONT);
+    until_state(&servers, "UP");
+    servers.kill(third);
+    until_state(&servers, "DOWN");
+}

@@ -13,11 +13,11 @@ use serde::Serialize;
 
 use super::rights::{Need, is_of_client, is_open, need};
 use crate::app::App;
-use crate::app::token::{Invalid, verify};
 use crate::error::{Denied, Refusal};
 use crate::http::parameters::Parameters;
 use crate::http::responses::json_date;
 use crate::http::user::User;
+use crate::store::access;
 
 /// Its body is no form, so the token has to be in the head.
 const DATUM: &str = "/ns/raft/datum";
@@ -100,8 +100,8 @@ pub(super) fn refused(text: &str) -> Refusal {
 }
 
 async fn admit(app: &App, parameters: &Parameters, need: Need) -> Result<User, Refusal> {
-    let name = user(app, parameters).await?;
     let access = app.shared.state().access.clone();
+    let name = user(app, parameters, &access).await?;
     let user = User { name, access };
     match need == Need::Admin && !user.is_admin() {
         true => Err(Refusal::denied()),
@@ -131,26 +131,21 @@ fn credentials(parameters: &Parameters) -> Option<(String, String)> {
 }
 
 /// The user who has sent a request.
-async fn user(app: &App, parameters: &Parameters) -> Result<String, Refusal> {
+async fn user(
+    app: &App,
+    parameters: &Parameters,
+    access: &access::State,
+) -> Result<String, Refusal> {
     let token = token(parameters).filter(|token| !token.trim().is_empty());
     let Some(token) = token else {
         let (name, password) = credentials(parameters).ok_or_else(|| refused("user not found!"))?;
-        app.check_password(&name, &password).await?;
+        app.check_password(&name, &password, access).await?;
         return Ok(name);
     };
-    // Without a key, nobody has logged in yet.
-    let key = app.token_key().ok_or_else(|| refused("token invalid!"))?;
-    let user = verify(&key, token, now_s()).map_err(|invalid| match invalid {
-        Invalid::Expired => refused("token expired!"),
-        Invalid::Wrong => refused("token invalid!"),
-    })?;
-    match app.shared.state().access.users.contains_key(&*user) {
-        true => Ok(user),
-        false => Err(refused("user not found!")),
-    }
+    app.user_of(token, access).map_err(refused)
 }
 
-pub(super) fn now_s() -> u64 {
+fn now_s() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |since| since.as_secs())
 }
@@ -158,24 +153,16 @@ pub(super) fn now_s() -> u64 {
 impl App {
     /// # Errors
     /// There is no such user, or it has another password.
-    pub(super) async fn check_password(&self, user: &str, password: &str) -> Result<(), Refusal> {
-        let hash = {
-            let state = self.shared.state();
-            state.access.users.get(user).map(|hash| hash.0.clone())
-        };
+    pub(super) async fn check_password(
+        &self,
+        user: &str,
+        password: &str,
+        access: &access::State,
+    ) -> Result<(), Refusal> {
+        let hash = access.users.get(user).map(|hash| hash.0.clone());
         match self.passwords.is_right(password, hash).await? {
             true => Ok(()),
             false => Err(refused("unknown user!")),
-        }
-    }
-
-    pub(crate) fn token_key(&self) -> Option<Vec<u8>> {
-        match &self.options.token_key {
-            Some(key) => Some(key.bytes().to_vec()),
-            None => {
-                let state = self.shared.state();
-                state.access.key.as_ref().map(|key| key.0.to_vec())
-            }
         }
     }
 }

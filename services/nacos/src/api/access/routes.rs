@@ -10,13 +10,13 @@ use axum::routing::{get, post};
 use serde_json::json;
 
 use super::lists::{permissions, roles, search_roles, search_users, users};
-use super::middleware::{now_s, refused};
+use super::middleware::refused;
 use crate::app::App;
-use crate::app::token::sign;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
 use crate::store::access::state::{Answer, Change, FIRST_USER, Permission, Secret};
+use crate::store::version::Version;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     let users = get(users)
@@ -65,26 +65,27 @@ fn name(parameters: &Parameters, name: &str) -> Result<Arc<str>, Refusal> {
 async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
     let user = parameters.required("username")?;
     let password = parameters.required("password")?;
-    let is_open = || !app.operators_log_in && app.shared.state().access.users.is_empty();
-    match app.check_password(&user, &password).await {
+    let access = app.shared.state().access.clone();
+    let is_open = || !app.operators_log_in && access.users.is_empty();
+    match app.check_password(&user, &password, &access).await {
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN && is_open() => {
             return login_without_need(&app, &user);
         }
         checked => checked?,
     }
-    if app.token_key().is_none() {
+    if app.options.token_key.is_none() && access.key.is_none() {
         let mut key = [0; 32];
         getrandom::fill(&mut key).map_err(Refusal::internal)?;
         app.propose(Change::SetKey(Secret(key))).await?;
     }
-    let key = app.token_key().ok_or_else(Refusal::down)?;
-    let lifetime = app.options.token_seconds;
-    let token = sign(&key, &user, now_s().saturating_add(lifetime));
+    let token = app
+        .token_for(&access.login(&user))
+        .ok_or_else(Refusal::down)?;
     let bearer = [(header::AUTHORIZATION, format!("Bearer {token}"))];
-    let is_admin = app.shared.state().access.is_admin(&user);
+    let is_admin = access.is_admin(&user);
     let answer = app.json(&json!({
         "accessToken": token,
-        "tokenTtl": lifetime,
+        "tokenTtl": app.options.token_seconds,
         "globalAdmin": is_admin,
         "username": user,
     }))?;
@@ -104,12 +105,12 @@ fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
 
 /// What a console asks before anybody has logged in.
 async fn state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
-    let has_users = !app.shared.state().access.users.is_empty();
+    let has_admin = app.shared.state().access.has_admin();
     app.json(&json!({
         "version": env!("CARGO_PKG_VERSION"),
         "auth_enabled": app.options.auth.to_string(),
         "login_page_enabled": app.operators_log_in.to_string(),
-        "auth_admin_request": (app.operators_log_in && !has_users).to_string(),
+        "auth_admin_request": (app.operators_log_in && !has_admin).to_string(),
     }))
 }
 
@@ -119,14 +120,19 @@ async fn add_first_user(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let password = parameters.required("password")?;
-    if !app.shared.state().access.users.is_empty() {
+    if app.shared.state().access.has_admin() {
         return Err(Refusal::new(
             StatusCode::CONFLICT,
             "have admin user cannot use it",
         ));
     }
     let hash = Secret(app.passwords.hash(&password).await?);
-    match app.propose(Change::AddFirstUser(hash)).await? {
+    // Servers of earlier versions apply only the first of these.
+    let change = match app.shared.state().access.users.is_empty() {
+        true => Change::AddFirstUser(hash),
+        false => Change::AddAdmin(hash),
+    };
+    match app.propose(change).await? {
         Answer::Done => app.json(&json!({ "username": FIRST_USER })),
         Answer::Refused(reason) => Err(Refusal::new(StatusCode::CONFLICT, reason)),
     }
@@ -169,8 +175,12 @@ async fn remove_user(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let name = name(&parameters, "username")?;
-    app.change_access(Change::RemoveUser(name), "delete user ok!")
-        .await
+    // A user can also be removed while servers of earlier versions are members.
+    let change = match app.until_version(Version::OVERRIDES).await {
+        Ok(()) => Change::RetireUser(name),
+        Err(_) => Change::RemoveUser(name),
+    };
+    app.change_access(change, "delete user ok!").await
 }
 
 async fn add_role(

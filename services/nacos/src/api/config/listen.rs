@@ -138,6 +138,7 @@ pub(super) async fn wait(
     let bytes = known.iter().map(bytes).sum::<usize>() + client.tag.as_ref().map_or(0, String::len);
     let _charge = app.budgets.waiting.charge(bytes)?;
     drop(listening);
+    let login = parameters.user.as_ref().map(|user| user.login());
     drop(parameters); // Its memory, while the client waits.
 
     // First this, and then the look at the state: see `store/config/listeners.rs`.
@@ -152,9 +153,13 @@ pub(super) async fn wait(
         return Ok(().into_response());
     }
     cost::reduce_to(0);
+    let may_hear = |key: &Key| {
+        let may = |login| app.shared.state().access.may_hear(login, &key.into());
+        login.as_ref().is_none_or(may)
+    };
     match timeout(limit, waiting.changed()).await {
-        Ok(Some(changed)) => answer(no_cache(), names([changed]) + "\n"),
-        Ok(None) | Err(_) => app.as_member().map(IntoResponse::into_response),
+        Ok(Some(changed)) if may_hear(&changed.key) => answer(no_cache(), names([changed]) + "\n"),
+        Ok(_) | Err(_) => app.as_member().map(IntoResponse::into_response),
     }
 }
 

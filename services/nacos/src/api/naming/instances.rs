@@ -232,7 +232,12 @@ pub(super) async fn list(
     let port = fields.get("udpPort").map_or(Ok(0), number::<i64>)?;
     if let Some(addr) = subscriber(fields, port).filter(|_| state.switches.push_enabled) {
         let request = request.clone();
-        let subscriber = Subscriber { addr, request };
+        let login = parameters.user.as_ref().map(|user| user.login());
+        let subscriber = Subscriber {
+            addr,
+            request,
+            login,
+        };
         let agent = parameters.header("user-agent").unwrap_or_default();
         let subscribers = &app.naming.subscribers;
         if subscribers.subscribe(

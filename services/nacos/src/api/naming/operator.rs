@@ -138,7 +138,7 @@ pub(super) async fn servers(
         servers: Vec<Server>,
     }
 
-    let servers = list_servers(&app, Fields(&parameters).is_set("healthy"));
+    let servers = list_servers(&app, Fields(&parameters).is_set("healthy")).await;
     json(&Servers { servers })
 }
 
@@ -155,19 +155,13 @@ pub(crate) struct Server {
     fail_access_cnt: u32,
 }
 
-pub(crate) fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
+pub(crate) async fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
     let status = app.node.status();
-    // Only the leader knows who is silent.
-    let is_up = |id: u32| {
-        let mut peers = status.peers.iter();
-        peers
-            .find(|peer| peer.id.0 == id)
-            .is_none_or(|peer| peer.active)
-    };
+    let silent = app.silent_members(&status).await;
     let members = status.members.list.iter();
     let all = members.filter_map(|member| {
         let clients: Address = app.addresses(member).clients.parse().ok()?;
-        Some((is_up(member.id.0), member.id.0, clients))
+        Some((!silent.contains(&member.id), member.id.0, clients))
     });
     let wanted = all.filter(|(is_up, ..)| *is_up || !only_healthy);
     let servers = wanted.map(|(is_up, id, clients)| Server {

@@ -9,6 +9,8 @@ use common::budget::Charge;
 
 use super::pattern::{Name, Pattern};
 use super::schedule::Schedule;
+use crate::store::access;
+use crate::store::access::state::Login;
 use crate::store::config::key::Key;
 use crate::store::config::listeners::{Client, Known};
 use crate::store::machine::State;
@@ -27,6 +29,10 @@ const MAX_TRIES: u32 = 12;
 pub(crate) const MAX_MATCHES: usize = 500;
 /// A client with more topics that are due does not keep up.
 const MAX_DUE: usize = 50_000;
+/// A push for which the client lacks the permission is judged again after this time: the permission may return.
+const PERMISSION_RETRY: Duration = Duration::from_secs(5);
+/// Most users of one connection whose permissions count. Clients have one.
+const MAX_LOGINS: usize = 8;
 
 /// A configuration, and the tenant as the client spells it: it finds its listener by that text.
 pub(crate) type Listened = (Key, Arc<str>);
@@ -42,6 +48,8 @@ pub(crate) struct Interests {
     /// The lists that wait for an acknowledgement, by the ids of their pushes.
     awaited: BTreeMap<u64, Subscribed>,
     last_id: u64,
+    /// The users whose tokens the client has sent. Empty if clients do not log in.
+    logins: Vec<Login>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,6 +140,31 @@ impl Interests {
     /// Its listeners, and its subscriptions.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.listeners.len(), self.subscriptions.len())
+    }
+
+    /// Notes the user of a request. Pushes are judged by the permissions that the user has when they are due.
+    pub(crate) fn note_user(&mut self, name: &str, access: &access::State) {
+        let generation = access.generation(name);
+        if !self
+            .logins
+            .iter()
+            .any(|it| it.name == name && it.generation == generation)
+        {
+            self.logins.truncate(MAX_LOGINS - 1);
+            self.logins.insert(0, access.login(name));
+        }
+    }
+
+    fn may_hear(&self, topic: &Topic, access: &access::State) -> bool {
+        if self.logins.is_empty() {
+            return true;
+        }
+        let resource = match topic {
+            Topic::Config((key, _)) | Topic::Match(Name::Config(key)) => key.into(),
+            Topic::Service((key, _)) | Topic::Match(Name::Service(key)) => key.into(),
+            Topic::Pattern(pattern) | Topic::Finish(pattern) => pattern.resource(),
+        };
+        self.logins.iter().any(|it| access.may_hear(it, &resource))
     }
 
     /// Adds or renews a listener, and returns whether its content is out of date. A new one keeps `charge`.
@@ -318,6 +351,11 @@ impl Interests {
             return Err("it does not keep up with its pushes");
         }
         while let Some(topic) = self.schedule.take(now) {
+            if !self.may_hear(&topic, &state.access) {
+                self.schedule.add(topic, now + PERMISSION_RETRY);
+                // The caller holds the state, and comes back for the next topic.
+                return Ok(None);
+            }
             let id = self.next_id();
             let push = match topic {
                 Topic::Config(listened) => self.config_push(listened, client, state, now),

@@ -1,6 +1,8 @@
 //! What a permission covers.
 
-use crate::store::config::key::normal_tenant;
+use crate::store::config::key::{Key, normal_tenant};
+use crate::store::naming::names::{group_name, short_name};
+use crate::store::naming::service::ServiceKey;
 use crate::store::pattern::is_like;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +47,18 @@ impl Resource {
             group: group.into(),
             name: format!("{kind}/{name}"),
         }
+    }
+}
+
+impl From<&Key> for Resource {
+    fn from(key: &Key) -> Self {
+        Self::config(key.tenant(), key.group(), key.data_id())
+    }
+}
+
+impl From<&ServiceKey> for Resource {
+    fn from(key: &ServiceKey) -> Self {
+        Self::service(&key.namespace, group_name(&key.name), short_name(&key.name))
     }
 }
 

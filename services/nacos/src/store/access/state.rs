@@ -33,6 +33,17 @@ pub(crate) struct Permission {
     pub(crate) action: Arc<str>,
 }
 
+/// A user as a token names it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Login {
+    pub(crate) name: String,
+    /// The number of earlier users with this name.
+    pub(crate) generation: u64,
+}
+
+/// The number of retired users with each name.
+pub(crate) type Generations = OrdMap<Arc<str>, u64>;
+
 type Hash = Secret<Arc<str>>;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,6 +72,10 @@ pub(crate) enum Change {
     },
     AddPermission(Permission),
     RemovePermission(Permission),
+    /// Removes a user, and ends its tokens permanently.
+    RetireUser(Arc<str>),
+    /// Makes the first administrator although there are users. A user who has its name is retired.
+    AddAdmin(Hash),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +94,9 @@ pub(crate) struct State {
     /// Users with their roles.
     pub(crate) roles: OrdSet<(Arc<str>, Arc<str>)>,
     pub(crate) permissions: OrdSet<Permission>,
+    /// A snapshot has this field among those of its version 3 (`store/machine.rs`).
+    #[serde(skip)]
+    pub(crate) generations: Generations,
 }
 
 impl State {
@@ -140,6 +158,21 @@ impl State {
                 self.permissions.insert(permission);
             }
             Change::RemovePermission(permission) => drop(self.permissions.remove(&permission)),
+            Change::RetireUser(name) => {
+                let existed = self.users.contains_key(&name);
+                self.try_apply(Change::RemoveUser(name.clone()))?;
+                if existed {
+                    *self.generations.entry(name).or_default() += 1;
+                }
+            }
+            Change::AddAdmin(password) => {
+                if self.has_admin() {
+                    return Err("have admin user cannot use it".into());
+                }
+                self.try_apply(Change::RetireUser(FIRST_USER.into()))?;
+                self.users.insert(FIRST_USER.into(), password);
+                self.roles.insert((FIRST_USER.into(), ADMIN.into()));
+            }
         }
         Ok(())
     }
@@ -152,6 +185,32 @@ impl State {
     fn roles_of<'a>(&'a self, user: &'a str) -> impl Iterator<Item = &'a Arc<str>> {
         let roles = self.roles.iter().filter(move |(of, _)| **of == *user);
         roles.map(|(_, role)| role)
+    }
+
+    pub(crate) fn generation(&self, user: &str) -> u64 {
+        self.generations.get(user).copied().unwrap_or(0)
+    }
+
+    /// The login of the user who has this name now.
+    pub(crate) fn login(&self, user: &str) -> Login {
+        Login {
+            name: user.into(),
+            generation: self.generation(user),
+        }
+    }
+
+    /// Whether the user of a login still exists.
+    pub(crate) fn is_current(&self, login: &Login) -> bool {
+        self.users.contains_key(&*login.name) && self.generation(&login.name) == login.generation
+    }
+
+    /// Whether the user of an earlier login may hear of a resource now.
+    pub(crate) fn may_hear(&self, login: &Login, resource: &Resource) -> bool {
+        self.is_current(login) && self.may(&login.name, Action::Read, resource)
+    }
+
+    pub(crate) fn has_admin(&self) -> bool {
+        self.roles.iter().any(|(_, role)| **role == *ADMIN)
     }
 
     pub(crate) fn is_admin(&self, user: &str) -> bool {
@@ -239,5 +298,23 @@ mod tests {
     fn secrets_are_not_printed() {
         let change = Change::AddFirstUser(Secret("hash".into()));
         assert_eq!(format!("{change:?}"), "AddFirstUser(…)");
+    }
+
+    #[test]
+    fn a_snapshot_keeps_the_tokens_of_a_retired_user_invalid() {
+        use crate::store::{machine, version::Version};
+
+        let mut all = machine::State {
+            version: Version::OWN,
+            ..Default::default()
+        };
+        add(&mut all.access, "ann");
+        let old = all.access.login("ann");
+        all.access.apply(Change::RetireUser("ann".into()));
+        add(&mut all.access, "ann");
+        let mut bytes = Vec::new();
+        all.write_to(&mut bytes).expect("in memory");
+        let restored = machine::State::read_from(&bytes).expect("valid").access;
+        assert!(!restored.is_current(&old) && restored.is_current(&all.access.login("ann")));
     }
 }

@@ -1,0 +1,372 @@
+//! The settings about login, rights and TLS. Each is honoured, or known to protect nothing here, or the server does not start.
+//!
+//! A switch that any source turns on is on. [`Options`] has no field for most switches, so it lists them as ignored until
+//! [`Options::take_protection`].
+
+use std::collections::BTreeMap;
+
+use super::sources::{Rank, Setting, Sources, letters};
+use super::{Options, TokenKey};
+
+/// Makes clients and operators log in.
+pub(super) const LOGIN: &str = "nacos.core.auth.enabled";
+/// Since Nacos 3, these make only operators log in.
+const ADMIN_LOGIN: &str = "nacos.core.auth.admin.enabled";
+const CONSOLE_LOGIN: &str = "nacos.core.auth.console.enabled";
+/// Each login with its variable in Nacos's container image.
+const LOGINS: [(&str, &str); 3] = [
+    (LOGIN, "NACOS_AUTH_ENABLE"),
+    (ADMIN_LOGIN, "NACOS_AUTH_ADMIN_ENABLE"),
+    (CONSOLE_LOGIN, "NACOS_AUTH_CONSOLE_ENABLE"),
+];
+/// Names the source of the users.
+pub(super) const LOGIN_SYSTEM: &str = "nacos.core.auth.system.type";
+pub(super) const TOKEN_KEY: &str = "nacos.core.auth.plugin.nacos.token.secret.key";
+
+const HTTPS: &str = "server.ssl.enabled";
+/// Each of these turns HTTPS on, unless its switch is off.
+const HTTPS_KEYS: [&str; 3] = [
+    "server.ssl.key-store",
+    "server.ssl.certificate",
+    "server.ssl.bundle",
+];
+
+/// The options for one kind of Nacos's connections with TLS.
+struct Tls {
+    prefix: &'static str,
+    /// The switches for TLS, and for certificates of the dialing side.
+    switches: [&'static str; 2],
+    is_of_clients: bool,
+}
+
+const TLS: [Tls; 4] = [
+    Tls {
+        prefix: "server.ssl",
+        switches: [HTTPS, "server.ssl.client-auth"],
+        is_of_clients: true,
+    },
+    Tls {
+        prefix: "nacos.remote.server.rpc.tls",
+        switches: [
+            "nacos.remote.server.rpc.tls.enableTls",
+            "nacos.remote.server.rpc.tls.mutualAuthEnable",
+        ],
+        is_of_clients: true,
+    },
+    Tls {
+        prefix: "nacos.remote.peer.rpc.tls",
+        switches: [
+            "nacos.remote.peer.rpc.tls.enableTls",
+            "nacos.remote.peer.rpc.tls.mutualAuthEnable",
+        ],
+        is_of_clients: false,
+    },
+    Tls {
+        prefix: "tls",
+        switches: ["tls.enable", "tls.server.authClient"],
+        is_of_clients: false,
+    },
+];
+/// The beginnings of the options for TLS that name files and providers. The flags replace them.
+const TLS_DETAILS: [&str; 14] = [
+    "key",
+    "cert",
+    "trust",
+    "bundle",
+    "sslprovider",
+    "sslcontextrefresher",
+    "compatibility",
+    "clientauthserver",
+    "clientcert",
+    "clientkey",
+    "clienttrust",
+    "servercert",
+    "serverkey",
+    "servertrust",
+];
+/// The beginnings of options without which the server protects no less.
+const HARMLESS: [&str; 11] = [
+    // Ways around the login, which this server does not have.
+    "nacos.security.ignore.urls",
+    "nacos.core.auth.enable.userAgentAuthWhite",
+    "nacos.core.auth.server.identity",
+    "nacos.core.auth.nacos.anonymous",
+    // Caches.
+    "nacos.core.auth.caching.enabled",
+    "nacos.core.auth.plugin.nacos.token.cache.enable",
+    // Details of what another option has to turn on.
+    "nacos.core.auth.ldap",
+    "nacos.core.auth.plugin.oidc",
+    "spring.ssl.bundle",
+    // Connections that this server does not make.
+    "spring.datasource",
+    "nacos.remote.client",
+];
+/// An option is about protection if its name begins with one of the first words, and has a part that begins with one of the second.
+const ROOTS: [&str; 6] = ["nacos", "server", "spring", "management", "security", "tls"];
+const TOPICS: [&str; 8] = [
+    "auth",
+    "oauth",
+    "ssl",
+    "tls",
+    "secur",
+    "login",
+    "permission",
+    "acl",
+];
+
+/// The switches that the sources turn on. `implies_https`: a certificate asks for HTTPS without its switch.
+fn switched_on(sources: &Sources<'_>, implies_https: bool) -> Result<Vec<&'static str>, String> {
+    let mut all = Vec::new();
+    for (login, variable) in LOGINS {
+        let mut is_wanted = is_on(sources, login)?;
+        for name in sources
+            .variables
+            .keys()
+            .filter(|it| resembles(it, variable))
+        {
+            is_wanted |= sources
+                .variable(name)
+                .map_or(Ok(false), |value| switch(name, value))?;
+        }
+        all.extend(is_wanted.then_some(login));
+    }
+    for Tls {
+        switches: [tls, mutual],
+        ..
+    } in TLS
+    {
+        if is_on(sources, tls)? || (tls == HTTPS && implies_https) {
+            all.push(tls);
+            all.extend(is_on(sources, mutual)?.then_some(mutual));
+        }
+    }
+    Ok(all)
+}
+
+/// Whether any source turns a switch on. Within a source the last line counts.
+fn is_on(sources: &Sources<'_>, name: &str) -> Result<bool, String> {
+    let last = BTreeMap::from_iter(sources.named(name).map(|it| ((it.source, &it.key), it)));
+    last.values().try_fold(false, |is_on, setting| {
+        let value = sources.value(setting)?;
+        let turns_on = match &*value.to_ascii_lowercase() {
+            // A value that is not known asks for certificates, like `need`.
+            value if name.ends_with("client-auth") => !matches!(value, "" | "none" | "want"),
+            _ => switch(&setting.key, &value).map_err(|error| setting.error(error))?,
+        };
+        Ok(is_on || turns_on)
+    })
+}
+
+impl Options {
+    /// Notes the switches that are on.
+    pub(super) fn read_protection(&mut self, sources: &Sources<'_>) -> Result<(), String> {
+        let has = |name| sources.named(name).next().is_some();
+        for name in switched_on(sources, !has(HTTPS) && HTTPS_KEYS.into_iter().any(has))? {
+            match name {
+                LOGIN => self.auth = true,
+                _ => self.ignore(name, true),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists a setting that has no effect, or refuses it if it may protect something. Follows [`Self::read_protection`].
+    pub(super) fn ignore_or_refuse(
+        &mut self,
+        setting: &Setting,
+        sources: &Sources<'_>,
+    ) -> Result<(), String> {
+        let (key, name) = (&*setting.key, letters(&setting.key));
+        let value = sources
+            .value(setting)
+            .unwrap_or_else(|_| setting.text.clone());
+        let is_off = switch(key, &value) == Ok(false);
+        if let Some((login, _)) = LOGINS.iter().find(|(login, _)| resembles(key, login)) {
+            if key == *login || (setting.source.0 == Rank::Variable && name == letters(login)) {
+                return Ok(());
+            }
+            if !is_off {
+                return Err(setting.error(format!(
+                    "{key:?} may turn the login on, and is not understood. Write {login}=true or false, in UTF-8"
+                )));
+            }
+        }
+        if TLS
+            .iter()
+            .flat_map(|it| it.switches)
+            .any(|it| letters(it) == name)
+        {
+            return Ok(());
+        }
+        // Other options protect more when they are off.
+        let turns_off = is_off
+            && ["enable", "enabled", "security"]
+                .iter()
+                .any(|it| name.ends_with(it));
+        if is_about_protection(key) && !turns_off && !self.is_harmless(&name, &value) {
+            return Err(setting.error(format!(
+                "{key:?} is about login, rights or TLS, and this server cannot honour it. Correct or remove it. The server is protected \
+                 by {LOGIN}=true, --client-tls-cert and --tls-cert"
+            )));
+        }
+        self.ignore(key, true);
+        Ok(())
+    }
+
+    /// Whether the server protects no less without the option that has these letters.
+    fn is_harmless(&self, name: &str, value: &str) -> bool {
+        let is_detail_of = |tls: &Tls| {
+            let is_unused = value.is_empty() || !self.ignores(tls.switches[0]);
+            match name.strip_prefix(&letters(tls.prefix)) {
+                None => false,
+                Some("ciphers") => is_unused,
+                // The server takes TLS 1.2 and 1.3.
+                Some("protocol" | "protocols" | "enabledprotocols") => {
+                    is_unused || value == "TLS" || value.contains("TLSv1.2")
+                }
+                Some(rest) => TLS_DETAILS.iter().any(|it| rest.starts_with(it)),
+            }
+        };
+        HARMLESS.iter().any(|it| name.starts_with(&letters(it))) || TLS.iter().any(is_detail_of)
+    }
+
+    fn operators_log_in(&self) -> bool {
+        self.auth || self.ignores(ADMIN_LOGIN) || self.ignores(CONSOLE_LOGIN)
+    }
+
+    fn clients_need_certificates(&self) -> bool {
+        // The third file has the authorities.
+        self.client_tls
+            .as_ref()
+            .is_some_and(|tls| tls.files().len() > 2)
+    }
+
+    /// Refuses options that protect less than their settings ask for. A program may have made the options by itself, so the
+    /// `environment` counts again.
+    pub(super) fn check_protection(&self, environment: &Sources<'_>) -> Result<(), String> {
+        let asked = switched_on(environment, false)?;
+        for Tls {
+            switches,
+            is_of_clients,
+            ..
+        } in TLS
+        {
+            let needs = match is_of_clients {
+                true => [
+                    (
+                        self.client_tls.is_some(),
+                        "--client-tls-cert and --client-tls-key",
+                    ),
+                    (self.clients_need_certificates(), "--client-tls-ca"),
+                ],
+                false => {
+                    [(
+                        !self.guard.certificates().is_empty(),
+                        "--tls-cert, --tls-key and --tls-ca",
+                    ); 2]
+                }
+            };
+            for (name, (is_met, flags)) in switches.into_iter().zip(needs) {
+                if !is_met && (self.ignores(name) || asked.contains(&name)) {
+                    return Err(format!(
+                        "{name} is on, and this server does not read the files of Nacos's options for TLS. Start it with {flags}, or \
+                         set {}=false",
+                        switches[0]
+                    ));
+                }
+            }
+        }
+        if self.operators_log_in() && self.ignores(LOGIN_SYSTEM) {
+            return Err(format!(
+                "{LOGIN_SYSTEM}: this server knows only its own users. Set it to nacos, and create them"
+            ));
+        }
+        let is_met = |login| self.auth || (login != LOGIN && self.operators_log_in());
+        match LOGINS
+            .into_iter()
+            .find(|(login, _)| asked.contains(login) && !is_met(*login))
+        {
+            Some((login, variable)) => Err(format!(
+                "{variable} or {login} in the environment asks for a login, and this server would answer everybody. Start it with \
+                 --auth, so that all clients log in"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Drops a key that everybody knows. The servers then agree on one.
+    pub(super) fn drop_published_key(&mut self) {
+        if self
+            .token_key
+            .take_if(|key| TokenKey::is_published(key))
+            .is_some()
+        {
+            self.ignore(TOKEN_KEY, true);
+        }
+    }
+
+    /// Removes the switches, which are checked by now, from the ignored options. Returns whether operators have to log in.
+    pub(crate) fn take_protection(&mut self) -> bool {
+        let operators_log_in = self.operators_log_in();
+        for name in TLS
+            .iter()
+            .flat_map(|it| it.switches)
+            .chain([ADMIN_LOGIN, CONSOLE_LOGIN])
+        {
+            self.ignore(name, false);
+        }
+        self.drop_published_key();
+        operators_log_in
+    }
+
+    /// Says what is protected, for the log.
+    pub(crate) fn describe_protection(&self) -> String {
+        let login = match self.operators_log_in() {
+            true if self.auth => "clients and operators log in",
+            true => "only operators log in",
+            false => "nobody logs in",
+        };
+        let clients = match self.client_tls {
+            Some(_) if self.clients_need_certificates() => "mutual TLS",
+            Some(_) => "TLS",
+            None => "plain text",
+        };
+        let peers = match self.guard.certificates().is_empty() {
+            false => "mutual TLS",
+            true if self.guard.files().is_empty() => "plain text without a key",
+            true => "a shared key",
+        };
+        format!("{login}; HTTP and gRPC use {clients}; peers and administration use {peers}")
+    }
+}
+
+fn is_about_protection(key: &str) -> bool {
+    let mut words = String::new();
+    for char in key.chars() {
+        // `enableTls` has two words.
+        if char.is_uppercase() && words.ends_with(char::is_lowercase) {
+            words.push('.');
+        }
+        words.push(char);
+    }
+    let mut words = words.split(['.', '_', '-']).map(letters);
+    ROOTS.iter().any(|root| letters(key).starts_with(root))
+        && words.any(|word| TOPICS.iter().any(|topic| word.starts_with(topic)))
+}
+
+/// On or off, in the words that Spring knows.
+fn switch(key: &str, value: &str) -> Result<bool, String> {
+    match &*value.to_ascii_lowercase() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err(format!(
+            "{key} is {value:?}, which is not understood. Write true or false, in UTF-8"
+        )),
+    }
+}
+
+/// Whether two names differ in at most one letter, like `enable` and `enabled`.
+fn resembles(key: &str, name: &str) -> bool {
+    strsim::osa_distance(&letters(key), &letters(name)) <= 1
+}

@@ -1,0 +1,456 @@
+//! Collects settings from all places in which Nacos, as a program of Spring Boot, looks for them: files, variables, and the options
+//! that its start scripts pass to Java. A source that cannot be read is an error, because it may turn a protection on.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::{Path, PathBuf};
+
+use common::{java, properties};
+use serde_json::Value;
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::placeholders::resolve;
+
+/// The variables that Nacos's start scripts put on Java's command line, in this order.
+const SCRIPT_VARIABLES: [&str; 4] = [
+    "JAVA_OPT_EXT_FIX",
+    "JAVA_OPT",
+    "CUSTOM_NACOS_MEMORY",
+    "JAVA_OPT_EXT",
+];
+/// A variable in capitals is a setting only if its [`letters`] begin like this. Other programs use names like `SERVER_PORT`, too.
+const VARIABLE_PREFIXES: [&str; 12] = [
+    "nacoscoreauth",
+    "nacosremote",
+    "nacossecurity",
+    "nacospluginauth",
+    "serverssl",
+    "managementserverssl",
+    "managementsecurity",
+    "springapplicationjson",
+    "springconfig",
+    "springprofiles",
+    "springsecurity",
+    "springssl",
+];
+/// The extensions of Spring's files. A later one overrides an earlier one.
+const EXTENSIONS: [&str; 4] = ["yaml", "yml", "xml", "properties"];
+
+/// The variables of the environment.
+pub(super) type Variables = BTreeMap<String, String>;
+
+/// A kind of source. A later kind overrides an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    /// A file in a default location, which may be another program's.
+    NearbyFile,
+    /// The file that the server is started with.
+    MainFile,
+    /// A file that a setting names.
+    NamedFile,
+    ProfileFile,
+    Variable,
+    SystemProperty,
+    Json,
+    Argument,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Setting {
+    pub(super) key: String,
+    /// The value with its placeholders.
+    pub(super) text: String,
+    /// The file and the line, or the variable.
+    origin: String,
+    /// The kind and the number of the source.
+    pub(super) source: (Rank, usize),
+}
+
+impl Setting {
+    /// Puts the origin before an error.
+    pub(super) fn error(&self, error: impl AsRef<str>) -> String {
+        format!("{}: {}", self.origin, error.as_ref())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Sources<'a> {
+    /// Sorted by their sources, so a later setting overrides an earlier one.
+    pub(super) settings: Vec<Setting>,
+    pub(super) variables: &'a Variables,
+    /// The canonical paths of the files that were read.
+    files: HashSet<PathBuf>,
+    source_count: usize,
+}
+
+impl<'a> Sources<'a> {
+    /// Reads the variables, but no file of settings.
+    pub(super) fn of_variables(variables: &'a Variables) -> Result<Self, String> {
+        let mut sources = Self {
+            settings: Vec::new(),
+            variables,
+            files: HashSet::new(),
+            source_count: 0,
+        };
+        sources.add_variables().map(|()| sources)
+    }
+
+    pub(super) fn read(file: Option<&Path>, variables: &'a Variables) -> Result<Self, String> {
+        let mut sources = Self::of_variables(variables)?;
+        if let Some(file) = file {
+            sources.add_file(file, Rank::MainFile)?;
+        }
+        // Each file may name further files and profiles.
+        loop {
+            let count = sources.files.len();
+            for (path, rank) in sources.candidates(file)? {
+                if !matches!(path.try_exists(), Ok(false))
+                    && path.parent().is_some_and(Path::is_dir)
+                {
+                    sources.add_file(&path, rank)?;
+                }
+            }
+            if sources.files.len() == count {
+                return Ok(sources);
+            }
+        }
+    }
+
+    /// The settings with this name in any spelling. The last one overrides the others.
+    pub(super) fn named(&self, name: &str) -> impl DoubleEndedIterator<Item = &Setting> + use<'_> {
+        let name = letters(name);
+        self.settings
+            .iter()
+            .filter(move |it| letters(&it.key) == name)
+    }
+
+    /// The last setting with this name in the main file.
+    pub(super) fn in_main_file(&self, name: &str) -> Option<&Setting> {
+        self.named(name).rfind(|it| it.source.0 == Rank::MainFile)
+    }
+
+    /// The value of a variable that is not blank.
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        Some(self.variables.get(name)?.trim()).filter(|it| !it.is_empty())
+    }
+
+    /// The value of a setting, with its placeholders replaced.
+    pub(super) fn value(&self, setting: &Setting) -> Result<String, String> {
+        let find = |name: &str| {
+            // Spring also finds `my.port` as `MY_PORT`.
+            let in_capitals = name.replace(['.', '-'], "_").to_ascii_uppercase();
+            let variable = self
+                .variables
+                .get(name)
+                .or(self.variables.get(&in_capitals));
+            match self.settings.iter().rfind(|it| it.key == name) {
+                Some(found) if variable.is_none() || found.source.0 > Rank::Variable => {
+                    Some(found.text.clone())
+                }
+                _ => variable.cloned(),
+            }
+        };
+        match resolve(&setting.text, &find) {
+            Ok(value) => Ok(value.trim().into()),
+            Err(error) => Err(setting.error(format!("{} {error}", setting.key))),
+        }
+    }
+
+    /// Adds a setting to the current source.
+    fn add(&mut self, rank: Rank, origin: &str, key: &str, text: &str) {
+        let source = (rank, self.source_count);
+        let at = self.settings.partition_point(|it| it.source <= source);
+        let setting = Setting {
+            key: key.into(),
+            text: text.into(),
+            origin: origin.into(),
+            source,
+        };
+        self.settings.insert(at, setting);
+    }
+
+    fn add_variables(&mut self) -> Result<(), String> {
+        for (name, value) in self.variables {
+            if !value.trim().is_empty() && (name.contains('.') || has_own_prefix(name)) {
+                self.source_count += 1;
+                self.add(Rank::Variable, &format!("variable {name}"), name, value);
+            }
+        }
+        let names = [
+            &java::VARIABLES_BEFORE[..],
+            &SCRIPT_VARIABLES,
+            &java::VARIABLES_AFTER,
+        ];
+        for name in names.concat() {
+            self.source_count += 1;
+            let origin = format!("variable {name}");
+            let arguments = java::arguments(self.variable(name).unwrap_or_default());
+            for argument in arguments.map_err(|error| format!("{origin}: {error}"))? {
+                if let Some((key, text)) = java::property(&argument) {
+                    self.add(Rank::SystemProperty, &origin, key, text);
+                } else if let Some(option) = argument.strip_prefix("--") {
+                    let (key, text) = option.split_once('=').unwrap_or((option, ""));
+                    self.add(Rank::Argument, &origin, key, text);
+                }
+            }
+        }
+        for json in Vec::from_iter(self.named("spring.application.json").cloned()) {
+            let object = serde_json::from_str(&json.text).map(Value::Object);
+            let object = object.map_err(|error| {
+                json.error(format!(
+                    "this is no object in JSON, at column {}",
+                    error.column()
+                ))
+            })?;
+            self.source_count += 1;
+            self.add_json(&json.origin, "", &object);
+        }
+        Ok(())
+    }
+
+    fn add_json(&mut self, origin: &str, key: &str, value: &Value) {
+        match value {
+            Value::Object(fields) => {
+                for (name, value) in fields {
+                    self.add_json(origin, &joined(key, name), value);
+                }
+            }
+            Value::Array(items) => {
+                let items = items
+                    .iter()
+                    .map(|it| it.as_str().map_or_else(|| it.to_string(), Into::into));
+                self.add(Rank::Json, origin, key, &Vec::from_iter(items).join(","));
+            }
+            Value::String(text) => self.add(Rank::Json, origin, key, text),
+            other => self.add(Rank::Json, origin, key, &other.to_string()),
+        }
+    }
+
+    fn add_yaml(&mut self, rank: Rank, origin: &str, key: &str, value: &Yaml) {
+        match value {
+            Yaml::Hash(fields) => {
+                for (name, value) in fields {
+                    match (&*yaml_text(name), value) {
+                        ("<<", Yaml::Array(merged)) => merged
+                            .iter()
+                            .for_each(|it| self.add_yaml(rank, origin, key, it)),
+                        ("<<", merged) => self.add_yaml(rank, origin, key, merged),
+                        (name, _) => self.add_yaml(rank, origin, &joined(key, name), value),
+                    }
+                }
+            }
+            _ => {
+                // Documents and merges count side by side.
+                self.source_count += 1;
+                self.add(rank, origin, key, &yaml_text(value));
+            }
+        }
+    }
+
+    fn add_file(&mut self, file: &Path, rank: Rank) -> Result<(), String> {
+        let name = file.display().to_string();
+        if !self
+            .files
+            .insert(file.canonicalize().unwrap_or_else(|_| file.into()))
+        {
+            return Ok(());
+        }
+        self.source_count += 1;
+        match file.extension().and_then(|it| it.to_str()) {
+            Some("xml") => {
+                return Err(format!(
+                    "{name}: this server reads no settings in XML. Write them as properties"
+                ));
+            }
+            Some("yml" | "yaml") => {
+                let text =
+                    properties::read_text(file).map_err(|error| format!("{name}: {error}"))?;
+                for document in
+                    YamlLoader::load_from_str(&text).map_err(|error| format!("{name}: {error}"))?
+                {
+                    match document {
+                        Yaml::Hash(_) => self.add_yaml(rank, &name, "", &document),
+                        Yaml::Null | Yaml::BadValue => {}
+                        _ => {
+                            return Err(format!(
+                                "{name}: settings in YAML have the form `name: value`"
+                            ));
+                        }
+                    }
+                }
+            }
+            _ => {
+                let entries = properties::read(file)?;
+                // Conditions are not evaluated. Each line counts as a source, so none turns off what another one turns on.
+                let has_conditions = entries
+                    .iter()
+                    .any(|it| letters(&it.key).starts_with("springconfigactivate"));
+                for entry in entries {
+                    self.source_count += usize::from(has_conditions);
+                    let origin = format!("{name}, line {}", entry.line);
+                    self.add(rank, &origin, &entry.key, &entry.value.unwrap_or_default());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The items of the lists whose names begin with these letters, from all sources.
+    fn items(&self, prefixes: &[&str]) -> Result<Vec<(&Setting, String)>, String> {
+        let mut items = Vec::new();
+        for setting in &self.settings {
+            if prefixes
+                .iter()
+                .any(|it| letters(&setting.key).starts_with(it))
+            {
+                let value = self.value(setting)?;
+                let parts = value
+                    .split([',', ';'])
+                    .map(str::trim)
+                    .filter(|it| !it.is_empty());
+                items.extend(parts.map(|part| (setting, part.into())));
+            }
+        }
+        Ok(items)
+    }
+
+    /// The files that Spring would look for, by the settings so far.
+    fn candidates(&self, main: Option<&Path>) -> Result<Vec<(PathBuf, Rank)>, String> {
+        let texts = |prefixes| Ok::<_, String>(self.items(prefixes)?.into_iter().map(|it| it.1));
+        // The images of Nacos 1 read `init.d/custom.properties`.
+        let mut names = vec!["application".to_owned(), "custom".into()];
+        names.extend(texts(&["springconfigname"][..])?);
+        let mut profiles = Vec::from_iter(texts(&["springprofiles"][..])?);
+        profiles.extend(profiles.is_empty().then(|| "default".into()));
+        profiles.extend((self.variable("MODE") != Some("cluster")).then(|| "standalone".into()));
+        let mut files = Vec::new();
+        for (location, rank) in self.locations(main)? {
+            if location.is_dir() {
+                let names = names
+                    .iter()
+                    .flat_map(|name| EXTENSIONS.map(|it| format!("{name}.{it}")));
+                files.extend(names.map(|name| (location.join(name), rank)));
+            } else {
+                files.push((location, rank));
+            }
+        }
+        let mut all = files.clone();
+        for profile in profiles {
+            all.extend(files.iter().filter_map(|(file, _)| {
+                let name = format!(
+                    "{}-{profile}.{}",
+                    file.file_stem()?.display(),
+                    file.extension()?.display()
+                );
+                Some((file.with_file_name(name), Rank::ProfileFile))
+            }));
+        }
+        Ok(all)
+    }
+
+    /// The directories and files in which Spring looks.
+    fn locations(&self, main: Option<&Path>) -> Result<Vec<(PathBuf, Rank)>, String> {
+        let (here, mut all) = (Path::new("."), Vec::new());
+        let prefixes = [
+            "springconfiglocation",
+            "springconfigadditionallocation",
+            "springconfigimport",
+        ];
+        for (setting, location) in self.items(&prefixes)? {
+            let path = location.trim_start_matches("optional:");
+            let is_optional = path != location;
+            if path.starts_with("classpath:") {
+                continue; // Within Nacos's own archive.
+            }
+            let path = path.trim_start_matches("file:");
+            if path.contains([':', '*', '[']) {
+                return Err(setting.error(format!("{} names more than plain files and directories, which this server cannot read. Name each file", setting.key)));
+            }
+            // An import is relative to the file that has it.
+            let bases = self.files.iter().filter_map(|it| it.parent()).chain([here]);
+            let mut found = Vec::from_iter(
+                bases
+                    .map(|it| it.join(path))
+                    .filter(|it| !matches!(it.try_exists(), Ok(false))),
+            );
+            if found.is_empty() && !is_optional {
+                return Err(setting.error(format!(
+                    "{path} does not exist. Create it, or write optional: before it"
+                )));
+            }
+            found.sort();
+            all.extend(found.into_iter().map(|it| (it, Rank::NamedFile)));
+        }
+        let mut nearby = Vec::new();
+        if let Some(home) = self.named("nacos.home").next_back() {
+            nearby.push(here.join(self.value(home)?).join("conf"));
+        }
+        if let Some(main) = main.map(|it| here.join(it)) {
+            let config = here.join("config");
+            nearby.extend(
+                config
+                    .read_dir()
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .map(|it| it.path()),
+            );
+            nearby.extend([
+                here.into(),
+                config,
+                main.with_file_name("../init.d"),
+                main.with_file_name(""),
+            ]);
+            all.push((main, Rank::MainFile));
+        }
+        // The server's user may have no access to its working directory.
+        nearby.retain(|it| it.join(".").is_dir());
+        all.extend(nearby.into_iter().map(|it| (it, Rank::NearbyFile)));
+        Ok(all)
+    }
+}
+
+pub(super) fn environment() -> Variables {
+    let variables = std::env::vars_os();
+    variables
+        .map(|(name, value)| {
+            (
+                name.to_string_lossy().into(),
+                value.to_string_lossy().into(),
+            )
+        })
+        .collect()
+}
+
+/// A name without case and punctuation, which Spring ignores.
+pub(super) fn letters(name: &str) -> String {
+    let letters = name.chars().filter(char::is_ascii_alphanumeric);
+    letters.map(|letter| letter.to_ascii_lowercase()).collect()
+}
+
+/// Whether a setting only names further sources.
+pub(super) fn names_sources(key: &str) -> bool {
+    ["springconfig", "springprofiles", "springapplicationjson"]
+        .iter()
+        .any(|it| letters(key).starts_with(it))
+}
+
+fn has_own_prefix(name: &str) -> bool {
+    VARIABLE_PREFIXES
+        .iter()
+        .any(|it| letters(name).starts_with(it))
+}
+
+fn joined(key: &str, name: &str) -> String {
+    format!("{key}.{name}").trim_start_matches('.').into()
+}
+
+fn yaml_text(value: &Yaml) -> String {
+    match value {
+        Yaml::String(text) | Yaml::Real(text) => text.clone(),
+        Yaml::Integer(number) => number.to_string(),
+        Yaml::Boolean(is_on) => is_on.to_string(),
+        Yaml::Array(items) => Vec::from_iter(items.iter().map(yaml_text)).join(","),
+        Yaml::Null => String::new(),
+        other => format!("{other:?}"),
+    }
+}
