@@ -31,7 +31,7 @@ export async function send(method, path, parameters = {}, signal, more = {}) {
   const given = Object.entries(parameters).filter(([, value]) => value != null);
   const form = new URLSearchParams(given);
   const url = new URL(path, BASE);
-  const inBody = !more.body && (method === "POST" || method === "PUT");
+  const inBody = !more.body && ["POST", "PUT", "PATCH"].includes(method);
   if (!inBody) url.search = form;
   // With this header, the user's permissions also count for requests that clients may send without a login.
   const headers = { "Request-Source": "console", ...more.headers };

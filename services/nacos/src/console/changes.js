@@ -26,6 +26,8 @@ export const isUnderWay = (key) => changes.get(key)?.isUnderWay ?? false;
 
 export const problem = (key) => failure(changes.get(key)?.error);
 
+export const forget = (key) => changes.delete(key);
+
 /** A form whose fields are the parameters of a change. Once that is made, they have their first values again. */
 export function form(key, run, properties, ...children) {
   const submit = async (event) => {

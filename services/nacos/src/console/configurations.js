@@ -9,7 +9,8 @@ import { editor, hasDraft } from "./editor.js";
 import { versions } from "./history.js";
 import { t } from "./language.js";
 import { address, adjust, ago, careful, facts, failure, limit, more, notFound, number, pending, search } from "./parts.js";
-import { cloner, closeTools, exporter, importer } from "./transfer.js";
+import { checkbox, select, selected, selectIn } from "./selection.js";
+import { cloner, closeTools, exporter, importer, remover } from "./transfer.js";
 
 /** What the text of a search is looked for in: the server's parameter, and whether it takes a part of the value. */
 const FIELDS = [
@@ -22,21 +23,24 @@ const FIELDS = [
 
 /** The parameters of the pane beside the list. */
 const CLOSED = { group: null, new: null, show: null, version: null, tool: null };
-const TOOLS = { import: t`Import`, export: t`Export`, clone: t`Clone` };
+const TOOLS = { import: t`Import`, export: t`Export`, clone: t`Clone`, delete: t`Delete` };
 
 /** `revision` changes with each change of a configuration: lists are loaded only then. */
 export function configurations(shown, revision, namespaces) {
   const tenant = shown.get("namespace");
+  selectIn(tenant);
   const [field, , isPart] = FIELDS.find(([name]) => name === shown.get("by")) ?? FIELDS[0];
   const text = shown.get("q").trim();
   const parameters = { search: "blur", withContent: false, dataId: "", group: "", tenant, pageNo: 1, pageSize: limit(shown) };
   if (text) parameters[field] = isPart ? `*${text}*` : text;
   const load = (signal) => read("cs/configs", parameters, signal);
-  const source = live("configurations", JSON.stringify([parameters, revision]), load, { keeps: true, once: true });
+  const source = live(`configurations ${tenant}`, JSON.stringify([parameters, revision]), load, { keeps: true, once: true });
   const tool = Object.keys(TOOLS).find((name) => name === shown.get("tool"));
   if (!tool) closeTools();
   const isOpen = shown.item || shown.get("new") || tool;
   const opener = (changes, label) => h("a", { class: "button", href: address("configurations", null, { ...CLOSED, ...changes }) }, label);
+  const toolOpener = (tool) => opener({ tool }, TOOLS[tool]);
+  const count = selected().length;
   return h(
     "main",
     { key: "configurations", class: isOpen ? "panes open" : "panes" },
@@ -60,11 +64,19 @@ export function configurations(shown, revision, namespaces) {
         h(
           "span",
           { class: "joined" },
-          Object.entries(TOOLS).map(([tool, label]) => opener({ tool }, label)),
+          ["import", "export", "clone"].map(toolOpener),
         ),
         opener({ new: "yes" }, t`New`),
       ),
       source.data ? [failure(source.failure), list(source.data, shown)] : pending(source),
+      count > 0 &&
+        h(
+          "div",
+          { key: "selection", class: "selection" },
+          h("b", { class: "grow", role: "status" }, t`${number(count)} selected`),
+          h("span", { class: "joined" }, ["export", "clone", "delete"].map(toolOpener)),
+          h("button", { onclick: () => select(selected(), false) }, t`Select none`),
+        ),
     ),
     shown.item ? detail(shown, tenant, revision) : tool ? transfer(tool, parameters, namespaces) : isOpen && create(shown, tenant),
   );
@@ -78,8 +90,8 @@ function list({ pageItems, totalCount }, shown) {
     h(
       "nav",
       { class: "list configurations", "aria-label": t`Configurations` },
-      h("div", { class: "head" }, h("span", null, t`Data ID`), h("span", null, t`Group`), h("span", null, t`Type`)),
-      pageItems.map((item) => row(item, shown)),
+      h("div", { class: "head" }, checkbox(pageItems, t`Select all that are shown`), [t`Data ID`, t`Group`, t`Type`].map((name) => h("span", null, name))),
+      pageItems.map((item) => h("div", { key: item.id, class: "item" }, checkbox([item], t`Select ${item.dataId}`), row(item, shown))),
     ),
     more(totalCount, shown),
   ];
@@ -90,7 +102,7 @@ function row({ dataId, group, tenant, type }, shown) {
   const href = address("configurations", dataId, { ...CLOSED, group });
   return h(
     "a",
-    { key: `${group}/${dataId}`, class: "row", "aria-current": isOpen && "true", href },
+    { class: "row", "aria-current": isOpen && "true", href },
     h(
       "span",
       { class: "name" },
@@ -115,7 +127,12 @@ function title(name, ...more) {
 }
 
 function transfer(tool, search, namespaces) {
-  const panes = { import: () => importer(search.tenant), export: () => exporter(search), clone: () => cloner(search, namespaces) };
+  const panes = {
+    import: () => importer(search.tenant),
+    export: () => exporter(search),
+    clone: () => cloner(search, namespaces),
+    delete: () => remover(closed()),
+  };
   return h("section", { class: "pane detail", key: tool, "aria-label": TOOLS[tool] }, title(TOOLS[tool]), panes[tool]());
 }
 
@@ -151,7 +168,7 @@ function detail(shown, tenant, revision) {
       label,
     );
   const removal = `remove ${name}`;
-  const remove = () => change(removal, () => send("DELETE", "cs/configs", key));
+  const remove = () => change(removal, () => send("DELETE", "cs/configs", key).then(() => select([current], false)));
   return h(
     "section",
     { class: "pane detail", key: name, "aria-label": shown.item },

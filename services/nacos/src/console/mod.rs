@@ -55,7 +55,9 @@ const FILES: &[(&str, &str, &str)] = files! {
     "login.js": SCRIPT,
     "namespaces.js": SCRIPT,
     "parts.js": SCRIPT,
+    "selection.js": SCRIPT,
     "services.js": SCRIPT,
+    "settings.js": SCRIPT,
     "transfer.js": SCRIPT,
     "users.js": SCRIPT,
 };

@@ -6,6 +6,7 @@ import { change, isUnderWay, problem } from "./changes.js";
 import { h } from "./dom.js";
 import { t } from "./language.js";
 import { address, careful, facts, failure, limit, metadata, more, notFound, number, pending, search } from "./parts.js";
+import { instanceEditor, opener, serviceEditor } from "./settings.js";
 
 const namespace = (shown) => shown.get("namespace") || "public";
 
@@ -99,6 +100,7 @@ function detail(shown) {
       null,
       h("a", { class: "back", href: address("services", null, { group: null }), "aria-label": t`Close`, title: t`Close (Esc)` }),
       h("h1", null, shown.item),
+      source.data && opener(JSON.stringify(service), source.data, t`Settings`),
     ),
     source.data ? [failure(source.failure), about(source.data, service, shown)] : pending(source),
   );
@@ -121,6 +123,7 @@ function about(found, service, shown) {
       [t`Selector`, found.selector.expression],
       [t`Metadata`, Object.keys(found.metadata).length > 0 && metadata(found.metadata)],
     ]),
+    serviceEditor(key, service),
     problem(key),
     h("nav", { class: "tabs", "aria-label": t`Views of this service` }, tab(t`Instances`, null), tab(t`Subscribers`, "subscribers")),
     open ? subscribers(shown, service) : hosts(clusters, service, shown, careful(`remove ${key}`, t`Delete service`, t`Delete it now?`, remove)),
@@ -156,7 +159,8 @@ function instances(cluster, service, isOneOfSeveral) {
 function line(instance, service) {
   const { ip, port, clusterName, healthy, enabled, ephemeral, weight } = instance;
   const key = JSON.stringify([service, clusterName, ip, port, ephemeral]);
-  const patch = (changes) => change(key, () => send("PATCH", "ns/instance", { ...service, cluster: clusterName, ip, port, ...changes }));
+  const named = { ...service, cluster: clusterName, ip, port, ephemeral };
+  const patch = (changes) => change(key, () => send("PATCH", "ns/instance", { ...named, ...changes }));
   const turn = () => patch({ enabled: !enabled });
   const weigh = (event) => {
     event.preventDefault();
@@ -169,23 +173,29 @@ function line(instance, service) {
     h("span", { class: `state ${healthy ? "good" : "bad"}` }, healthy ? t`Healthy` : t`Unhealthy`),
     h("span", { class: "name mono" }, `${ip}:${port}`),
     h("span", { class: "quiet about" }, ephemeral ? "" : t`persistent`),
+    h(
+      "div",
+      { class: "actions" },
+      h(
+        "form",
+        { class: "weight", onsubmit: weigh },
+        h("label", null, t`Weight`, h("input", { ...weightField, "aria-label": t`Weight of ${ip}:${port}` })),
+        h("button", { disabled: isUnderWay(key) }, t`Save`),
+      ),
+      opener(key, instance, t`Metadata`, `${ip}:${port}`),
+      h(
+        "button",
+        {
+          disabled: isUnderWay(key),
+          onclick: turn,
+          "aria-label": `${enabled ? t`Disable` : t`Enable`} ${ip}:${port}`,
+          title: enabled ? t`Clients no longer get this instance` : t`Clients get this instance again`,
+        },
+        enabled ? t`Disable` : t`Enable`,
+      ),
+    ),
     h("span", { class: "chips" }, metadata(instance.metadata)),
-    h(
-      "form",
-      { class: "weight", onsubmit: weigh },
-      h("label", null, t`Weight`, h("input", { ...weightField, "aria-label": t`Weight of ${ip}:${port}` })),
-      h("button", { disabled: isUnderWay(key) }, t`Save`),
-    ),
-    h(
-      "button",
-      {
-        disabled: isUnderWay(key),
-        onclick: turn,
-        "aria-label": `${enabled ? t`Disable` : t`Enable`} ${ip}:${port}`,
-        title: enabled ? t`Clients no longer get this instance` : t`Clients get this instance again`,
-      },
-      enabled ? t`Disable` : t`Enable`,
-    ),
+    instanceEditor(key, named),
     problem(key),
   );
 }

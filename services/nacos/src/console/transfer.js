@@ -1,16 +1,17 @@
-// Import, export and copies of configurations.
+// Import, export, copies and removal of configurations.
 
 import { live, read, send } from "./api.js";
 import { change, isUnderWay, problem } from "./changes.js";
 import { h } from "./dom.js";
 import { ofServer, t } from "./language.js";
 import { adjust, failure, notFound, number, pending } from "./parts.js";
+import { select, selected } from "./selection.js";
 
 /** The most configurations in an archive or a copy. */
 const MAX = 10_000;
 
 /**
- * @typedef {{ id: string, dataId: string, group: string }} Item
+ * @typedef {import("./selection.js").Item} Item
  * @typedef {{ succCount: number, skipData?: Item[], failData?: Item[], unrecognizedData?: { itemName: string, reason: string }[] }} Outcome
  * @typedef {{ namespace: string, namespaceShowName: string }} Namespace
  * @typedef {Record<string, string>} Given
@@ -114,8 +115,15 @@ export function importer(namespace) {
   );
 }
 
+/** @param {Item[]} items */
+function listed(items) {
+  const row = (/** @type {Item} */ { id, dataId, group }) =>
+    h("div", { key: id, class: "row" }, h("span", { class: "name" }, dataId), h("span", { class: "quiet" }, group));
+  return h("div", { key: "selected", class: "list selected" }, h("div", { class: "head" }, t`${number(items.length)} selected`), items.map(row));
+}
+
 /**
- * The results of the search, each of which can be left out, below the tool that `make` gives.
+ * The selection, or else the results of the search, each of which can be left out, below the tool that `make` gives.
  * @param {string} name
  * @param {Record<string, unknown>} search
  * @param {(chosen: Item[], isAll: boolean) => unknown} make
@@ -123,6 +131,7 @@ export function importer(namespace) {
 function withChoice(name, search, make) {
   const parameters = { ...search, pageSize: MAX };
   open(`${name} ${JSON.stringify(parameters)}`);
+  if (selected().length > 0) return [make(selected(), false), listed(selected())];
   const source = live("choice", state.key, (/** @type {AbortSignal} */ signal) => read("cs/configs", parameters, signal), { once: true });
   if (!source.data) return pending(source);
   /** @type {{ pageItems: Item[], totalCount: number }} */
@@ -194,4 +203,28 @@ export function cloner(search, namespaces) {
       chosen.length === 1 && text("dataId", t`Data ID`),
     );
   });
+}
+
+/** @param {string} after the address that is shown afterwards */
+export function remover(after) {
+  const chosen = selected();
+  if (chosen.length === 0) return notFound(t`Select configurations in the list first.`);
+  const ids = chosen.map(({ id }) => id).join(",");
+  const key = `delete ${ids}`;
+  const onclick = () =>
+    change(key, async () => {
+      await send("DELETE", "cs/configs", { delType: "ids", ids });
+      location.hash = after;
+      select(chosen, false);
+    });
+  return [
+    h(
+      "div",
+      { class: "fields" },
+      h("p", { class: "wide" }, t`Clients lose these configurations at once. The history keeps their contents for up to 30 days.`),
+      h("button", { class: "danger sure", disabled: isUnderWay(key), onclick }, t`Delete ${number(chosen.length)} now`),
+    ),
+    problem(key),
+    listed(chosen),
+  ];
 }

@@ -228,3 +228,107 @@ fn an_operator_finds_the_connection_of_an_application() {
     page.shows(".pane", "Nothing found.");
     assert!(page.errors.is_empty(), "{:#?}", page.errors);
 }
+
+#[test]
+fn an_operator_edits_the_metadata_of_an_instance_and_the_settings_of_its_service() {
+    let servers = grpc::start(1);
+    send(
+        &servers,
+        "POST ns/instance?serviceName=s&ip=127.0.0.1&port=1&weight=3&metadata=old=1&ephemeral=false",
+    );
+    let Some(mut page) = open(&servers, "en-US", "services/s") else {
+        return;
+    };
+    let read = |path: &str| servers.request(0, &format!("GET ns/{path}"), &[]).json();
+    let save = |page: &mut Browser, metadata: &str| {
+        page.fill("metadata", metadata);
+        page.with(".settings .primary:enabled", "it.click()");
+    };
+    for metadata in [json!({"<b>": "a=1,\n订 & 100%"}), json!({})] {
+        page.click("Metadata");
+        save(&mut page, r#"{"version": 1.10}"#);
+        page.shows(".failure", "each value in quotes");
+        save(&mut page, &metadata.to_string());
+        page.until("!document.querySelector('.settings')");
+        let instance = read("instance?serviceName=s&ip=127.0.0.1&port=1");
+        assert_eq!(
+            (&instance["metadata"], &instance["weight"]),
+            (&metadata, &json!(3.0))
+        );
+    }
+
+    let expression = "CONSUMER.label.a = PROVIDER.label.a";
+    page.click("Settings");
+    page.fill("protectThreshold", "0.25");
+    page.fill("expression", expression);
+    save(&mut page, r#"{"team": "first"}"#);
+    page.shows(".facts", "first");
+    // The fields that are not touched keep their values.
+    page.click("Settings");
+    save(&mut page, r#"{"team": "second"}"#);
+    page.shows(".facts", "second");
+    let service = read("service?serviceName=s");
+    assert_eq!(service["protectThreshold"], 0.25);
+    assert_eq!(service["selector"]["expression"], expression);
+    assert!(page.errors.is_empty(), "{:#?}", page.errors);
+}
+
+#[test]
+fn an_operator_selects_configurations_to_export_clone_and_delete() {
+    let servers = Servers::start(1);
+    send(
+        &servers,
+        "POST console/namespaces?customNamespaceId=dev&namespaceName=dev",
+    );
+    let names = ["a", "b", "c"];
+    for name in names {
+        send(
+            &servers,
+            &format!("POST cs/configs?group=G&dataId={name}&content=1"),
+        );
+    }
+    let exist_in = |tenant| {
+        names.map(|name| {
+            servers
+                .get(
+                    0,
+                    "cs/configs",
+                    &[("tenant", tenant), ("group", "G"), ("dataId", name)],
+                )
+                .status
+                == 200
+        })
+    };
+    let Some(mut page) = open(&servers, "en-US", "configurations") else {
+        return;
+    };
+    page.with(".head .tick input", "it.click()");
+    page.shows(".selection", "3 selected");
+    page.with("[aria-label='Select b']", "it.click()");
+    page.shows(".selection", "2 selected");
+
+    page.click("Export");
+    page.until("URL.createObjectURL = (file) => (file.text().then((text) => window.saved = text), 'data:,')");
+    page.click("Download the archive");
+    page.until(
+        "['G/a', 'G/b', 'G/c'].filter((name) => window.saved.includes(name)).join() === 'G/a,G/c'",
+    );
+    page.click("Clone");
+    page.click("Copy");
+    page.shows(".outcome", "2 published");
+    page.click("Delete");
+    page.click("Delete 2 now");
+    page.until(
+        "document.querySelectorAll('.item').length === 1 && !document.querySelector('.selection')",
+    );
+    assert_eq!(
+        ["", "dev"].map(exist_in),
+        [[false, true, false], [true, false, true]]
+    );
+
+    // No selection reaches into another namespace.
+    page.with("[aria-label='Select b']", "it.click()");
+    page.until("location.hash = '#/configurations?namespace=dev&tool=delete'");
+    page.shows(".detail", "Select configurations in the list first.");
+    assert!(page.errors.is_empty(), "{:#?}", page.errors);
+}
