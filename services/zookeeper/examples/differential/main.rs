@@ -4,6 +4,9 @@
 //! Both have to be new and alone, with `extendedTypesEnabled`, all four-letter words, the provider for SASL, and the super user
 //! `super:test`. Times, epochs and the ids of sessions differ, and the order of children; all else has to be equal. Watches are neither
 //! checked nor removed: ZooKeeper 3.8 takes those of other clients for the client's own. A difference is shown with the requests before it.
+//!
+//! One difference is accepted, so its requests are left out: `exists` and its watch on a node that the client may not read. This server
+//! answers and sends the event, as ZooKeeper 3.9.1 does. 3.9.4 refuses the request, and Debian's 3.8 withholds the event.
 
 mod replies;
 mod requests;
@@ -17,8 +20,10 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use test_support::zookeeper::{CLOSE, Client, EXISTS, GET, PING, Packet, Session};
 
-use crate::replies::normalized;
-use crate::requests::{Random, Request, SET_WATCHES, credentials, joined, request};
+use crate::replies::{Zxids, normalized};
+use crate::requests::{
+    CONFIG, Random, Request, SET_WATCHES, bulk, credentials, joined, password, request,
+};
 
 /// Clients that stay. The place after them is that of a guest, who logs in with odd credentials and leaves soon.
 const CLIENTS: usize = 3;
@@ -26,6 +31,9 @@ const CLIENTS: usize = 3;
 const SHOWN: usize = 60;
 const AUTH: i32 = 100;
 const SET_ACL: i32 = 7;
+const NO_AUTH: i32 = -102;
+/// More requests than either server takes from a connection at once.
+const LARGE_BATCH: usize = 1500;
 const TIMEOUT_MS: i32 = 30_000;
 
 #[derive(Parser)]
@@ -43,9 +51,12 @@ struct Args {
     /// Requests that a client sends at once, at most
     #[arg(long, default_value_t = 30)]
     at_once: usize,
-    /// The other server is ZooKeeper 3.9: its events have a zxid, and its `exists` needs the right to read, so none is sent
+    /// The other server is ZooKeeper 3.9: its events have a zxid, and its `exists` needs the right to read
     #[arg(long)]
     theirs_is_3_9: bool,
+    /// Both servers have the same nodes, and are in read-only mode. Their zxids and `/zookeeper/config` differ
+    #[arg(long)]
+    read_only: bool,
 }
 
 /// What happens on both servers, one after the other.
@@ -59,6 +70,10 @@ enum Step {
     Visit {
         logins: Vec<(i32, Request)>,
         requests: Vec<(i32, Request)>,
+    },
+    /// A client goes on with a new connection, and so without its ids and watches.
+    Reconnect {
+        by: usize,
     },
     Words,
 }
@@ -76,13 +91,20 @@ impl Step {
             random.below(CLIENTS)
         };
         let mut requests = Vec::new();
-        for _ in 0..1 + random.below(args.at_once) {
+        let is_large = random.below(150) == 0;
+        let count = if is_large {
+            LARGE_BATCH
+        } else {
+            1 + random.below(args.at_once)
+        };
+        while requests.len() < count {
             let (operation, body) = request(random, by);
-            let operation = if operation == EXISTS && args.theirs_is_3_9 {
-                GET
-            } else {
-                operation
-            };
+            let ends_batch = [SET_ACL, EXISTS, SET_WATCHES].contains(&operation);
+            let is_of_ensemble =
+                || operation == SET_WATCHES || String::from_utf8_lossy(&body.0).contains(CONFIG);
+            if is_large && ends_batch || args.read_only && is_of_ensemble() {
+                continue;
+            }
             requests.push((xid(random), (operation, body)));
             // ZooKeeper 3.8 checks what follows at once against the access list from before.
             if operation == SET_ACL {
@@ -99,6 +121,16 @@ impl Step {
         }
         match random.below(200) {
             0 => Self::Words,
+            1 => Self::Ask {
+                by,
+                requests: (1..).zip(bulk(random)).collect(),
+            },
+            2..=7 => Self::Reconnect { by },
+            // A login is alone, because its reply may overtake others.
+            8..=17 => Self::Ask {
+                by,
+                requests: vec![(xid(random), (AUTH, password(random)))],
+            },
             _ => Self::Ask { by, requests },
         }
     }
@@ -107,6 +139,7 @@ impl Step {
         let (by, all) = match self {
             Self::Ask { by, requests } => (*by, requests.clone()),
             Self::Visit { logins, requests } => (CLIENTS, [&logins[..], requests].concat()),
+            Self::Reconnect { by } => return vec![format!("client {by}: a new connection")],
             Self::Words => return vec!["four-letter words".into()],
         };
         let line = |(xid, (operation, body)): (i32, Request)| {
@@ -117,19 +150,26 @@ impl Step {
     }
 }
 
-struct Server {
+struct Server<'a> {
+    args: &'a Args,
     port: u16,
     clients: Vec<Client>,
     /// The last change that it has named.
     zxid: i64,
-    event_zxids: bool,
     /// Since the last comparison.
     heard: Vec<String>,
 }
 
-impl Server {
-    fn connect(port: u16, event_zxids: bool) -> io::Result<Self> {
-        let clients = (0..CLIENTS).map(|_| Client::connect(port, Session::default(), TIMEOUT_MS));
+fn open(port: u16, session: Session, args: &Args) -> io::Result<Client> {
+    match args.read_only {
+        true => Client::connect_read_only(port, session, TIMEOUT_MS),
+        false => Client::connect(port, session, TIMEOUT_MS),
+    }
+}
+
+impl<'a> Server<'a> {
+    fn connect(port: u16, args: &'a Args) -> io::Result<Self> {
+        let clients = (0..CLIENTS).map(|_| open(port, Session::default(), args));
         let mut clients: Vec<Client> = clients.collect::<Result<_, _>>()?;
         // Two of them are known by a password.
         for (client, user) in clients.iter_mut().zip(["first:1", "second:2"]) {
@@ -139,14 +179,20 @@ impl Server {
             port,
             clients,
             zxid: 0,
-            event_zxids,
+            args,
             heard: Vec::new(),
         })
     }
 
     fn take(&mut self, step: &Step) -> io::Result<()> {
         match step {
-            Step::Ask { by, requests } => drop(self.ask(*by, requests)?),
+            Step::Ask { by, requests } => self.ask_comparable(*by, requests)?,
+            Step::Reconnect { by } => {
+                let session = self.clients[*by].session;
+                self.clients[*by] = open(self.port, session, self.args)?;
+                let is_kept = self.clients[*by].session == session;
+                self.heard.push(format!("session kept: {is_kept}"));
+            }
             Step::Visit { logins, requests } => self.visit(logins, requests)?,
             Step::Words => self.heard = words::answers(self.port, &self.sessions())?,
         }
@@ -170,7 +216,7 @@ impl Server {
     }
 
     fn visit(&mut self, logins: &[(i32, Request)], requests: &[(i32, Request)]) -> io::Result<()> {
-        let guest = Client::connect(self.port, Session::default(), TIMEOUT_MS)?;
+        let guest = open(self.port, Session::default(), self.args)?;
         let session = guest.session;
         self.clients.push(guest);
         for login in logins {
@@ -179,14 +225,40 @@ impl Server {
                     "closed: {}",
                     self.clients[CLIENTS].receive().is_err()
                 ));
-                self.clients[CLIENTS] = Client::connect(self.port, session, TIMEOUT_MS)?;
+                self.clients[CLIENTS] = open(self.port, session, self.args)?;
             }
         }
         self.ask(CLIENTS, &[(1, (107, Packet::default()))])?;
-        self.ask(CLIENTS, requests)?;
+        self.ask_comparable(CLIENTS, requests)?;
         self.ask(CLIENTS, &[(2, (CLOSE, Packet::default()))])?;
         self.clients.pop();
         Ok(())
+    }
+
+    /// Sends the requests, except those of the accepted difference. A `getData`, which is compared too, finds them.
+    fn ask_comparable(&mut self, by: usize, requests: &[(i32, Request)]) -> io::Result<()> {
+        let mut batch = Vec::new();
+        for request @ (_, (operation, body)) in requests {
+            let mut body = body.clone();
+            let paths = match *operation {
+                EXISTS if self.args.theirs_is_3_9 || body.0.ends_with(&[1]) => 1,
+                SET_WATCHES => {
+                    body.next_long();
+                    body.next_int()
+                }
+                _ => 0,
+            };
+            let mut may_read = true;
+            for _ in 0..paths {
+                batch.push((
+                    3,
+                    (GET, Packet::default().text(&body.next_text()).bool(false)),
+                ));
+                may_read &= self.ask(by, &std::mem::take(&mut batch))? != NO_AUTH;
+            }
+            batch.extend(may_read.then(|| request.clone()));
+        }
+        self.ask(by, &batch).map(drop)
     }
 
     /// Returns the error code of the last reply.
@@ -215,7 +287,12 @@ impl Server {
     }
 
     fn hear(&mut self, by: usize, operation: i32, packet: Packet) {
-        let text = normalized(operation, packet, &self.sessions(), self.event_zxids);
+        let zxids = match (self.args.read_only, self.args.theirs_is_3_9) {
+            (true, _) => Zxids::None,
+            (_, true) => Zxids::All,
+            (_, false) => Zxids::NotOfEvents,
+        };
+        let text = normalized(operation, packet, &self.sessions(), zxids);
         self.heard.push(format!("{by}: {text}"));
     }
 
@@ -228,7 +305,7 @@ impl Server {
 }
 
 fn compare(args: &Args) -> io::Result<Result<usize, String>> {
-    let connect = |port| Server::connect(port, args.theirs_is_3_9);
+    let connect = |port| Server::connect(port, args);
     let mut servers = [connect(args.ours)?, connect(args.theirs)?];
     let (mut random, begin) = (Random(args.seed), Instant::now());
     let (mut recent, mut count) = (VecDeque::new(), 0);
@@ -248,7 +325,7 @@ fn compare(args: &Args) -> io::Result<Result<usize, String>> {
             .zip(&theirs)
             .take_while(|(one, other)| one == other)
             .count();
-        recent.extend(ours[..same].iter().map(|line| format!("    {line}")));
+        recent.extend(ours[..same].iter().map(|line| format!("    {line:.300}")));
         if ours != theirs {
             let (recent, ours, theirs) = (
                 Vec::from(recent).join("\n"),

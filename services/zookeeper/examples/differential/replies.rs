@@ -10,19 +10,35 @@ fn data(packet: &mut Packet) -> String {
     }
 }
 
-/// What a packet says, without what may differ. `with_zxid`: an event names its change.
+/// The zxids that both servers have in common.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Zxids {
+    All,
+    NotOfEvents,
+    None,
+}
+
+/// What a packet says, without what may differ.
 pub(crate) fn normalized(
     operation: i32,
     mut packet: Packet,
     sessions: &[i64],
-    with_zxid: bool,
+    zxids: Zxids,
 ) -> String {
+    let mask = if zxids == Zxids::None {
+        i64::MIN
+    } else {
+        0xffff_ffff
+    };
     let (xid, zxid, code) = (packet.next_int(), packet.next_long(), packet.next_int());
-    let zxid = zxid & 0xffff_ffff;
+    let zxid = zxid & mask;
     let mut out = format!("xid {xid} zxid {zxid} code {code}");
     if xid == -1 {
         let event = (packet.next_int(), packet.next_int(), packet.next_text());
-        return format!("event {event:?} {:?}", with_zxid.then_some(zxid));
+        return format!(
+            "event {event:?} {:?}",
+            (zxids == Zxids::All).then_some(zxid)
+        );
     }
     if code == 0 {
         let stat = |packet: &mut Packet| {
@@ -34,7 +50,7 @@ pub(crate) fn normalized(
                 };
             }
             for zxid in [0, 1, 10] {
-                fields[zxid] &= 0xffff_ffff;
+                fields[zxid] &= mask;
             }
             (fields[2], fields[3]) = (0, 0);
             let owner = sessions.iter().position(|session| *session == fields[7]);

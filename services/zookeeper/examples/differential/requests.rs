@@ -3,7 +3,7 @@
 use test_support::zookeeper::Packet;
 
 pub(crate) const SET_WATCHES: i32 = 105;
-const CONFIG: &str = "/zookeeper/config";
+pub(crate) const CONFIG: &str = "/zookeeper/config";
 /// Who the first client is, with the hash of its password.
 const OF_FIRST: &str = "first:2dHcgc5zv0ON9V5JRV3NRJq+904=";
 const ODD_IDS: [(&str, &str); 16] = [
@@ -270,4 +270,39 @@ pub(crate) fn credentials(random: &mut Random) -> Packet {
         0 => body.int(-1),
         _ => joined(body.int(proof.len() as i32), Packet(proof.into())),
     }
+}
+
+/// An `addauth` that succeeds.
+pub(crate) fn password(random: &mut Random) -> Packet {
+    let proof = random.pick(&["first:1", "first:1", "second:2", "third:3", "super:test"]);
+    Packet::default().int(0).text("digest").text(proof)
+}
+
+/// Megabytes of replies, a long `multi` and a long `multiRead`.
+pub(crate) fn bulk(random: &mut Random) -> Vec<Request> {
+    let path = |name: &str| Packet::default().text(&format!("/bulk{name}"));
+    let create = |name: &str, data: &str| joined(path(name).text(data), everybody(31)).int(0);
+    let count = 100 + random.below(400);
+    let each_child = |operation, part: &dyn Fn(&str) -> Packet| {
+        let add = |all: Packet, at| {
+            joined(
+                all.int(operation).bool(false).int(-1),
+                part(&format!("/{at}")),
+            )
+        };
+        (0..count)
+            .fold(Packet::default(), add)
+            .int(-1)
+            .bool(true)
+            .int(-1)
+    };
+    let mut requests = vec![(1, create("", &"x".repeat(random.below(50_000))))];
+    requests.extend(vec![(4, path("").bool(false)); count]);
+    requests.extend([
+        (14, each_child(1, &|name| create(name, name))),
+        (22, each_child(4, &|name| path(name).bool(false))),
+        (14, each_child(2, &|name| path(name).int(-1))),
+        (2, path("").int(-1)),
+    ]);
+    requests
 }
