@@ -257,6 +257,10 @@ impl<'a> Server<'a> {
                 may_read &= self.ask(by, &std::mem::take(&mut batch))? != NO_AUTH;
             }
             batch.extend(may_read.then(|| request.clone()));
+            // In read-only mode, ZooKeeper's refusal of a change overtakes the replies to earlier queries.
+            if self.args.read_only {
+                self.ask(by, &std::mem::take(&mut batch))?;
+            }
         }
         self.ask(by, &batch).map(drop)
     }
