@@ -23,6 +23,7 @@ type Text<'a> = Peekable<Chars<'a>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Shell {
+    inherited: BTreeMap<String, String>,
     pub(super) variables: BTreeMap<String, String>,
     pub(super) doubtful: Vec<Setting>,
     /// Conditions, loops and functions around the present command.
@@ -33,14 +34,21 @@ pub(super) struct Shell {
 impl Shell {
     pub(super) fn new(variables: BTreeMap<String, String>) -> Self {
         Self {
+            inherited: variables.clone(),
             variables,
             ..Self::default()
         }
     }
 
-    /// Java's arguments in a variable.
+    /// Java's arguments in a variable, after those that the environment had in it: an assignment never drops a protection.
     pub(super) fn arguments(&self, name: &str) -> Result<Vec<String>, String> {
-        let arguments = java::arguments(self.variables.get(name).map_or("", String::as_str))?;
+        let mut arguments = Vec::new();
+        for text in [&self.inherited, &self.variables]
+            .iter()
+            .filter_map(|all| all.get(name))
+        {
+            arguments.extend(java::arguments(text)?);
+        }
         let is_hidden = |argument: &String| {
             argument.starts_with(UNKNOWN)
                 || java::property(argument).is_some_and(|(name, _)| name.contains(UNKNOWN))
@@ -95,6 +103,10 @@ impl Shell {
             .split_once('=')
             .filter(|(name, _)| name.trim_end_matches('+').chars().all(is_in_name));
         match (command.as_deref().unwrap_or_default(), &*word, assignment) {
+            ("." | "source", path, _) => self.include(path)?,
+            ("eval", text, _) if text.contains(UNKNOWN) => {
+                return Err("`eval` runs computed text. Write its assignments out".into());
+            }
             (_, "", _) => {}
             (_, "{", _) | ("", "if" | "case" | "for" | "while" | "until", _) => {
                 self.open_blocks += 1
@@ -107,7 +119,6 @@ impl Shell {
                 *command = Some(String::new());
                 self.assign(name, value, file)?;
             }
-            ("." | "source", path, _) => self.include(path)?,
             ("unset", name, _) if self.open_blocks == 0 => drop(self.variables.remove(name)),
             _ => {
                 self.doubt(&word, file)?;
@@ -152,7 +163,7 @@ impl Shell {
     }
 
     fn include(&mut self, path: &str) -> Result<(), String> {
-        let is_missing = self.open_blocks == 0 && !Path::new(path).exists();
+        let is_missing = path.is_empty() || self.open_blocks == 0 && !Path::new(path).exists();
         if path.contains(UNKNOWN) || is_missing {
             return Err(format!(
                 "the script {:?} is not found. Write its path out",

@@ -508,6 +508,7 @@ fn a_login_is_required_by_any_source_of_properties() {
         for setup in [
             load_with("", "", &[(name, &format!("\"{LOGIN}\""))]),
             load_with("", &script, &[]),
+            load_with("", &format!("{name}=-Xmx1g"), &[(name, LOGIN)]),
         ] {
             assert!(
                 setup
@@ -565,6 +566,8 @@ fn a_protection_that_nothing_reads_stops_the_start() {
     for script in [
         &format!("[ -f /a ] && JVMFLAGS={LOGIN}"),
         "JVMFLAGS=$(cat flags)",
+        "eval $(cat flags)",
+        "for file in *.env; do . $file; done",
         ". $(dirname $0)/more",
         ". $ZOOCFGDIR/java.env",
     ] {
