@@ -38,22 +38,31 @@ pub(crate) fn connections(clients: &Clients, tick_ms: i32) -> String {
     "Connections dump:\nConnections ".to_owned() + &sets(tick_ms, connections) + "\n"
 }
 
-/// Lists with what expires in the same tick.
-fn sets(tick_ms: i32, all: impl Iterator<Item = (Instant, String)>) -> String {
+/// Groups items by the tick in which they expire, in milliseconds since 1970.
+pub(crate) fn by_tick<T>(
+    tick_ms: i32,
+    all: impl Iterator<Item = (Instant, T)>,
+) -> BTreeMap<u64, Vec<T>> {
     let (now, wall) = (Instant::now(), SystemTime::now());
     let wall = wall
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
-    let tick = tick_ms.max(1) as u128;
-    let (mut sets, mut count) = (BTreeMap::<u128, Vec<String>>::new(), 0);
-    for (expiry, line) in all {
-        let at = (wall + expiry.saturating_duration_since(now)).as_millis();
-        sets.entry((at / tick + 1) * tick).or_default().push(line);
-        count += 1;
+    let tick = tick_ms.max(1) as u64;
+    let mut sets = BTreeMap::<u64, Vec<T>>::new();
+    for (expiry, item) in all {
+        let at = (wall + expiry.saturating_duration_since(now)).as_millis() as u64;
+        sets.entry((at / tick + 1) * tick).or_default().push(item);
     }
+    sets
+}
+
+/// Lists with what expires in the same tick.
+fn sets(tick_ms: i32, all: impl Iterator<Item = (Instant, String)>) -> String {
+    let sets = by_tick(tick_ms, all);
+    let count: usize = sets.values().map(Vec::len).sum();
     let mut out = format!("Sets ({})/({count}):\n", sets.len());
     for (expiry, lines) in sets {
-        let date = date((expiry / 1000) as u64);
+        let date = date(expiry / 1000);
         let _ = writeln!(out, "{} expire at {date}:", lines.len()); // A string takes everything.
         for line in lines {
             let _ = writeln!(out, "\t{line}");

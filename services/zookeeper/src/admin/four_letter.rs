@@ -92,6 +92,10 @@ impl Context<'_> {
         }
     }
 
+    pub(crate) fn ends_sessions(&self) -> bool {
+        self.status.role == Role::Leader
+    }
+
     /// `zkServer.sh status` needs `srvr`, and read-only clients need `isro`.
     pub(crate) fn allows(&self, word: &str) -> bool {
         let (allowed, is_needed) = (
@@ -122,10 +126,7 @@ impl Context<'_> {
                 format!("datadir_size: {bytes}\nlogdir_size: {bytes}\n")
             }
             // What the state machine adds to this follows.
-            "dump" => {
-                let ends_them = ["leader", "standalone"].contains(&self.mode());
-                dump::sessions(self.clients, self.config.tick_time, ends_them)
-            }
+            "dump" => dump::sessions(self.clients, self.config.tick_time, self.ends_sessions()),
             "wchs" | "wchc" | "wchp" => String::new(),
             _ => format!("{word} is not supported by this server\n"),
         }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use httparse::Status;
 use serde_json::{Map, Value, json};
 
+use crate::admin::dump;
 use crate::admin::four_letter::{Context, Details, TRACE_MASK, VERSION, port};
 use crate::clients::counters::Summary;
 use crate::protocol::jute::Malformed;
@@ -42,7 +43,7 @@ const COMMANDS: [(&str, &str); 21] = [
     ("zabstate", "zabstate"),
 ];
 /// What an answer in JSON of unknown length begins with: it ends with the connection.
-pub(crate) const HEADER: &str =
+const HEADER: &str =
     "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n";
 
 /// The header of a request.
@@ -141,6 +142,26 @@ pub(crate) fn answer(request: &Request<'_>, context: &Context<'_>) -> String {
             _ => json_response(OK, "", &run(name, context)),
         },
     }
+}
+
+/// The beginning of an answer that the state machine completes (`store/report.rs`).
+pub(crate) fn begin_report(word: Option<&str>, context: &Context<'_>) -> String {
+    if word != Some("dump") {
+        return format!("{HEADER}{{");
+    }
+    let sessions = context
+        .clients
+        .leases
+        .iter()
+        .filter(|_| context.ends_sessions());
+    let sets = dump::by_tick(
+        context.config.tick_time,
+        sessions.map(|(id, expiry)| (expiry, id)),
+    );
+    format!(
+        "{HEADER}{{\n  \"expiry_time_to_session_ids\": {},",
+        json!(sets)
+    )
 }
 
 /// `fields`: further lines of the header.

@@ -98,6 +98,7 @@ impl Reader<'_> {
             let name = match self.token()? {
                 Token::Word(name) => name,
                 Token::Sign(';') => continue,
+                Token::Sign('#') => return Err("a comment begins with `//`, not with `#`".into()),
                 Token::Sign(_) => return Err("the name of a section is missing".into()),
                 Token::End => return Ok(sections),
             };

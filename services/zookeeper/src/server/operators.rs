@@ -72,7 +72,10 @@ impl Server {
         }
         let operation = word.and_then(report::operation);
         let taken = match operation.filter(|_| context.answers_queries()) {
-            Some(operation) => self.report(connection, operation, true, http::HEADER.to_owned()),
+            Some(operation) => {
+                let text = http::begin_report(word, &context);
+                self.report(connection, operation, true, text)
+            }
             None => {
                 let answer = http::answer(&request, &context);
                 self.reset(word.unwrap_or_default());

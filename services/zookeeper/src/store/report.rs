@@ -1,6 +1,7 @@
 //! What the state machine tells operators: who watches what, and which sessions have ephemeral nodes. As text or JSON, in ZooKeeper's form.
 //!
-//! As in ZooKeeper, watches for lists of children are left out.
+//! As in ZooKeeper, watches for lists of children are left out. An answer in JSON lacks its opening brace: the server sends that, with
+//! the fields that only the server knows.
 
 use std::collections::HashSet;
 use std::io::{self, Write};
@@ -54,7 +55,7 @@ pub(crate) fn answer(
             "the answer is longer than {limit} bytes. Raise jute.maxbuffer and maxClientMemory"
         );
         let text = match as_json {
-            true => format!("{:#}", json!({ "command": command, "error": error })),
+            true => format!("{:#}", json!({ "command": command, "error": error })).split_off(1),
             false => format!("{word} is not executed because {error}.\n"),
         };
         out.bytes(text.as_bytes());
@@ -149,7 +150,7 @@ fn write_json<'a>(
     };
     write!(
         out,
-        "{{\n  \"command\": \"{command}\",\n  \"error\": null,\n  \"{field}\": {{"
+        "\n  \"command\": \"{command}\",\n  \"error\": null,\n  \"{field}\": {{"
     )?;
     let (mut between, mut end) = ("", "");
     for (key, item) in grouped(pairs) {
@@ -181,7 +182,7 @@ fn summary(as_json: bool, watches: &Watches) -> String {
                 "command": "watch_summary",
                 "error": null,
             });
-            format!("{answer:#}")
+            format!("{answer:#}").split_off(1)
         }
         false => {
             format!("{connections} connections watching {paths} paths\nTotal watches:{count}\n")

@@ -192,13 +192,19 @@ fn the_admin_server_names_the_voters_and_the_leader_as_zookeeper_does() {
             "admin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort={free}\nserver.2=127.0.0.2:{free}:1:observer"
         )
     });
-    servers.connect(0, Session::default(), 10_000);
+    let client = servers.connect(0, Session::default(), 10_000);
     let ask = |name: &str| -> Value {
         let answer = http(port.get(), &format!("GET /commands/{name}"), "", b"");
         serde_json::from_slice(&answer.expect("an answer").1).expect("JSON")
     };
     let voters = &ask("voting_view")["current_config"];
     assert_eq!(voters["1"]["election_addresses"], json!(["127.0.0.1:1"]));
+    let expiring = ask("dump")["expiry_time_to_session_ids"].to_string();
+    assert!(
+        expiring.contains(&client.session.id.to_string()),
+        "{expiring}"
+    );
+    assert_eq!(ask("watch_summary")["num_paths"], 0);
     assert_eq!(voters.get("2"), None);
     assert_eq!(ask("leader")["leader_ip"], "127.0.0.1");
     assert_eq!(ask("config")["command"], "configuration");
