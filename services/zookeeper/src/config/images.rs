@@ -8,8 +8,8 @@ use std::path::Path;
 use common::properties;
 
 use super::Setup;
-use super::options::letters;
-use super::sources::{Base, Found, Setting, Sources};
+use super::options::{Setting, letters};
+use super::sources::{Base, Found, Sources};
 
 const ANONYMOUS: &str = "ALLOW_ANONYMOUS_LOGIN";
 /// What follows one of these is the name of an option, if the variable stands for one.

@@ -6,6 +6,24 @@ use std::path::Path;
 use common::properties::{self, Property};
 use strsim::osa_distance;
 
+/// A setting, and where the operator has written it.
+#[derive(Clone, Debug)]
+pub(super) struct Setting {
+    pub(super) source: String,
+    pub(super) name: String,
+    pub(super) value: String,
+}
+
+impl Setting {
+    pub(super) fn new(source: &str, name: &str, value: &str) -> Self {
+        Self {
+            source: source.into(),
+            name: name.into(),
+            value: value.into(),
+        }
+    }
+}
+
 /// The options that were not taken yet, by their name in lower case. Each has its name as it was written, and its value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options(BTreeMap<String, (String, String)>);

@@ -11,7 +11,7 @@ use std::str::Chars;
 
 use common::{java, properties};
 
-use super::sources::Setting;
+use super::options::Setting;
 
 /// Stands for text that only a shell could compute.
 pub(super) const UNKNOWN: &str = "\0";

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use common::java;
 
-use super::options::Options;
+use super::options::{Options, Setting};
 use super::script::{Shell, UNKNOWN};
 
 /// The properties that are options although their name does not begin with `zookeeper.`.
@@ -78,24 +78,6 @@ pub(super) enum Base {
     File(PathBuf),
     Variables,
     Flags { data: PathBuf, listen: String },
-}
-
-/// A setting, and where the operator has written it.
-#[derive(Clone, Debug)]
-pub(super) struct Setting {
-    pub(super) source: String,
-    pub(super) name: String,
-    pub(super) value: String,
-}
-
-impl Setting {
-    pub(super) fn new(source: &str, name: &str, value: &str) -> Self {
-        Self {
-            source: source.into(),
-            name: name.into(),
-            value: value.into(),
-        }
-    }
 }
 
 /// The content of all sources.

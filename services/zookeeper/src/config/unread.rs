@@ -8,8 +8,8 @@ use common::properties;
 use strsim::osa_distance;
 
 use super::Setup;
-use super::options::letters;
-use super::sources::{Found, Setting};
+use super::options::{Setting, letters};
+use super::sources::Found;
 
 /// Parts of the names of protections, with spaces between them.
 const PROTECTIONS: &str = "acl allowlist audit auth cert cipher credential crl encrypt https jaas kerberos keystore keytab krb5 login \
