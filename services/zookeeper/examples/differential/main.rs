@@ -79,7 +79,14 @@ enum Step {
 }
 
 impl Step {
-    fn draw(random: &mut Random, args: &Args) -> Self {
+    /// The rare steps come by their `number`, so that a short run has them too.
+    fn draw(random: &mut Random, number: usize, args: &Args) -> Self {
+        if number % 200 == 5 {
+            return Self::Ask {
+                by: random.below(CLIENTS),
+                requests: (1..).zip(bulk(random)).collect(),
+            };
+        }
         // The others mark events and pings.
         let xid = |random: &mut Random| {
             let any = 1 + random.below(1 << 30) as i32;
@@ -91,7 +98,7 @@ impl Step {
             random.below(CLIENTS)
         };
         let mut requests = Vec::new();
-        let is_large = random.below(150) == 0;
+        let is_large = number % 150 == 10;
         let count = if is_large {
             LARGE_BATCH
         } else {
@@ -121,11 +128,7 @@ impl Step {
         }
         match random.below(200) {
             0 => Self::Words,
-            1 => Self::Ask {
-                by,
-                requests: (1..).zip(bulk(random)).collect(),
-            },
-            2..=7 => Self::Reconnect { by },
+            1..=7 => Self::Reconnect { by },
             // A login is alone, because its reply may overtake others.
             8..=17 => Self::Ask {
                 by,
@@ -313,8 +316,8 @@ fn compare(args: &Args) -> io::Result<Result<usize, String>> {
     let mut servers = [connect(args.ours)?, connect(args.theirs)?];
     let (mut random, begin) = (Random(args.seed), Instant::now());
     let (mut recent, mut count) = (VecDeque::new(), 0);
-    while begin.elapsed() < Duration::from_secs(args.seconds) {
-        let step = Step::draw(&mut random, args);
+    for number in (0..).take_while(|_| begin.elapsed() < Duration::from_secs(args.seconds)) {
+        let step = Step::draw(&mut random, number, args);
         let asked = step.lines();
         count += asked.len();
         recent.extend(asked);
