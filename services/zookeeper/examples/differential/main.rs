@@ -81,6 +81,9 @@ enum Step {
 impl Step {
     /// The rare steps come by their `number`, so that a short run has them too.
     fn draw(random: &mut Random, number: usize, args: &Args) -> Self {
+        if number % 200 == 15 {
+            return Self::Words;
+        }
         if number % 200 == 5 {
             return Self::Ask {
                 by: random.below(CLIENTS),
@@ -127,8 +130,7 @@ impl Step {
             };
         }
         match random.below(200) {
-            0 => Self::Words,
-            1..=7 => Self::Reconnect { by },
+            0..=7 => Self::Reconnect { by },
             // A login is alone, because its reply may overtake others.
             8..=17 => Self::Ask {
                 by,

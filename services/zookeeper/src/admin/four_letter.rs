@@ -157,11 +157,14 @@ impl Context<'_> {
         // A string takes everything.
         let _ = write!(
             out,
-            "initLimit={init}\nsyncLimit={sync}\nelectionAlg=3\nelectionPort={}\nquorumPort={}\npeerType={}\nmembership: \n{membership}",
+            "initLimit={init}\nsyncLimit={sync}\nelectionAlg=3\nelectionPort={}\nquorumPort={}\npeerType={}\n",
             own.election_port(),
             own.port(),
             u8::from(self.status.role == Role::Learner)
         );
+        if !self.is_read_only() {
+            let _ = write!(out, "membership: \n{membership}");
+        }
         out
     }
 
