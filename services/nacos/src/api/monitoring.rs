@@ -26,7 +26,8 @@ const PROBE_LIMIT: Duration = Duration::from_millis(800);
 
 /// The routes below `/v1`.
 pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
+    super::cluster::routes()
+        .route("/cs/health", get(health_of_configurations))
         .route("/console/health/liveness", get("OK"))
         .route("/console/health/readiness", get(readiness))
 }
@@ -58,9 +59,17 @@ async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, &'static str) {
     let has_caught_up =
         async { matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(()))) };
     let is_recovering = || app.node.status().why_recovering().is_some();
-    match app.is_serving() && has_caught_up.await && !is_recovering() {
+    match app.is_serving() && app.serves_grpc() && has_caught_up.await && !is_recovering() {
         true => (StatusCode::OK, "OK"),
         false => (StatusCode::INTERNAL_SERVER_ERROR, "not ready"),
+    }
+}
+
+/// As in Nacos, the status is always 200.
+async fn health_of_configurations(app: State<Arc<App>>) -> &'static str {
+    match readiness(app).await {
+        (StatusCode::OK, _) => "UP",
+        _ => "DOWN:not ready",
     }
 }
 
@@ -83,28 +92,25 @@ async fn targets(
         labels: BTreeMap<String, &'a str>,
     }
 
-    let list = move || {
-        let state = app.shared.state().naming.clone();
-        let is_wanted = |part, name: &str| only.get(part).is_none_or(|only| only == name);
-        let services = state.services.iter().filter(|(key, _)| {
-            is_wanted("namespace", &key.namespace) && is_wanted("service", short_name(&key.name))
-        });
-        let instances = services.flat_map(|(_, service)| service.instances.iter());
-        let groups = instances.map(|(key, instance)| {
-            let metadata = instance.metadata.iter();
-            let mut labels: BTreeMap<_, _> = metadata
-                .map(|(name, value)| (label_name(name), value.as_str()))
-                .collect();
-            labels.insert("__meta_clusterName".into(), &*key.cluster);
-            let targets = match key.ip.contains(':') && !key.ip.starts_with('[') {
-                true => [format!("[{}]:{}", key.ip, key.port)],
-                false => [format!("{}:{}", key.ip, key.port)],
-            };
-            Group { targets, labels }
-        });
-        app.json(&groups.collect::<Vec<_>>())
-    };
-    spawn_blocking(list).await.map_err(Refusal::internal)?
+    let state = app.shared.state().naming.clone();
+    let is_wanted = |part, name: &str| only.get(part).is_none_or(|only| only == name);
+    let services = state.services.iter().filter(|(key, _)| {
+        is_wanted("namespace", &key.namespace) && is_wanted("service", short_name(&key.name))
+    });
+    let instances = services.flat_map(|(_, service)| service.instances.iter());
+    let groups = instances.map(|(key, instance)| {
+        let metadata = instance.metadata.iter();
+        let mut labels: BTreeMap<_, _> = metadata
+            .map(|(name, value)| (label_name(name), value.as_str()))
+            .collect();
+        labels.insert("__meta_clusterName".into(), &*key.cluster);
+        let targets = match key.ip.contains(':') && !key.ip.starts_with('[') {
+            true => [format!("[{}]:{}", key.ip, key.port)],
+            false => [format!("{}:{}", key.ip, key.port)],
+        };
+        Group { targets, labels }
+    });
+    app.json(&groups.collect::<Vec<_>>())
 }
 
 /// Prometheus refuses the whole list if one name has other characters, or begins with a digit.

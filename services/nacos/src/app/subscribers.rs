@@ -7,11 +7,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use common::budget::{Budget, Charge};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
 use super::connections::connection::Connection;
+use super::cost::WAITER_BYTES;
+use crate::store::access;
+use crate::store::access::state::Login;
 use crate::store::indexed_map::Named;
 use crate::store::naming::service::{Service, ServiceKey};
 use crate::store::naming::state::State;
@@ -28,12 +32,16 @@ const MAX_PLAIN: usize = 1024;
 const MAX_DATAGRAM: usize = 65_507;
 /// Subscriptions that have ended are looked for so often.
 const SWEEP: Duration = Duration::from_secs(1);
+/// Operators see so much of the name of a subscriber's application.
+const MAX_APP_CHARS: usize = 64;
 /// Further clients ask more often instead.
 const MAX_SUBSCRIPTIONS: usize = 100_000;
+/// The most different lists of one service that are pushed. The subscribers of others find out when they ask.
+const MAX_LISTS: usize = 64;
 
 /// Who is subscribed on this server, and what they know.
-#[derive(Debug, Default)]
-pub(crate) struct Subscribers(Mutex<Subscriptions>);
+#[derive(Debug)]
+pub(crate) struct Subscribers(Mutex<Subscriptions>, Budget);
 
 #[derive(Debug, Default)]
 struct Subscriptions {
@@ -63,15 +71,19 @@ struct Watched {
 pub(crate) struct Subscriber {
     pub(crate) addr: SocketAddr,
     pub(crate) request: ListRequest,
+    /// The user who has asked, if clients have to log in.
+    pub(crate) login: Option<Login>,
 }
 
 #[derive(Debug)]
 struct Subscription {
     agent: Arc<str>,
+    app: String,
     asked: Instant,
     /// The revision of the service that it has got.
     revision: u64,
     unanswered: Option<Push>,
+    _charge: Charge,
 }
 
 #[derive(Clone, Debug)]
@@ -97,6 +109,8 @@ pub(crate) struct SubscriberView {
     agent: String,
     app: String,
     ip: String,
+    port: u16,
+    cluster: String,
     namespace_id: String,
     service_name: String,
 }
@@ -110,6 +124,8 @@ impl SubscriberView {
             agent: setup.version.clone(),
             app: setup.app_name().into(),
             ip: setup.client.ip.clone(),
+            port: connection.peer.port(),
+            cluster: connection.interests().clusters_of(service),
             namespace_id: service.namespace.to_string(),
             service_name: service.name.to_string(),
         })
@@ -119,6 +135,10 @@ impl SubscriberView {
 type Datagram = (SocketAddr, Arc<[u8]>);
 
 impl Subscribers {
+    pub(crate) fn new(budget: Budget) -> Self {
+        Self(Mutex::default(), budget)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Subscriptions> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -127,14 +147,24 @@ impl Subscribers {
     pub(crate) fn subscribe(
         &self,
         subscriber: Subscriber,
-        agent: &str,
+        (agent, app): (&str, &str),
         state: &State,
         now: Instant,
     ) -> bool {
         let request = &subscriber.request;
         let service = ServiceKey::new(&request.namespace, &request.service);
+        let texts = [&*request.service, &request.clusters, &request.env, agent];
+        // Its texts are also in a datagram that waits for an answer.
+        let Ok(_charge) = self
+            .1
+            .charge(2 * (WAITER_BYTES + texts.map(str::len).iter().sum::<usize>()))
+        else {
+            return false;
+        };
         let subscription = Subscription {
+            _charge,
             agent: agent.into(),
+            app: app.chars().take(MAX_APP_CHARS).collect(),
             asked: now,
             revision: revision(state, &service),
             unanswered: None,
@@ -165,8 +195,17 @@ impl Subscribers {
         }
     }
 
-    pub(crate) fn totals(&self) -> Totals {
-        self.lock().totals
+    pub(crate) fn count(&self) -> usize {
+        self.lock().count
+    }
+
+    pub(crate) fn totals(&self, resets: bool) -> Totals {
+        let totals = &mut self.lock().totals;
+        if resets {
+            std::mem::take(totals)
+        } else {
+            *totals
+        }
     }
 
     pub(crate) fn of(&self, service: &ServiceKey) -> Vec<SubscriberView> {
@@ -176,7 +215,9 @@ impl Subscribers {
         let views = subscribers.map(|(subscriber, subscription)| SubscriberView {
             addr_str: subscriber.addr.to_string(),
             agent: subscription.agent.to_string(),
-            app: String::new(),
+            app: subscription.app.clone(),
+            port: subscriber.addr.port(),
+            cluster: subscriber.request.clusters.clone(),
             ip: subscriber.addr.ip().to_string(),
             namespace_id: service.namespace.to_string(),
             service_name: service.name.to_string(),
@@ -185,7 +226,13 @@ impl Subscribers {
     }
 
     /// The datagrams to send now: of services that have changed, and those without an answer.
-    pub(crate) fn due(&self, state: &State, now: Instant, now_ms: u64) -> Vec<Datagram> {
+    pub(crate) fn due(
+        &self,
+        state: &State,
+        access: &access::State,
+        now: Instant,
+        now_ms: u64,
+    ) -> Vec<Datagram> {
         let mut all = self.lock();
         let all = &mut *all;
         if all.services.is_empty() {
@@ -226,6 +273,13 @@ impl Subscribers {
                 .is_none_or(|last| now.duration_since(last) >= MIN_INTERVAL);
             let (mut datagrams, mut has_work) = (HashMap::new(), false);
             for (subscriber, subscription) in subscribers {
+                let is_denied = |login| !access.may_hear(login, &service.into());
+                if subscription.revision != revision
+                    && may_push
+                    && subscriber.login.as_ref().is_some_and(is_denied)
+                {
+                    continue;
+                }
                 if subscription.revision != revision {
                     if !may_push {
                         has_work = true;
@@ -236,8 +290,11 @@ impl Subscribers {
                         watched.pushed = Some(now);
                     }
                     let number = all.last;
+                    let has_room = datagrams.len() < MAX_LISTS;
                     let datagram = datagrams.entry(&subscriber.request).or_insert_with(|| {
-                        encode(&subscriber.request, state, cache_millis, now_ms, number)
+                        has_room.then(|| {
+                            encode(&subscriber.request, state, cache_millis, now_ms, number)
+                        })?
                     });
                     subscription.revision = revision;
                     subscription.unanswered = datagram.clone().map(|datagram| Push {
@@ -330,6 +387,7 @@ mod tests {
 
     fn client(port: u16) -> Subscriber {
         Subscriber {
+            login: None,
             addr: ([127, 0, 0, 1], port).into(),
             request: ListRequest {
                 namespace: "public".into(),
@@ -347,7 +405,7 @@ mod tests {
         fn new() -> Self {
             Self {
                 state: State::default(),
-                subscribers: Subscribers::default(),
+                subscribers: Subscribers::new(Budget::new(1 << 20)),
                 begin: Instant::now(),
             }
         }
@@ -360,7 +418,7 @@ mod tests {
             let now = self.at(ms);
             let is_taken = self
                 .subscribers
-                .subscribe(client(port), "", &self.state, now);
+                .subscribe(client(port), ("", ""), &self.state, now);
             assert!(is_taken);
         }
 
@@ -383,11 +441,24 @@ mod tests {
 
         /// The ports that get a datagram.
         fn due(&self, ms: u64) -> Vec<u16> {
-            let due = self.subscribers.due(&self.state, self.at(ms), 5);
+            let due = self
+                .subscribers
+                .due(&self.state, &Default::default(), self.at(ms), 5);
             let mut ports: Vec<u16> = due.iter().map(|(to, _)| to.port()).collect();
             ports.sort_unstable();
             ports
         }
+    }
+
+    #[test]
+    fn subscribers_with_long_texts_meet_the_budget_until_they_are_forgotten() {
+        let (server, agent) = (Server::new(), "a".repeat(60_000));
+        let subscribe = |port: &u16| {
+            (server.subscribers).subscribe(client(*port), (&agent, ""), &server.state, server.at(0))
+        };
+        assert!((1..100).take_while(subscribe).count() * agent.len() < 1 << 20);
+        server.due(60_000);
+        assert!(subscribe(&100));
     }
 
     #[test]
@@ -418,7 +489,7 @@ mod tests {
             .collect();
         assert_eq!(sent, [0, 1000, 3000]);
         let totals = Totals { sent: 1, failed: 1 };
-        assert_eq!(server.subscribers.totals(), totals);
+        assert_eq!(server.subscribers.totals(false), totals);
     }
 
     #[test]
@@ -451,7 +522,9 @@ mod tests {
         let mut server = Server::new();
         server.subscribe(1, 0);
         let datagram = |server: &Server, ms| {
-            let due = server.subscribers.due(&server.state, server.at(ms), 5);
+            let due = server
+                .subscribers
+                .due(&server.state, &Default::default(), server.at(ms), 5);
             due.first().map(|(_, datagram)| datagram.clone())
         };
         server.change(1);

@@ -14,7 +14,7 @@ enum Outcome {
     Created,
     Updated,
     Unchanged,
-    /// It was removed meanwhile, or is a service with only ephemeral instances.
+    /// The item was removed meanwhile, is a service with only ephemeral instances, or is decrypted, which the comparison reports.
     NothingToCopy,
 }
 
@@ -112,7 +112,8 @@ async fn configuration(
     namespace: &Namespace,
     name: &Name,
 ) -> Result<Outcome, Failure> {
-    let Some(wanted) = servers.source.configuration(namespace, name).await? else {
+    let wanted = servers.source.configuration(namespace, name).await?;
+    let Some(wanted) = wanted.filter(|it| !it.is_decrypted) else {
         return Ok(Outcome::NothingToCopy);
     };
     let outcome = match servers.target.configuration(namespace, name).await? {
@@ -202,15 +203,15 @@ async fn service(
                 ("healthy", &healthy),
             ];
             let names = [&names[..], &more].concat();
-            note(
-                write(
-                    servers,
-                    (Method::POST, "v1/ns/instance"),
-                    &names,
-                    &instance.parameters,
-                )
-                .await,
-            )?;
+            // A registration alone leaves the values that an operator has set here.
+            let is_known = present.is_some_and(|it| it.contains_key(address));
+            for method in [Method::POST]
+                .into_iter()
+                .chain(is_known.then_some(Method::PATCH))
+            {
+                let route = (method, "v1/ns/instance");
+                note(write(servers, route, &names, &instance.parameters).await)?;
+            }
         }
     }
     refusal.map_or(Ok(outcome), Err)

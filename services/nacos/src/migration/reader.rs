@@ -100,6 +100,10 @@ impl Reader {
             let number = number.to_string();
             let form = [form, &[("pageNo", &number), ("pageSize", &size)]].concat();
             let page = self.get(v1, v3, &form).await?;
+            // Up to version 1.1, Nacos answers with an empty body where a page would be empty.
+            if page.is_null() {
+                break;
+            }
             total = field(&page, &["totalCount", "count"]).parse().unwrap_or(0);
             let before = count;
             for item in self.list(page, &["pageItems", "serviceList", "list"])? {
@@ -119,9 +123,10 @@ impl Reader {
 
     pub(super) async fn namespaces(&self) -> Result<Vec<Namespace>, Failure> {
         let (v1, v3) = ("console/namespaces", "core/namespace/list");
-        let list = self.get(v1, v3, &[("withDesc", "true")]).await.map_err(|mut failure| {
+        let list = self.get(v1, v3, &[]).await.map_err(|mut failure| {
             if failure.is_of_unknown_route() {
-                failure.text += ". Check the address: it has the port for clients, and mostly ends with /nacos";
+                failure.text +=
+                    ". Check the address: it has the port for clients, and mostly ends with /nacos";
             }
             failure
         })?;
@@ -163,7 +168,18 @@ impl Reader {
         &self,
         namespace: &Namespace,
     ) -> Result<BTreeSet<Name>, Failure> {
-        let search = [("search", "accurate"), ("withContent", "false")];
+        match self.search(namespace, "accurate").await {
+            // With its embedded database, Nacos decrypts the items of this list without their data keys, and a plug-in may fail.
+            // The other list has the keys, but takes the namespace for a pattern.
+            Err(failure) if failure.status.is_some_and(|it| it.is_server_error()) => {
+                self.search(namespace, "blur").await
+            }
+            names => names,
+        }
+    }
+
+    async fn search(&self, namespace: &Namespace, mode: &str) -> Result<BTreeSet<Name>, Failure> {
+        let search = [("search", mode), ("withContent", "false")];
         let form = [&self.key(namespace, "", "")[..], &search].concat();
         let mut names = BTreeSet::new();
         let take = |item: Value| {

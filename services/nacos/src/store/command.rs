@@ -25,9 +25,12 @@ impl Change {
     /// The version that the cluster must have before this change is proposed.
     pub(crate) fn version(&self) -> Version {
         match self {
-            Self::Naming(change) if change.is_of_connections() => Version::GRPC,
+            Self::Naming(change) => change.version(),
             Self::Config(config::Change::Publish(it)) if it.kind == Kind::Toml => Version::GRPC,
             Self::PublishIf(_) | Self::Lock(_) => Version::GRPC,
+            Self::Access(access::Change::RetireUser(_) | access::Change::AddAdmin(_)) => {
+                Version::OVERRIDES
+            }
             _ => Version::BASE,
         }
     }

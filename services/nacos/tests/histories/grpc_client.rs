@@ -16,6 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use ureq::http::Request;
+use ureq::http::response::Parts;
 
 pub(crate) const CALL: &str = "/Request/request";
 pub(crate) const STREAM: &str = "/BiRequestStream/requestBiStream";
@@ -108,13 +109,16 @@ impl Client {
 
     /// Connects to a server that is ready, as Java's client does.
     pub(crate) fn connect(addr: &str, limit: Duration) -> Option<Self> {
+        Self::connect_with(addr, limit, json!({"AppName": "shop"}))
+    }
+
+    pub(crate) fn connect_with(addr: &str, limit: Duration, labels: Value) -> Option<Self> {
         let mut client = Self::open(addr, limit)?;
         client
             .try_call("ServerCheckRequest", json!({}))
             .filter(|it| it["success"] == true)?;
         let (response, mut sender) = client.begin(STREAM)?;
-        let setup =
-            json!({"clientVersion": "test", "labels": {"AppName": "shop"}, "abilityTable": {}});
+        let setup = json!({"clientVersion": "test", "labels": labels, "abilityTable": {}});
         let setup = client.encode("ConnectionSetupRequest", &setup.to_string());
         sender.send_data(setup.into(), false).ok()?;
         let body = client.within(async { response.await.ok() })?.into_body();
@@ -161,6 +165,16 @@ impl Client {
             let answer = messages.next().await?;
             assert_eq!(messages.0.trailers().await.ok()??["grpc-status"], "0");
             Some(Ok(answer))
+        })
+    }
+
+    /// Sends bytes with any head, and returns the head of the response.
+    pub(crate) fn head_for(&self, request: Request<()>, bytes: Vec<u8>) -> Option<Parts> {
+        self.within(async {
+            let mut http = self.http.clone().ready().await.ok()?;
+            let (response, mut sender) = http.send_request(request, false).ok()?;
+            let _ = sender.send_data(bytes.into(), true); // The answer may be there already.
+            Some(response.await.ok()?.into_parts().0)
         })
     }
 

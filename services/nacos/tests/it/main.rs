@@ -11,22 +11,27 @@ mod enveloped;
 mod grpc;
 #[path = "../histories/grpc_client.rs"]
 mod grpc_client;
+mod grpc_frames;
 mod grpc_input;
 mod histories;
 #[path = "../histories/holder.rs"]
 mod holder;
 mod input;
+mod limits;
 mod list;
 mod logins;
 mod migration;
 mod monitoring;
 mod naming;
+mod naming_versions;
 #[path = "../histories/order.rs"]
 mod order;
 mod pages;
 #[path = "../histories/player.rs"]
 mod player;
 mod raftcore;
+mod revocation;
 mod rights;
 mod servers;
 mod tls;
+mod tools;

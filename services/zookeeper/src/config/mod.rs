@@ -1,12 +1,16 @@
 //! The options of a server. They are ZooKeeper's own, so that an existing configuration can be used.
 
+mod images;
 mod options;
 mod read;
 mod refused;
+mod script;
 mod security;
 mod sources;
+mod summary;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +21,8 @@ use ringraft::Guard;
 pub use self::sources::Sources;
 use crate::auth;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
-use crate::tls::{KeyStore, Protection, Tls, Versions};
+use crate::store::notifications::CLIENT_MEMORY_BYTES;
+use crate::tls::{KeyStore, Protection, Suites, Tls, Versions};
 
 /// The options of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +45,7 @@ pub struct Config {
     pub min_session_timeout: i32,
     /// The longest timeout of a session, in milliseconds.
     pub max_session_timeout: i32,
-    /// The longest request, in bytes.
+    /// The longest request, in bytes (`jute.maxbuffer`). The server takes 16 MiB less 64 KiB at most.
     pub max_request: usize,
     /// Connections from one address; 0: any number.
     pub max_connections: usize,
@@ -97,12 +102,18 @@ pub(crate) struct Settings {
     pub(crate) may_stand_alone: bool,
     /// A connection without a session is closed after this silence (`nio.sessionlessCnxnTimeout`).
     pub(crate) silence: Duration,
+    /// Bytes for the requests, replies, events and watches of all clients (`maxClientMemory`).
+    pub(crate) client_memory: usize,
     /// Changes are logged with those who have asked for them (`audit.enable`).
     pub(crate) audits: bool,
     /// `0.0.0.0` does not include IPv6 (`java.net.preferIPv4Stack`).
     pub(crate) prefers_ipv4: bool,
     /// `initLimit` and `syncLimit`, which only the word `conf` shows.
     pub(crate) limits: [i32; 2],
+    /// How long a container stays that never had a child (`znode.container.maxNeverUsedIntervalMs`).
+    pub(crate) max_unused_container_ms: Option<i64>,
+    /// An import needs no snapshot (`snapshot.trust.empty`).
+    pub(crate) trusts_log_alone: bool,
 }
 
 impl Default for Settings {
@@ -113,9 +124,12 @@ impl Default for Settings {
             admin: AdminSettings::default(),
             may_stand_alone: true,
             silence: Duration::from_secs(10),
+            client_memory: CLIENT_MEMORY_BYTES,
             audits: false,
             prefers_ipv4: false,
             limits: [0; 2],
+            max_unused_container_ms: None,
+            trusts_log_alone: false,
         }
     }
 }
@@ -127,6 +141,9 @@ pub(crate) struct TlsSettings {
     pub(crate) is_certificate_optional: bool,
     /// `ssl.enabledProtocols`.
     pub(crate) versions: Versions,
+    /// `ssl.ciphersuites` and `ssl.quorum.ciphersuites`.
+    pub(crate) suites: Suites,
+    pub(crate) peer_suites: Suites,
     /// `clientPort` takes TLS too (`client.portUnification`).
     pub(crate) unified: Option<Protection>,
     /// Those of the key store and of the trust store below `ssl.quorum`.
@@ -175,8 +192,8 @@ pub struct PeerTls {
 
 /// The longest request unless `jute.maxbuffer` says otherwise.
 const MAX_REQUEST: usize = 0xf_ffff;
-/// The most that `jute.maxbuffer` may say: an entry of the log has up to 16 MiB, and holds more than the request.
-const LONGEST_REQUEST: usize = (16 << 20) - (64 << 10);
+/// The longest request whatever `jute.maxbuffer` says: an entry of the log has up to 16 MiB, and holds more than the request.
+pub(crate) const LONGEST_REQUEST: usize = (16 << 20) - (64 << 10);
 /// The name of an ensemble without that option. The addresses cannot serve as one: each server may spell them in its own way.
 pub(crate) const DEFAULT_NAME: &str = "zookeeper";
 /// The port at which pods reach each other.
@@ -195,8 +212,13 @@ impl Setup {
             trust_store: Some(store(authorities, of_authorities)),
             is_certificate_optional: false,
             versions: Versions::Only13,
+            suites: self.settings.tls.peer_suites.clone(),
         };
         protection.guard(self.settings.tls.peer_mode.unwrap_or(TlsMode::Required))
+    }
+
+    fn has_client_tls(&self) -> bool {
+        self.config.tls.is_some() || self.settings.tls.unified.is_some()
     }
 
     /// What protects `secureClientPort`.
@@ -206,6 +228,7 @@ impl Setup {
             trust_store: tls.trust_store.clone(),
             is_certificate_optional: self.settings.tls.is_certificate_optional,
             versions: self.settings.tls.versions,
+            suites: self.settings.tls.suites.clone(),
         })
     }
 }
@@ -256,6 +279,11 @@ impl Config {
         names.iter().any(|name| dir.join(name).exists())
     }
 
+    /// The longest request that the server takes, in bytes.
+    pub(crate) fn longest_request(&self) -> usize {
+        self.max_request.min(LONGEST_REQUEST)
+    }
+
     /// Refuses values with which the server would fail later.
     pub(crate) fn check(&self) -> Result<(), String> {
         let (tick, min, max) = (
@@ -280,12 +308,6 @@ impl Config {
                 "server.{id}: nobody can connect to {addr}. Only the line of this server, which is {} according to myid, may have a \
                  wildcard; write the address of server {id}",
                 self.id
-            ));
-        }
-        if self.max_request > LONGEST_REQUEST {
-            return Err(format!(
-                "jute.maxbuffer: {} is over the maximum of {LONGEST_REQUEST}",
-                self.max_request
             ));
         }
         Ok(())

@@ -6,6 +6,24 @@ use std::path::Path;
 use common::properties::{self, Property};
 use strsim::osa_distance;
 
+/// A setting, and where the operator has written it.
+#[derive(Clone, Debug)]
+pub(super) struct Setting {
+    pub(super) source: String,
+    pub(super) name: String,
+    pub(super) value: String,
+}
+
+impl Setting {
+    pub(super) fn new(source: &str, name: &str, value: &str) -> Self {
+        Self {
+            source: source.into(),
+            name: name.into(),
+            value: value.into(),
+        }
+    }
+}
+
 /// The options that were not taken yet, by their name in lower case. Each has its name as it was written, and its value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options(BTreeMap<String, (String, String)>);
@@ -48,6 +66,11 @@ impl Options {
         (self.0.get(&key.to_ascii_lowercase())).map(|(_, value)| &**value)
     }
 
+    /// Each name as it was written, with its value.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(String, String)> {
+        self.0.values()
+    }
+
     pub(super) fn take(&mut self, key: &str) -> Option<String> {
         (self.0.remove(&key.to_ascii_lowercase())).map(|(_, value)| value)
     }
@@ -88,11 +111,6 @@ impl Options {
             word.parse()
                 .map_err(|_| format!("{key}: {value:?} is neither true nor false"))
         });
-        let letters = |name: &str| {
-            let name = name.to_ascii_lowercase();
-            let name = name.strip_prefix("zookeeper.").unwrap_or(&name);
-            name.replace(|char: char| !char.is_ascii_alphanumeric(), "")
-        };
         // A space in a name moves the rest of the name into the value.
         let lines = self
             .0
@@ -133,14 +151,25 @@ impl Options {
         host: &str,
         default: Option<i32>,
     ) -> Result<Option<String>, String> {
+        // A host without a port stays, and is reported.
+        let Some(number) = self.number::<i32>(port)?.or(default) else {
+            return Ok(None);
+        };
         let host = self.take_or(host, "0.0.0.0");
-        match self.number::<i32>(port)?.or(default) {
-            None | Some(-1) => Ok(None),
-            Some(number @ 0..=0xffff) if host.contains(':') && !host.starts_with('[') => {
+        match number {
+            -1 => Ok(None),
+            0..=0xffff if host.contains(':') && !host.starts_with('[') => {
                 Ok(Some(format!("[{host}]:{number}")))
             }
-            Some(number @ 0..=0xffff) => Ok(Some(format!("{host}:{number}"))),
-            Some(number) => Err(format!("{port}: {number} is no port; -1 turns it off")),
+            0..=0xffff => Ok(Some(format!("{host}:{number}"))),
+            _ => Err(format!("{port}: {number} is no port; -1 turns it off")),
         }
     }
+}
+
+/// The letters and digits of a name, in lower case and without the prefix `zookeeper.`.
+pub(super) fn letters(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    let name = name.strip_prefix("zookeeper.").unwrap_or(&name);
+    name.replace(|char: char| !char.is_ascii_alphanumeric(), "")
 }

@@ -14,8 +14,10 @@ use crate::admin::http::{self, OK, Request, UNAVAILABLE};
 use crate::admin::transfer::{Ending, Kind};
 use crate::clients::connection::{Connection, Transfer};
 use crate::clients::counters::Counters;
+use crate::config::Config;
 use crate::migration::{self, snapshot};
-use crate::protocol::records::{Acl, Edition, Ids, OwnedIds, UNCHECKED};
+use crate::protocol::records::{Edition, Ids, OwnedIds, UNCHECKED};
+use crate::store::access_list::AccessList;
 use crate::store::acl;
 use crate::store::notifications::Shared;
 use crate::store::state::State;
@@ -77,6 +79,7 @@ impl Server {
             let job = Job {
                 kind,
                 node: self.node.clone(),
+                config: self.config.clone(),
                 shared: self.shared.clone(),
                 ids,
                 is_asked_for: self.switch_of(kind) == Some(true),
@@ -88,7 +91,13 @@ impl Server {
                 length,
                 body,
             };
-            let run = move |reporter: &Reporter| job.run(Answer { to_loop, reporter });
+            let run = move |reporter: &Reporter| {
+                job.run(Answer {
+                    to_loop,
+                    reporter,
+                    held: Vec::new(),
+                })
+            };
             self.transfers.is_running =
                 self.workers
                     .start(Work::Transfers, self.clients.id(at), run);
@@ -243,6 +252,7 @@ pub(super) fn send(connection: &mut Connection, now: Instant) -> io::Result<bool
 struct Job {
     kind: Kind,
     node: Node,
+    config: Config,
     shared: Shared,
     ids: OwnedIds,
     /// The configuration turns the command on in so many words.
@@ -257,12 +267,27 @@ struct Job {
 struct Answer<'a> {
     to_loop: SyncSender<Vec<u8>>,
     reporter: &'a Reporter,
+    /// The latest piece. The last one waits for the end of the turn, because a client that has its answer may ask again at once.
+    held: Vec<u8>,
+}
+
+impl Answer<'_> {
+    fn release(&mut self) -> io::Result<()> {
+        if !self.held.is_empty() {
+            let piece = std::mem::take(&mut self.held);
+            self.to_loop
+                .send(piece)
+                .map_err(|_| io::ErrorKind::BrokenPipe)?;
+            self.reporter.report(Outcome::Bytes);
+        }
+        Ok(())
+    }
 }
 
 impl Write for Answer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        (self.to_loop.send(bytes.into())).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        self.reporter.report(Outcome::Bytes);
+        self.release()?;
+        self.held = bytes.into();
         Ok(bytes.len())
     }
 
@@ -314,23 +339,28 @@ impl Job {
                 }
             }
         };
-        Outcome::Transferred { kind, ending }
+        answer
+            .reporter
+            .report(Outcome::Transferred { kind, ending });
+        let _ = answer.release(); // The client may be gone.
+        Outcome::Bytes
     }
 
     /// The client needs every right on `/`. ZooKeeper asks for no more, so its default lets anybody read and replace protected nodes.
     fn authorize(&self, state: &State) -> Result<(), Refusal> {
         let may_do_all =
-            |list: &[Acl], ids| (0..5).all(|bit| acl::check(list, 1 << bit, ids).is_ok());
+            |list: &AccessList, ids| (0..5).all(|bit| acl::check(list, 1 << bit, ids).is_ok());
         // There is no root only during an import.
+        let open = AccessList::default();
         let (root, ids) = (
-            state.tree.get("/").map_or(&[][..], |root| root.acl()),
+            state.tree.get("/").map_or(&open, |root| root.acl()),
             self.ids.get(),
         );
         if !may_do_all(root, ids) {
             return Err((FORBIDDEN, "Not authorized".into()));
         }
         let needed = [acl::READ, acl::WRITE][self.kind as usize];
-        let is_closed = |list: &[Acl]| acl::check(list, needed, ids).is_err();
+        let is_closed = |list: &AccessList| acl::check(list, needed, ids).is_err();
         let config = crate::protocol::path::key(crate::store::tree::CONFIG);
         let mut nodes = state.tree.nodes().filter(|(key, _)| *key != config);
         if !self.is_asked_for
@@ -376,7 +406,8 @@ impl Job {
 
     fn restore(&self, answer: &mut Answer<'_>) -> Result<i64, Refusal> {
         if self.awaits_continue {
-            let _ = answer.write_all(b"HTTP/1.1 100 Continue\r\n\r\n"); // Without a client, the body ends early.
+            answer.held = b"HTTP/1.1 100 Continue\r\n\r\n".into();
+            let _ = answer.release(); // Without a client, the body ends early.
         }
         let mut bytes = Vec::new();
         for piece in &self.body {
@@ -400,6 +431,7 @@ impl Job {
         }
         let data = snapshot::read_alone(&bytes).map_err(unusable)?;
         drop(bytes);
+        migration::check_sizes(&data, &self.config).map_err(unusable)?;
         let zxid = migration::restore(&self.node, &data).map_err(|why| (FAILED, why))?;
         let text = http::json_response(
             OK,

@@ -4,12 +4,15 @@ mod addresses;
 mod limits;
 mod list;
 mod logins;
+mod memory;
 mod migration;
 mod operators;
 mod queries;
+mod sessions;
 mod snapshots;
 mod suite;
 mod tls;
+mod watches;
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};

@@ -7,18 +7,16 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use serde::Serialize;
 use serde_json::json;
 
-use super::middleware::{now_s, refused};
-use crate::api::config::search::Page;
+use super::lists::{permissions, roles, search_roles, search_users, users};
+use super::middleware::refused;
 use crate::app::App;
-use crate::app::token::sign;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
 use crate::store::access::state::{Answer, Change, FIRST_USER, Permission, Secret};
-use crate::store::pattern::is_like;
+use crate::store::version::Version;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     let users = get(users)
@@ -45,7 +43,8 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 impl App {
     async fn change_access(&self, change: Change, text: &str) -> Result<Response, Refusal> {
         match self.propose(change).await? {
-            Answer::Done => self.json(&RestResult::new(200, Some(text), None::<()>)),
+            // Nacos 1 has the text in `message`, and Nacos 2 in `data`.
+            Answer::Done => self.json(&RestResult::new(200, Some(text), Some(text))),
             Answer::Refused(reason) => Err(Refusal::illegal(reason)),
         }
     }
@@ -66,26 +65,27 @@ fn name(parameters: &Parameters, name: &str) -> Result<Arc<str>, Refusal> {
 async fn login(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
     let user = parameters.required("username")?;
     let password = parameters.required("password")?;
-    let is_open = || !app.operators_log_in && app.shared.state().access.users.is_empty();
-    match app.check_password(&user, &password).await {
+    let access = app.shared.state().access.clone();
+    let is_open = || !app.operators_log_in && access.users.is_empty();
+    match app.check_password(&user, &password, &access).await {
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN && is_open() => {
             return login_without_need(&app, &user);
         }
         checked => checked?,
     }
-    if app.token_key().is_none() {
+    if app.options.token_key.is_none() && access.key.is_none() {
         let mut key = [0; 32];
         getrandom::fill(&mut key).map_err(Refusal::internal)?;
         app.propose(Change::SetKey(Secret(key))).await?;
     }
-    let key = app.token_key().ok_or_else(Refusal::down)?;
-    let lifetime = app.options.token_seconds;
-    let token = sign(&key, &user, now_s().saturating_add(lifetime));
+    let token = app
+        .token_for(&access.login(&user))
+        .ok_or_else(Refusal::down)?;
     let bearer = [(header::AUTHORIZATION, format!("Bearer {token}"))];
-    let is_admin = app.shared.state().access.is_admin(&user);
+    let is_admin = access.is_admin(&user);
     let answer = app.json(&json!({
         "accessToken": token,
-        "tokenTtl": lifetime,
+        "tokenTtl": app.options.token_seconds,
         "globalAdmin": is_admin,
         "username": user,
     }))?;
@@ -105,12 +105,12 @@ fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
 
 /// What a console asks before anybody has logged in.
 async fn state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
-    let has_users = !app.shared.state().access.users.is_empty();
+    let has_admin = app.shared.state().access.has_admin();
     app.json(&json!({
         "version": env!("CARGO_PKG_VERSION"),
         "auth_enabled": app.options.auth.to_string(),
         "login_page_enabled": app.operators_log_in.to_string(),
-        "auth_admin_request": (app.operators_log_in && !has_users).to_string(),
+        "auth_admin_request": (app.operators_log_in && !has_admin).to_string(),
     }))
 }
 
@@ -120,14 +120,19 @@ async fn add_first_user(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let password = parameters.required("password")?;
-    if !app.shared.state().access.users.is_empty() {
+    if app.shared.state().access.has_admin() {
         return Err(Refusal::new(
             StatusCode::CONFLICT,
             "have admin user cannot use it",
         ));
     }
     let hash = Secret(app.passwords.hash(&password).await?);
-    match app.propose(Change::AddFirstUser(hash)).await? {
+    // Servers of earlier versions apply only the first of these.
+    let change = match app.shared.state().access.users.is_empty() {
+        true => Change::AddFirstUser(hash),
+        false => Change::AddAdmin(hash),
+    };
+    match app.propose(change).await? {
         Answer::Done => app.json(&json!({ "username": FIRST_USER })),
         Answer::Refused(reason) => Err(Refusal::new(StatusCode::CONFLICT, reason)),
     }
@@ -170,8 +175,12 @@ async fn remove_user(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let name = name(&parameters, "username")?;
-    app.change_access(Change::RemoveUser(name), "delete user ok!")
-        .await
+    // A user can also be removed while servers of earlier versions are members.
+    let change = match app.until_version(Version::OVERRIDES).await {
+        Ok(()) => Change::RetireUser(name),
+        Err(_) => Change::RemoveUser(name),
+    };
+    app.change_access(change, "delete user ok!").await
 }
 
 async fn add_role(
@@ -231,85 +240,4 @@ async fn remove_permission(
     let text = "delete permission ok!";
     app.change_access(Change::RemovePermission(permission), text)
         .await
-}
-
-/// The number and the size of a page.
-fn page(parameters: &Parameters) -> Result<(usize, usize), Refusal> {
-    let number = |name| {
-        let missing =
-            || Refusal::internal(format!("Required int parameter '{name}' is not present"));
-        let number: usize = parameters.number(name)?.ok_or_else(missing)?;
-        match number {
-            0 => Err(Refusal::illegal(format!("{name} must be greater than 0"))),
-            number => Ok(number),
-        }
-    };
-    Ok((number("pageNo")?, number("pageSize")?))
-}
-
-async fn users(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
-    #[derive(Serialize)]
-    struct User {
-        username: Arc<str>,
-        /// Nacos has the hash here, which nobody needs to see.
-        password: Option<()>,
-    }
-    let users = app.shared.state().access.users.clone();
-    let show = |name: &Arc<str>| User {
-        username: name.clone(),
-        password: None,
-    };
-    app.json(&Page::new(users.keys(), page(&parameters)?, show))
-}
-
-async fn roles(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
-    let user = parameters.given("username");
-    let roles = app.shared.state().access.roles.clone();
-    let wanted = roles
-        .iter()
-        .filter(|(of, _)| user.as_ref().is_none_or(|user| *user.trim() == **of));
-    let show = |(user, role): &(Arc<str>, Arc<str>)| json!({ "role": role, "username": user });
-    app.json(&Page::new(wanted, page(&parameters)?, show))
-}
-
-async fn permissions(
-    State(app): State<Arc<App>>,
-    parameters: Parameters,
-) -> Result<Response, Refusal> {
-    let role = parameters.given("role");
-    let permissions = app.shared.state().access.permissions.clone();
-    let wanted = permissions.iter().filter(|permission| {
-        role.as_ref()
-            .is_none_or(|role| *role.trim() == *permission.role)
-    });
-    let show = |permission: &Permission| permission.clone();
-    app.json(&Page::new(wanted, page(&parameters)?, show))
-}
-
-/// The names that contain a text.
-fn containing<'a>(names: impl Iterator<Item = &'a Arc<str>>, text: &str) -> Vec<&'a Arc<str>> {
-    let pattern = format!("*{text}*");
-    names.filter(|name| is_like(&pattern, name)).collect()
-}
-
-async fn search_users(
-    State(app): State<Arc<App>>,
-    parameters: Parameters,
-) -> Result<Response, Refusal> {
-    let users = app.shared.state().access.users.clone();
-    app.json(&containing(users.keys(), &parameters.required("username")?))
-}
-
-async fn search_roles(
-    State(app): State<Arc<App>>,
-    parameters: Parameters,
-) -> Result<Response, Refusal> {
-    let roles = app.shared.state().access.roles.clone();
-    let mut names = containing(
-        roles.iter().map(|(_, role)| role),
-        &parameters.required("role")?,
-    );
-    names.sort();
-    names.dedup();
-    app.json(&names)
 }

@@ -1,25 +1,30 @@
 //! Export, import, and copies from one namespace to another.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use tokio::task::block_in_place;
 
-use super::search::Filter;
-use super::zip::{Damage, Item, MAX_BYTES, MAX_FILES, Unpacked, Unrecognized, pack, unpack};
+use super::search::{Filter, copy_state};
+use super::unzip::Damage;
+use super::zip::{Item, MAX_BYTES, MAX_FILES, Unpacked, Unrecognized, pack, unpack};
 use super::{checks, ids, source};
 use crate::app::App;
+use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::charset::Charset;
 use crate::http::parameters::Parameters;
-use crate::http::responses::{RestResult, file_date};
+use crate::http::responses::{RestResult, body, file_date};
 use crate::store::access::permission::Action;
+use crate::store::conditional::PublishIf;
 use crate::store::config::content::{Content, Kind};
 use crate::store::config::key::Key;
 use crate::store::config::state::{Answer, Change, Config, Description, Policy, Publish, Target};
+
+/// The memory of a configuration on its way to the log or into an archive, without its content.
+const ITEM_BYTES: usize = 4 << 10;
 
 fn item((key, config): (&Key, &Config)) -> Item {
     Item {
@@ -37,7 +42,12 @@ pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Ref
     let state = app.shared.state().config.clone();
     let ids = ids(&parameters.get("ids").unwrap_or_default())?;
     let found: Vec<_> = match ids.is_empty() {
-        true => Filter::new(parameters, true, &state)?.find().collect(),
+        true => {
+            let filter = Filter::new(parameters, true, &state)?;
+            filter
+                .page((1, MAX_FILES + 1), |key, config| (key, config))?
+                .page_items
+        }
         false => ids.iter().filter_map(|id| state.by_id(*id)).collect(),
     };
     for (key, _) in &found {
@@ -50,10 +60,12 @@ pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Ref
         )));
     }
     // Texts and archive, while it is made.
-    let _memory = app.bodies.take(2 * bytes)?;
+    cost::charge(3 * bytes + ITEM_BYTES * found.len())?;
     let items: Vec<Item> = found.into_iter().map(item).collect();
     let is_v2 = parameters.is("exportV2", "true");
-    let archive = block_in_place(|| pack(&items, is_v2)).map_err(Refusal::internal)?;
+    let archive = pack(&items, is_v2).map_err(Refusal::internal)?;
+    drop(items);
+    cost::reduce_to(0);
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = file_date(now.map_or(0, |since| since.as_millis() as u64));
     let name = format!("attachment;filename=nacos_config_export_{now}.zip");
@@ -61,7 +73,7 @@ pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Ref
         (header::CONTENT_TYPE, "application/octet-stream"),
         (header::CONTENT_DISPOSITION, &name),
     ];
-    Ok((headers, app.body(archive)?).into_response())
+    Ok((headers, body(archive)?).into_response())
 }
 
 /// The results that Nacos knows, with its texts.
@@ -92,6 +104,19 @@ impl Failed {
     }
 }
 
+/// Nacos has no code of its own for an archive beyond the limits. The answers of v3 and the console show only `data`.
+fn too_large(app: &App) -> Result<Response, Refusal> {
+    let limit = format!(
+        "an archive has at most {MAX_FILES} configurations with {MAX_BYTES} bytes: import it in parts"
+    );
+    let data = serde_json::json!({ "succCount": 0, "limit": limit });
+    app.json(&RestResult::new(
+        Failed::Unreadable.code().0,
+        Some(&limit),
+        Some(data),
+    ))
+}
+
 #[derive(Serialize)]
 struct Named {
     #[serde(rename = "dataId")]
@@ -114,6 +139,17 @@ struct Outcome {
     unrecognized_data: Vec<Unrecognized>,
 }
 
+impl Outcome {
+    fn with_unrecognized(self, unrecognized_data: Vec<Unrecognized>) -> Self {
+        let unrecognized_count = Some(unrecognized_data.len()).filter(|count| *count > 0);
+        Self {
+            unrecognized_count,
+            unrecognized_data,
+            ..self
+        }
+    }
+}
+
 /// The namespace for new configurations, if there is one.
 fn namespace(app: &App, parameters: &Parameters, name: &str) -> Result<Option<Arc<str>>, Refusal> {
     let id = checks::tenant(parameters.get(name).as_deref().unwrap_or_default())?;
@@ -133,14 +169,16 @@ fn policy(parameters: &Parameters) -> Result<Policy, Refusal> {
 }
 
 /// Publishes all together, or one after the other if the order matters: the first that exists may end it, or a key occurs twice.
-/// Nothing is published unless the sender may write all.
+/// Nothing is published unless the sender may write all. `data_keys` has the keys of the encrypted items, by position.
 async fn publish(
     app: &App,
     parameters: &Parameters,
     namespace: &str,
     items: Vec<Item>,
+    mut data_keys: BTreeMap<usize, Arc<str>>,
 ) -> Result<Outcome, Refusal> {
     let (policy, source) = (policy(parameters)?, source(parameters));
+    cost::charge(items.iter().map(|it| ITEM_BYTES + it.content.len()).sum())?;
     let mut checked = Vec::new();
     for item in items {
         let key = checks::named(namespace, &item.group, &item.data_id)?;
@@ -150,7 +188,7 @@ async fn publish(
         checked.push((key, item));
     }
     let keys: BTreeSet<_> = checked.iter().map(|(key, _)| key).collect();
-    let is_ordered = policy == Policy::Abort || keys.len() < checked.len();
+    let is_ordered = policy == Policy::Abort || keys.len() < checked.len() || !data_keys.is_empty();
     let (mut names, mut changes, mut toml) = (Vec::new(), Vec::new(), None);
     for (key, item) in checked {
         let named = Named {
@@ -183,8 +221,18 @@ async fn publish(
     }
     let mut answers = Vec::new();
     if is_ordered {
-        for change in changes {
-            answers.push(app.propose(change).await?);
+        for (at, change) in changes.into_iter().enumerate() {
+            answers.push(match (change, data_keys.remove(&at)) {
+                (Change::Publish(publish), data_key @ Some(_)) => {
+                    let change = PublishIf {
+                        publish,
+                        md5: None,
+                        data_key,
+                    };
+                    app.propose(change).await?
+                }
+                (change, _) => app.propose(change).await?,
+            });
             if policy == Policy::Abort && answers.last() == Some(&Answer::Refused) {
                 break;
             }
@@ -207,11 +255,29 @@ async fn publish(
     Ok(outcome)
 }
 
+/// Checks that a publication could have this description.
+fn check_description(item: &Item) -> Result<(), Refusal> {
+    for (name, text, most) in [
+        ("appName", &item.app_name, 128),
+        ("desc", &item.desc, 128),
+        ("config_tags", &item.tags, 5 * 65),
+    ] {
+        if text
+            .as_ref()
+            .is_some_and(|text| text.chars().count() > most)
+        {
+            return Err(Refusal::illegal(format!("too long {name}, over {most}")));
+        }
+    }
+    Ok(())
+}
+
 /// Moves the files that can be no configurations to the skipped ones, so that they do not keep the others from being imported.
 fn skip_unfit(unpacked: &mut Unpacked, namespace: &str) {
     for item in std::mem::take(&mut unpacked.items) {
         let key = checks::named(namespace, &item.group, &item.data_id);
         let checked = key.and_then(|key| checks::lengths(&key));
+        let checked = checked.and_then(|()| check_description(&item));
         match checked.and_then(|()| checks::content(&item.content)) {
             Ok(()) => unpacked.items.push(item),
             Err(refusal) => {
@@ -230,23 +296,36 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
     let Some(namespace) = namespace(app, &parameters, "namespace")? else {
         return Failed::NoNamespace.answer(app);
     };
-    let _memory = app.bodies.take(MAX_BYTES as usize)?;
-    // Other clients are served meanwhile.
+    cost::go_apart().await;
+    cost::reduce_to(parameters.bytes()); // The form around the file is gone.
     let charset = Charset(parameters.first("charset"));
-    let mut unpacked = match block_in_place(|| unpack(&parameters.body, charset)) {
+    let mut unpacked = match unpack(&parameters.body, charset) {
         Ok(unpacked) => unpacked,
         Err(Damage::Archive) => return Failed::Unreadable.answer(app),
+        Err(Damage::TooLarge) => return too_large(app),
+        Err(Damage::Refused(refusal)) => return Err(refusal),
         Err(Damage::Metadata) => return Failed::Metadata.answer(app),
     };
     skip_unfit(&mut unpacked, &namespace);
+    let contents = unpacked.items.iter().map(|it| it.content.capacity());
+    let skipped = unpacked
+        .unrecognized
+        .iter()
+        .map(|it| ITEM_BYTES + it.name.len());
+    cost::reduce_to(parameters.bytes() + contents.chain(skipped).sum::<usize>());
     let (code, message) = match unpacked.items.is_empty() {
         true => Failed::Empty.code(),
         false => (200, "导入成功"),
     };
-    let mut outcome = publish(app, &parameters, &namespace, unpacked.items).await?;
-    outcome.unrecognized_data = unpacked.unrecognized;
-    let count = outcome.unrecognized_data.len();
-    outcome.unrecognized_count = Some(count).filter(|count| *count > 0);
+    let outcome = publish(
+        app,
+        &parameters,
+        &namespace,
+        unpacked.items,
+        BTreeMap::new(),
+    )
+    .await?;
+    let outcome = outcome.with_unrecognized(unpacked.unrecognized);
     app.json(&RestResult::new(code, Some(message), Some(outcome)))
 }
 
@@ -255,26 +334,39 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Selected {
+        #[serde(alias = "configId")]
         cfg_id: serde_json::Value,
+        #[serde(alias = "targetDataId")]
         data_id: Option<String>,
+        #[serde(alias = "targetGroupName")]
         group: Option<String>,
     }
     parameters.required("tenant")?;
+    parameters.authorize_some(Action::Read)?;
+    parameters.authorize_some(Action::Write)?;
+    cost::go_apart().await;
+    cost::charge(cost::json_bytes(&parameters.body))?;
     let selected: Vec<Selected> = serde_json::from_slice(&parameters.body)
         .map_err(|error| Refusal::illegal(error.to_string()))?;
+    if selected.len() > MAX_FILES {
+        return Err(Refusal::illegal(format!(
+            "at most {MAX_FILES} configurations are copied at a time"
+        )));
+    }
     if selected.is_empty() {
         return Failed::NothingSelected.answer(app);
     }
     let Some(namespace) = namespace(app, &parameters, "tenant")? else {
         return Failed::NoNamespace.answer(app);
     };
-    let state = app.shared.state().config.clone();
-    let mut items = Vec::new();
-    let mut bytes = 0;
-    for selected in selected.into_iter().take(MAX_FILES) {
+    let (state, all_data_keys) = copy_state(app);
+    let (mut originals, mut copies, mut bytes) = (Vec::new(), Unpacked::default(), 0);
+    for selected in selected {
         // A number, or the same as text.
-        let id = selected.cfg_id.to_string().trim_matches('"').parse().ok();
-        let Some(found) = id.and_then(|id| state.by_id(id)) else {
+        let id = selected.cfg_id.to_string();
+        let id = id.trim_matches('"');
+        let Some(found) = id.parse().ok().and_then(|id| state.by_id(id)) else {
+            copies.skip(format!("{id:.100}"), "no configuration has this id");
             continue;
         };
         checks::authorize(&parameters, Action::Read, found.0)?;
@@ -283,17 +375,28 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
             let text = format!("at most {MAX_BYTES} bytes are copied at a time");
             return Err(Refusal::illegal(text));
         }
+        originals.push((found, selected));
+    }
+    cost::charge(bytes as usize)?;
+    let mut data_keys = BTreeMap::new();
+    for (found, selected) in originals {
+        if let Some(data_key) = all_data_keys.get(found.0, &found.1.content) {
+            data_keys.insert(copies.items.len(), data_key.clone());
+        }
         let given = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
         let mut item = item(found);
         item.data_id = given(selected.data_id).unwrap_or(item.data_id);
         item.group = given(selected.group).unwrap_or(item.group);
-        items.push(item);
+        copies.items.push(item);
     }
-    if items.is_empty() {
+    if copies.items.is_empty() {
         return Failed::Empty.answer(app);
     }
-    let _memory = app.bodies.take(bytes as usize)?;
-    let outcome = publish(app, &parameters, &namespace, items).await?;
-    let message = Some("Clone Completed Successfully");
+    let outcome = publish(app, &parameters, &namespace, copies.items, data_keys).await?;
+    let message = Some(match copies.unrecognized.is_empty() {
+        true => "Clone Completed Successfully",
+        false => "Clone incomplete: unrecognizedData names the ids that do not exist",
+    });
+    let outcome = outcome.with_unrecognized(copies.unrecognized);
     app.json(&RestResult::new(200, message, Some(outcome)))
 }

@@ -21,6 +21,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 
 use crate::app::App;
+use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, http_date, text};
@@ -51,6 +52,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
         )
         .route("/cs/listener", get(listen::of_client))
         .route("/cs/history", get(history::read))
+        .route("/cs/history/configs", get(search::of_namespace))
         .route("/cs/history/previous", get(history::previous))
         .route("/console/namespaces", namespaces)
 }
@@ -146,6 +148,12 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
 }
 
 async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
+    if ["search", "show", "beta", "export", "exportV2"]
+        .iter()
+        .any(|it| parameters.first(it).is_some())
+    {
+        cost::go_apart().await;
+    }
     match parameters.first("search") {
         Some("accurate") => return search::page(&app, &parameters, false),
         Some("blur") => return search::page(&app, &parameters, true),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{FromRequest, Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use hyper::service::Service;
@@ -26,6 +26,7 @@ use self::failure::Failure;
 use self::shapes::{Asked, Reply};
 use self::v2::Route;
 use crate::app::App;
+use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 
@@ -79,10 +80,22 @@ async fn serve(
         .map_err(Refusal::internal)?;
     match shape.filter(|_| head.status.is_success()) {
         Some(shape) => {
-            let data = shape(&Reply { asked, head, body })?;
-            let envelope = json!({ "code": 0, "message": "success", "data": data });
-            Ok(app.json(&envelope).into_response())
+            cost::prepare(4 * body.len()).await?;
+            let reply = Reply { asked, head, body };
+            let data = shape(&reply)?;
+            let mut envelope = json!({ "code": 0, "message": "success" });
+            envelope["data"] = data; // The macro would copy it.
+            // The other headers describe a content: its type, its digest, its data key.
+            let mut headers = reply.head.headers;
+            headers.remove(header::CONTENT_TYPE);
+            headers.remove(header::CONTENT_LENGTH);
+            Ok((headers, app.json(&envelope)?).into_response())
         }
         None => Err(Failure::of_v1(head.status, &body, route)),
     }
+}
+
+/// A refusal in the envelope, for a route that has no counterpart in v1.
+pub(super) fn refuse(app: &App, refusal: Refusal) -> Response {
+    Failure::from(refusal).answer(app)
 }

@@ -5,8 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use common::budget::Charge;
+
 use super::pattern::{Name, Pattern};
 use super::schedule::Schedule;
+use crate::store::access;
+use crate::store::access::state::Login;
 use crate::store::config::key::Key;
 use crate::store::config::listeners::{Client, Known};
 use crate::store::machine::State;
@@ -25,6 +29,10 @@ const MAX_TRIES: u32 = 12;
 pub(crate) const MAX_MATCHES: usize = 500;
 /// A client with more topics that are due does not keep up.
 const MAX_DUE: usize = 50_000;
+/// A push for which the client lacks the permission is judged again after this time: the permission may return.
+const PERMISSION_RETRY: Duration = Duration::from_secs(5);
+/// Most users of one connection whose permissions count. Clients have one.
+const MAX_LOGINS: usize = 8;
 
 /// A configuration, and the tenant as the client spells it: it finds its listener by that text.
 pub(crate) type Listened = (Key, Arc<str>);
@@ -40,6 +48,8 @@ pub(crate) struct Interests {
     /// The lists that wait for an acknowledgement, by the ids of their pushes.
     awaited: BTreeMap<u64, Subscribed>,
     last_id: u64,
+    /// The users whose tokens the client has sent. Empty if clients do not log in.
+    logins: Vec<Login>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +71,7 @@ pub(super) struct Listener {
     is_confirmed: bool,
     /// Pushes since the last change.
     tries: u32,
+    _charge: Option<Charge>,
 }
 
 #[derive(Debug)]
@@ -75,6 +86,7 @@ pub(super) struct Subscription {
     tries: u32,
     /// The last `lastRefTime`. Clients drop a list unless it has a greater one.
     time_ms: u64,
+    _charge: Option<Charge>,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +96,7 @@ pub(super) struct Watch {
     /// The names that a search has found, until they are pushed.
     found: Vec<Name>,
     is_initializing: bool,
+    _charge: Option<Charge>,
 }
 
 #[derive(Debug)]
@@ -129,21 +142,48 @@ impl Interests {
         (self.listeners.len(), self.subscriptions.len())
     }
 
-    /// Adds or renews a listener, and returns whether its content is out of date.
+    /// Notes the user of a request. Pushes are judged by the permissions that the user has when they are due.
+    pub(crate) fn note_user(&mut self, name: &str, access: &access::State) {
+        let generation = access.generation(name);
+        if !self
+            .logins
+            .iter()
+            .any(|it| it.name == name && it.generation == generation)
+        {
+            self.logins.truncate(MAX_LOGINS - 1);
+            self.logins.insert(0, access.login(name));
+        }
+    }
+
+    fn may_hear(&self, topic: &Topic, access: &access::State) -> bool {
+        if self.logins.is_empty() {
+            return true;
+        }
+        let resource = match topic {
+            Topic::Config((key, _)) | Topic::Match(Name::Config(key)) => key.into(),
+            Topic::Service((key, _)) | Topic::Match(Name::Service(key)) => key.into(),
+            Topic::Pattern(pattern) | Topic::Finish(pattern) => pattern.resource(),
+        };
+        self.logins.iter().any(|it| access.may_hear(it, &resource))
+    }
+
+    /// Adds or renews a listener, and returns whether its content is out of date. A new one keeps `charge`.
     pub(super) fn listen(
         &mut self,
         listened: Listened,
         md5: String,
         client: &Client,
         state: &State,
+        charge: Option<Charge>,
     ) -> bool {
         let is_confirmed = md5 == current_md5(state, client, &listened.0);
-        let listener = Listener {
-            md5,
+        let listener = self.listeners.entry(listened).or_insert(Listener {
+            md5: String::new(),
             is_confirmed,
             tries: 0,
-        };
-        self.listeners.insert(listened, listener);
+            _charge: charge,
+        });
+        (listener.md5, listener.is_confirmed, listener.tries) = (md5, is_confirmed, 0);
         !is_confirmed
     }
 
@@ -170,6 +210,18 @@ impl Interests {
         self.subscriptions.keys().map(|(service, _)| service)
     }
 
+    /// The clusters of the client's first subscription to a service.
+    pub(crate) fn clusters_of(&self, service: &ServiceKey) -> String {
+        let first = self
+            .subscriptions
+            .range((service.clone(), Arc::from(""))..)
+            .next();
+        let first = first.filter(|((key, _), _)| key == service);
+        first
+            .map(|((_, clusters), _)| clusters.to_string())
+            .unwrap_or_default()
+    }
+
     /// Notes that the client has read a configuration, which ends the repetitions of a push.
     pub(crate) fn note_read(&mut self, listened: &Listened, md5: &str) {
         if let Some(listener) = self.listeners.get_mut(listened).filter(|it| it.md5 != md5) {
@@ -183,6 +235,7 @@ impl Interests {
         subscribed: Subscribed,
         cache: Arc<HostsCache>,
         now: Instant,
+        charge: Option<Charge>,
     ) {
         let entry = self.subscriptions.entry(subscribed.clone());
         let subscription = entry.or_insert(Subscription {
@@ -193,6 +246,7 @@ impl Interests {
             awaited: None,
             tries: 0,
             time_ms: 0,
+            _charge: charge,
         });
         subscription.is_due = true;
         self.schedule.add(Topic::Service(subscribed), now + SPACING);
@@ -216,11 +270,15 @@ impl Interests {
     }
 
     /// Adds or renews a watch. From now on changes are pushed; [`sync`](Self::sync) brings what was there before.
-    pub(super) fn watch(&mut self, pattern: Pattern, known: Vec<Name>, is_initializing: bool) {
-        let known = known.into_iter().filter(|name| pattern.matches(name));
-        let known = known.take(MAX_MATCHES).collect();
+    pub(super) fn watch(
+        &mut self,
+        pattern: Pattern,
+        known: BTreeSet<Name>,
+        is_initializing: bool,
+        charge: Charge,
+    ) {
         let watch = self.watches.entry(pattern).or_default();
-        watch.known = known;
+        (watch.known, watch._charge) = (known, Some(charge));
         watch.is_initializing |= is_initializing;
     }
 
@@ -293,6 +351,11 @@ impl Interests {
             return Err("it does not keep up with its pushes");
         }
         while let Some(topic) = self.schedule.take(now) {
+            if !self.may_hear(&topic, &state.access) {
+                self.schedule.add(topic, now + PERMISSION_RETRY);
+                // The caller holds the state, and comes back for the next topic.
+                return Ok(None);
+            }
             let id = self.next_id();
             let push = match topic {
                 Topic::Config(listened) => self.config_push(listened, client, state, now),
@@ -429,13 +492,14 @@ mod tests {
         fn listen(&mut self, md5: &str) -> Listened {
             let listened = (Key::new("", "g", "a"), "public".into());
             let (client, state) = (Client::default(), State::default());
-            self.0.listen(listened.clone(), md5.into(), &client, &state);
+            self.0
+                .listen(listened.clone(), md5.into(), &client, &state, None);
             listened
         }
 
         fn subscribe(&mut self) -> ServiceKey {
             let key = ServiceKey::new("public", "g@@s");
-            (self.0).subscribe((key.clone(), "".into()), Arc::default(), self.1);
+            (self.0).subscribe((key.clone(), "".into()), Arc::default(), self.1, None);
             key
         }
 

@@ -1,6 +1,6 @@
 //! A service: its instances by cluster, and how their health is judged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -192,7 +192,8 @@ impl Service {
     ) -> Vec<(&'a InstanceKey, &'a Instance)> {
         let all = self.instances.iter();
         let all = all.map(|(key, instance)| (key, &**instance));
-        all.filter(|(key, _)| names.is_empty() || names.contains(&&*key.cluster))
+        let names: BTreeSet<&str> = names.iter().copied().collect();
+        all.filter(|(key, _)| names.is_empty() || names.contains(&*key.cluster))
             .collect()
     }
 
@@ -226,8 +227,8 @@ impl Service {
         healthy.filter(|instance| instance.is_healthy).count()
     }
 
-    /// So few instances are healthy that clients get all.
+    /// So few instances are healthy that clients get all. A service without a threshold is never protected.
     pub(crate) fn is_protected(&self, healthy: usize, all: usize) -> bool {
-        healthy as f32 / all as f32 <= self.protect_threshold
+        self.protect_threshold > 0.0 && healthy as f32 / all as f32 <= self.protect_threshold
     }
 }
