@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ringraft::{Election, Member, Node, NodeId, Term};
 
-/// What the leader works on. Every request names the term of its sender.
+/// The store that the leader writes to. Every request names the term of its sender.
 struct Store {
     highest: AtomicU64,
 }

@@ -1,4 +1,4 @@
-//! The whole of an embedding: a replicated sum, as a group of one in a temporary directory.
+//! A complete embedding: a replicated sum, as a group of one in a temporary directory.
 
 use std::io;
 use std::time::Duration;

@@ -138,7 +138,7 @@ fn start_hosts(dir: &Path) -> Result<(Vec<Host>, Vec<Member>), Box<dyn Error>> {
 /// A group, as its clients see it.
 struct Group {
     id: u32,
-    /// Its member on each host.
+    /// The group's member on each host.
     nodes: Vec<Node>,
     /// Increments with a reply.
     acknowledged: AtomicU64,

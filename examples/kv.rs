@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 // The state machine: what every node does with the commands, in the same order.
 
-/// What the log contains, as JSON. A later version of this program must still read what an earlier one has written.
+/// A command, stored in the log, as JSON. A later version of this program must still read what an earlier one has written.
 #[derive(Serialize, Deserialize)]
 enum Command {
     Put { key: String, value: String },
@@ -89,7 +89,7 @@ impl StateMachine for Store {
 
 // The service: what clients see.
 
-/// What a client gets, or an HTTP status and a sentence.
+/// The reply to a client, or an HTTP status and a sentence.
 type Answer<T> = Result<T, (StatusCode, String)>;
 
 async fn propose(node: &Node, command: Command) -> Answer<Json<Option<String>>> {

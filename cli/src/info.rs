@@ -190,7 +190,7 @@ fn line(segment: &SegmentReport, decision: Option<&Decision>) -> String {
     line
 }
 
-/// What the next start does with a file.
+/// Returns the next start's decision about a file.
 fn decision<'a>(inspection: &'a Inspection, file: &str) -> Option<&'a Decision> {
     let Outcome::Opens { decisions, .. } = inspection.next_start() else {
         return None;

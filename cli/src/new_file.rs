@@ -1,4 +1,4 @@
-//! A file that gets its name when it is complete, and of which nothing is left otherwise. Only its owner can read it.
+//! An output file that gets its name only when it is complete, and leaves nothing behind otherwise. Only its owner can read it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -1,4 +1,4 @@
-//! The requests that are no commands: reads, fetches, and those about the session. Each can be repeated without harm.
+//! Calls are the requests other than commands: reads, fetches, and session requests. Each can be repeated without harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ enum Kind {
     Read {
         query_bytes: usize,
     },
-    /// It may wait at the node, and does not count as in flight.
+    /// A fetch may wait at the node, and does not count as in flight.
     Fetch,
     Session,
 }

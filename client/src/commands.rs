@@ -1,4 +1,4 @@
-//! The commands without an outcome, kept for their retries.
+//! The commands that have no outcome yet. They are kept so that they can be retried.
 //!
 //! ```text
 //!   first                      cursor                 next()
@@ -32,7 +32,7 @@ pub(crate) struct Session {
 struct Slot<T> {
     /// `None`: the command has ended.
     tag: Option<T>,
-    /// Its place among all bytes that were ever packed.
+    /// The command's offset among all bytes that were ever packed.
     offset: u64,
     len: u32,
     is_sent: bool,

@@ -1,4 +1,4 @@
-//! What `Client` and `Pipeline` have in common: the requests, the connection that carries them, and the session. No call blocks.
+//! The engine of both `Client` and `Pipeline`: the requests, the connection that carries them, and the session. No call blocks.
 //!
 //! When a better node is found, the present one first answers the requests in flight. So a move puts no outcome in doubt.
 

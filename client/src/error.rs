@@ -1,4 +1,4 @@
-//! Why a request has no reply.
+//! The client's errors: the reasons why a request has no reply.
 
 use std::fmt;
 

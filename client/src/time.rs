@@ -1,4 +1,4 @@
-//! Times are microseconds since the start of the client.
+//! The client's time: microseconds since its start.
 
 use std::time::Duration;
 

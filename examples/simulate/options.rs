@@ -1,4 +1,4 @@
-//! The command line.
+//! The command line options of the simulator.
 
 use std::ops::Range;
 
@@ -46,7 +46,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// What to run for a seed.
+    /// Returns the simulator's options for a seed.
     pub fn of(&self, seed: u64) -> sim::Options {
         let mut run = sim::Options::new(seed);
         run.groups = self.groups.map(usize::from);

@@ -1,4 +1,4 @@
-//! The messages between `ringraft-client` and a node. The first byte is the kind of frame; any other stands for the reply to a fetch.
+//! Fuzzes the messages between `ringraft-client` and a node. The first byte is the kind of frame; any other means the reply to a fetch.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and whatever is decoded encodes to the same bytes. Each decoded command
 //! gets a header for `Sessions`. The target `frames` covers the frames around them, and the hello.

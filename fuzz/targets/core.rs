@@ -1,4 +1,4 @@
-//! The Raft core of one node with arbitrary messages from its peers and a slow disk.
+//! Fuzzes the Raft core of one node with arbitrary messages from its peers and a slow disk.
 //!
 //! Checked, whatever the peers send: no panic; terms and the commit index never decrease; one vote
 //! per term; no committed entry is truncated; votes, vote requests and acknowledgements are sent

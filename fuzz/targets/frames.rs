@@ -1,4 +1,4 @@
-//! Network frames from arbitrary bytes, split at arbitrary points.
+//! Fuzzes the decoding of network frames with arbitrary bytes, split at arbitrary points.
 //!
 //! Checked: how the bytes are split changes neither the frames nor the final error; a connection's
 //! buffer never exceeds the limit; a written frame is read back unchanged; a hello or refusal that

@@ -52,7 +52,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// One of the choices.
+    /// Picks one of the choices.
     pub(super) fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }

@@ -1,4 +1,4 @@
-//! The journal of several logs, after failed writes, power cuts and damage.
+//! Fuzzes the journal of several logs with failed writes, power cuts and damage.
 //!
 //! The input drives three logs with one journal (appends, flushes, truncations, votes, reopening), lets operations of
 //! the disk fail, and restarts the host. At the end it may damage the journal.
@@ -25,7 +25,7 @@ const PAGE: usize = 4096;
 
 type SharedLog = Log<Journaled<Memory>>;
 
-/// What a log must contain.
+/// The expected content of a log.
 #[derive(Default)]
 struct Model {
     /// The encoded records, from index 1 on.

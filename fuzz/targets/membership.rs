@@ -1,4 +1,4 @@
-//! The members of a group as stored on disk.
+//! Fuzzes the members of a group as stored on disk.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and a decoded membership is
 //! encoded as the same bytes.

@@ -1,4 +1,4 @@
-//! Term and vote survive power cuts and a bad sector.
+//! Fuzzes the storage of term and vote, which must survive power cuts and a bad sector.
 //!
 //! The input is a sequence of runs on one directory: votes, flushes and power cuts, and at the end
 //! damage to `meta` or `identity`.

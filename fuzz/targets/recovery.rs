@@ -1,4 +1,4 @@
-//! Recovery of a log after a power cut and media damage.
+//! Fuzzes the recovery of a log after a power cut and media damage.
 //!
 //! The input drives a log of several segments (records, runs, flushes, truncations, snapshots with
 //! compaction, votes), then cuts the power and edits the files that are left.
@@ -219,7 +219,7 @@ impl Scenario {
     }
 }
 
-/// What the edits may have caused.
+/// The damage that the edits may have caused.
 #[derive(Default)]
 struct Damage {
     edits: usize,

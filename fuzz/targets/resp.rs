@@ -1,4 +1,4 @@
-//! Requests to the counter server.
+//! Fuzzes the parsing of requests to the counter server.
 //!
 //! Checked: how a request is split changes nothing; its arguments lie within it, in order; encoded
 //! commands decode to themselves; a number is parsed as Rust parses it, or refused.

@@ -1,4 +1,4 @@
-//! Rings carrying batches of records, compared with a plain queue.
+//! Fuzzes rings that carry batches of records, and compares them with a plain queue.
 //!
 //! Checked: each batch arrives once, in order and unchanged; a ring is full exactly when all its
 //! slots are in use; a slot never exposes its previous content.

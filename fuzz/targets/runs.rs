@@ -4,7 +4,7 @@ use storage::Reader;
 use storage::entries::{EntryReader, EntryWriter, cut_before};
 use storage::record::{self, Header, KIND_COMMAND, RecordError};
 
-/// The same entries in runs. They have one term, time and origin.
+/// Encodes the entries of `records` as runs. The entries must have one term, time and origin.
 pub(super) fn in_runs(records: &[u8]) -> Vec<u8> {
     let first = record::peek(records).expect("a record").header;
     let (mut out, mut writer) = (

@@ -1,4 +1,4 @@
-//! Message heads, and the runs of commands in an append.
+//! Fuzzes message heads, and the runs of commands in an append.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and a decoded head that is
 //! encoded again decodes to the same message.

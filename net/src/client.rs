@@ -28,13 +28,13 @@ pub struct Client {
     buffer: ReceiveBuffer,
 }
 
-/// What a node says about itself to a client.
+/// A node's identity, as it tells it to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Greeting {
-    /// Its cluster.
+    /// The node's cluster.
     pub cluster: u64,
-    /// Its id.
+    /// The node's id.
     pub node: u64,
 }
 
@@ -238,7 +238,7 @@ pub(crate) fn hello(guard: &Loaded) -> Hello {
     }
 }
 
-/// What the node answers to the client's hello.
+/// Decodes the node's answer to the client's hello.
 fn greeting(frame: &Frame<'_>) -> io::Result<Greeting> {
     let hello = Hello::decode(frame, CLIENT_HELLO);
     let Hello { cluster, node, .. } = hello.ok_or_else(|| invalid("it does not answer a hello"))?;

@@ -47,7 +47,7 @@ pub(crate) enum State {
 #[derive(Debug)]
 pub(crate) struct Conn {
     pub(crate) stream: Stream,
-    /// What protects it.
+    /// The protection of this connection.
     pub(crate) guard: Loaded,
     /// The handshake with a shared key.
     pub(crate) exchange: Option<Box<KeyExchange>>,

@@ -12,13 +12,13 @@ pub(crate) const LOG_TARGET: &str = "ringraft::net";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Foreign {
-    /// Its node id.
+    /// The other node's id.
     pub peer: u64,
-    /// Its cluster.
+    /// The other node's cluster.
     pub cluster: u64,
     /// Whether this node has dialed it, at the address that it has for that id.
     pub was_dialed: bool,
-    /// What it has passed to [`Net::set_note`](crate::Net::set_note).
+    /// The note that the other node has passed to [`Net::set_note`](crate::Net::set_note).
     pub note: Vec<u8>,
 }
 

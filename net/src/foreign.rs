@@ -1,5 +1,5 @@
-//! Nodes of other clusters. They are refused, but both sides may first show each other a note, whose meaning is up to the owner of the
-//! network: it can then tell whether the other node belongs to a cluster that it was meant to be part of.
+//! Contacts with nodes of other clusters. They are refused, but both sides may first exchange a note: bytes that the owner of the
+//! network interprets. The owner can then tell whether the other node belongs to a cluster that it was meant to be part of.
 //!
 //! A note travels in the hello. So it counts only once the guard has accepted the other side, and a node that shows none is told
 //! nothing but the refusal.

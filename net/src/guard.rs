@@ -1,7 +1,7 @@
-//! How connections are protected: not at all, by a shared key, or by TLS.
+//! A guard is the protection of connections: none, a shared key, or TLS.
 //!
-//! A shared key keeps strangers out. It neither hides nor seals what is sent: whoever can change packets on the
-//! way can change frames. TLS does both.
+//! A shared key keeps unauthenticated clients out. It neither encrypts nor authenticates frames: an attacker who can change packets in
+//! flight can change frames. TLS does both.
 //!
 //! ```text
 //! dialing side                                  accepting side
@@ -45,11 +45,11 @@ pub struct Guard(Option<Arc<Secrets>>);
 #[cfg(feature = "tls")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMode {
-    /// All.
+    /// All connections.
     Required,
-    /// Those that this side dials. It accepts connections without TLS too, so it keeps nobody out.
+    /// The connections that this side dials. This side accepts connections without TLS too, so it keeps nobody out.
     Preferred,
-    /// Only those that the other side begins with TLS.
+    /// Only the connections that the other side begins with TLS.
     Allowed,
 }
 
@@ -89,7 +89,7 @@ impl fmt::Debug for Loader {
     }
 }
 
-/// What protects connections that begin now.
+/// The protection for connections that begin now.
 #[derive(Clone, Debug)]
 pub(crate) enum Loaded {
     None,
@@ -210,7 +210,7 @@ impl Guard {
         }
     }
 
-    /// What protects a connection that this side dials now.
+    /// Returns the protection for a connection that this side dials now.
     pub(crate) fn for_dialing(&self) -> Loaded {
         match self.0.as_ref().and_then(|secrets| secrets.mixed) {
             Some(false) => Loaded::None,
@@ -327,7 +327,7 @@ pub(crate) struct KeyExchange {
     used: usize,
 }
 
-/// What follows from a frame of the handshake.
+/// The next step after a frame of the handshake.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// More frames.

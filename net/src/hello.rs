@@ -93,7 +93,7 @@ pub(crate) struct Hello {
     pub(crate) guard_nonce: [u8; PROOF_BYTES],
     /// Where others reach it, as `host:port`; empty if it does not say.
     pub(crate) address: String,
-    /// For a node of another cluster; mostly empty.
+    /// The note for a node of another cluster; mostly empty.
     pub(crate) note: Vec<u8>,
 }
 
@@ -338,7 +338,7 @@ pub(crate) fn guard_name(guard: u64) -> String {
     }
 }
 
-/// What this node knows when it checks a hello.
+/// The values against which this node checks a hello.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expect {
     pub(crate) cluster: u64,

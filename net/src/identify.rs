@@ -1,4 +1,4 @@
-//! How the two sides of a new connection find out who the other one is, and whether they speak with each other.
+//! Identification on a new connection: each side learns the other's identity, and accepts or refuses it.
 
 use std::io::IoSlice;
 

@@ -76,7 +76,7 @@ fn wait<'a>(
     }
 }
 
-/// Any other error than this one is for the caller's own attempt to report.
+/// Whether `addr` belongs to this machine. Only `AddrNotAvailable` counts as no: the caller's own bind reports any other error.
 fn is_own(addr: &SocketAddr) -> bool {
     let mut any_port = *addr;
     any_port.set_port(0);

@@ -1,4 +1,4 @@
-//! Stands for `tls.rs` in builds without TLS: none of these values can exist.
+//! A stub that replaces `tls.rs` in builds without TLS: none of these values can exist.
 
 use std::convert::Infallible;
 use std::io::{self, IoSlice};

@@ -21,7 +21,7 @@ const MAX_REPLACED: usize = 8;
 pub(crate) struct Peer<B> {
     pub(crate) id: u64,
     pub(crate) address: PeerAddress,
-    /// It is in the list of peers. Others have introduced themselves by their hello.
+    /// Whether the peer is in the list of peers. Unlisted peers have introduced themselves by their hello.
     pub(crate) listed: bool,
     /// When it was last disconnected.
     pub(crate) lost_at: Instant,
@@ -31,7 +31,7 @@ pub(crate) struct Peer<B> {
     replaced: Vec<u64>,
     /// The connected process keeps none of those out (`Net::contest`).
     pub(crate) is_contested: bool,
-    /// Its connection, in any state.
+    /// The peer's connection, in any state.
     pub(crate) conn: Option<Key>,
     /// The connection is established: frames may be queued.
     pub(crate) up: bool,
@@ -128,7 +128,7 @@ pub(crate) struct LogLimiter {
     reasons: Vec<(Instant, Reason)>,
     #[cfg(test)]
     pub(crate) passed: u64,
-    /// Those of the passed lines that have a reason.
+    /// The number of passed lines that have a reason.
     #[cfg(test)]
     pub(crate) warned: u64,
 }
@@ -148,7 +148,7 @@ impl LogLimiter {
         Some(std::mem::take(&mut self.suppressed))
     }
 
-    /// As [`allow`](Self::allow), for a line with a reason. What lasts for long is logged once per minute.
+    /// As [`allow`](Self::allow), for a line with a reason. A lasting reason is logged once per minute.
     pub(crate) fn allow_reason(&mut self, now: Instant, reason: Reason) -> Option<u64> {
         self.reasons.retain(|(at, _)| now < *at + REASON_INTERVAL);
         let is_known = self.reasons.iter().any(|(_, known)| *known == reason);

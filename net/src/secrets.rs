@@ -12,7 +12,7 @@ impl GuardError {
         Self(format!("{}: {problem}", path.display()))
     }
 
-    /// Of what came from no file.
+    /// Creates an error that names no file.
     #[cfg(feature = "tls")]
     pub(crate) fn without_file(problem: impl fmt::Display) -> Self {
         Self(problem.to_string())

@@ -28,7 +28,7 @@ pub enum Lane {
     /// For votes, acknowledgements and heartbeats. Has priority over the other lane. At most 64 KiB
     /// per frame, body included.
     Small,
-    /// For entries and snapshots.
+    /// The lane for entries and snapshots.
     Bulk,
 }
 

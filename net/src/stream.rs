@@ -1,4 +1,4 @@
-//! The bytes of a connection: those of its socket, or encrypted ones.
+//! The byte stream of a connection: plain TCP, or TLS.
 //!
 //! Servers with an event loop of their own can use it too ([`Stream`], and `TlsServer` with the feature `tls`).
 
@@ -24,17 +24,17 @@ pub struct Stream {
     first: First,
 }
 
-/// What happens to the first bytes of a connection with TLS.
+/// The handling of the first bytes of a connection with TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum First {
     Read,
-    /// They may be the hello of a node that does not know that it has to use TLS.
+    /// The bytes may be the hello of a node that does not know that it has to use TLS.
     Checked,
-    /// They decide whether the connection has TLS.
+    /// The bytes decide whether the connection has TLS.
     Decide,
 }
 
-/// What a client of TLS sends first.
+/// The first bytes that a TLS client sends.
 pub(crate) const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
 
 /// Bytes of a frame with a hello up to its guard. See `hello.rs`.

@@ -32,7 +32,7 @@ use crate::tls_check::{self, Trust};
 pub struct TlsFiles {
     /// The certificate of this node or client, followed by those between it and the authority.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PathBuf,
     /// The certificates of the authorities whose certificates are accepted.
     pub authorities: PathBuf,
@@ -55,7 +55,7 @@ pub struct TlsConfigs {
     pub authorities: Vec<Vec<u8>>,
 }
 
-/// What sessions begin with.
+/// The configuration for new TLS sessions.
 #[derive(Debug)]
 pub(crate) struct Tls {
     client: Arc<ClientConfig>,
@@ -172,7 +172,7 @@ impl Tls {
     }
 }
 
-/// What an accepting side presents, and whose certificates it wants. Without `authorities` the other side needs none.
+/// An accepting side's certificates and key, and the authorities that it trusts. Without `authorities` the other side needs no certificate.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) certificates: Vec<CertificateDer<'static>>,

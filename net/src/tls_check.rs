@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, Error, RootCertStore};
 
-/// What the peers would say to the certificate of a node, which both accepts and dials.
+/// The peers' expected verdict on the certificate of a node, which both accepts and dials.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
     Trusted,
@@ -98,7 +98,7 @@ fn split<T>(chain: &[T]) -> Result<(&T, &[T]), Error> {
     chain.split_first().ok_or(Error::NoCertificatesPresented)
 }
 
-/// What is wrong and what to do, if the error is about the dates or the key usage.
+/// Describes the problem and its remedy, if the error is about the dates or the key usage.
 fn dates_or_usage(error: &Error, usage: &str) -> Option<String> {
     let Error::InvalidCertificate(error) = error else {
         return None;

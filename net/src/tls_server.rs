@@ -1,4 +1,4 @@
-//! TLS for other servers than the nodes.
+//! TLS for a server's other ports, which carry no connections between nodes.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -83,7 +83,7 @@ impl TlsServer {
         })))
     }
 
-    /// The same with certificates in DER and a private key in PKCS #8, for example from a key store in another format.
+    /// Creates a server from certificates in DER and a private key in PKCS #8, for example from a key store in another format.
     ///
     /// # Errors
     /// The certificate and the key cannot be used, as in [`load`](TlsServer::load), or do not belong together.
@@ -164,7 +164,7 @@ impl TlsServer {
         self.loaded().chain.to_vec()
     }
 
-    /// What the next connection begins with, for servers that use rustls themselves.
+    /// Returns the configuration for the next connection, for servers that use rustls themselves.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.loaded().config
     }

@@ -24,7 +24,7 @@ const LONG_SLEEP: Duration = Duration::from_millis(1);
 /// Number of consecutive shorter sleeps that mark a burst. A heartbeat and its replies cause fewer.
 const BURST_SLEEPS: u32 = 4;
 
-/// What a thread does while it has no work.
+/// The wait strategy of a thread that has no work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Idle {
     /// Polls without a pause. Only for threads with a core of their own.
@@ -50,7 +50,7 @@ impl Default for Idle {
     }
 }
 
-/// What a thread should do after a poll without work.
+/// A thread's next action after a poll without work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum IdleAction {

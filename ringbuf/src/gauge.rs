@@ -73,13 +73,13 @@ impl fmt::Debug for Gauge {
 /// apart: by the length of a cache line, whatever the alignment.
 #[repr(C)]
 pub(crate) struct Counters {
-    /// Of a ring with one writer.
+    /// The writer's counters, in a ring with one writer.
     pub(crate) sender: SenderCounters,
     pub(crate) name: &'static str,
     capacity: u32,
     /// Marks that lead the reader to another array; of a ring with one writer.
     marks: AtomicU32,
-    /// Of a ring with many writers.
+    /// The stripes, in a ring with many writers.
     pub(crate) stripes: OnceLock<Box<[Line<Stripe>]>>,
     reader: ReaderCounters,
     /// The arrays of slots that the reader has not reached yet.
@@ -98,12 +98,12 @@ const _: () = {
     assert!(sender + CACHE_LINE <= reader);
 };
 
-/// What one thread writes, on a cache line of its own.
+/// A value that one thread writes, on a cache line of its own.
 #[derive(Default)]
 #[repr(align(64))]
 pub(crate) struct Line<T>(pub(crate) T);
 
-/// What one of many writers uses while it sends.
+/// The handle and the counters that one of many writers uses while it sends.
 #[derive(Default)]
 pub(crate) struct Stripe {
     /// The `many::Handle`, for slots whose type the gauge does not know. `None` while the ring has no
@@ -112,7 +112,7 @@ pub(crate) struct Stripe {
     pub(crate) counters: SenderCounters,
 }
 
-/// What the reader writes, apart from the mark that it clears.
+/// The reader's counters. Only the reader writes them, apart from `has_larger`, which it only clears.
 #[derive(Default)]
 struct ReaderCounters {
     received: AtomicU64,

@@ -1,4 +1,4 @@
-//! A list of numbered items with many writers and one reader, who takes all of them at once.
+//! A list of numbered items with many writers and one reader, which takes all of them at once.
 //!
 //! It replaces a ring where each item has a slot of its own elsewhere, with room for a link. Adding an item costs one
 //! compare-and-swap, the list is never full, and only the first item of a run wakes the reader. So no writer has to hold items

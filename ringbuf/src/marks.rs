@@ -1,5 +1,5 @@
-//! One mark per reader of a thread, which any thread can set and one takes. `ready.rs` tells what
-//! for. Each reader also has a bit for each of its rings (`ring_set.rs`).
+//! Marks: one bit per reader of a thread, which says that the reader was woken. Any thread can set a mark, and one thread takes them
+//! (`ready.rs`). Each reader also has a bit for each of its rings (`ring_set.rs`).
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
@@ -13,7 +13,7 @@ pub(crate) struct Marks {
     words: Box<[AtomicU64]>,
     /// A bit for each reader.
     readers: Box<[AtomicU64]>,
-    /// By reader.
+    /// The bits of the rings, by reader.
     rings: Box<[RingBits]>,
 }
 
@@ -47,7 +47,7 @@ impl RingBits {
 }
 
 impl Marks {
-    /// For at least `readers` readers.
+    /// Creates marks for at least `readers` readers.
     pub(crate) fn new(readers: usize) -> Self {
         let zeros = |count: usize| (0..count).map(|_| AtomicU64::new(0)).collect();
         let words = readers.div_ceil(BITS);

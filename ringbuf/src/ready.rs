@@ -1,4 +1,4 @@
-//! Many readers on one thread: which of them have been woken.
+//! The ready set: tells a thread with many readers which of them have been woken.
 //!
 //! A thread that serves many readers must not look at all of them to find those with work. So each
 //! reader has a number, and its [`Waker`] marks that number before it wakes the thread. The thread
@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Why no slot is missed: if a writer finds the mark set, the thread has not taken it yet. By the
-//! order of the two fences the thread then sees the slot when it polls. And whoever has set the mark
+//! order of the two fences the thread then sees the slot when it polls. And the writer that has set the mark
 //! wakes the thread.
 
 use std::fmt;
@@ -28,7 +28,7 @@ pub struct ReadySet {
 }
 
 impl ReadySet {
-    /// For the readers `0 .. readers`.
+    /// Creates a set for the readers `0 .. readers`.
     pub fn new(readers: usize) -> Self {
         Self {
             marks: Arc::new(Marks::new(readers)),

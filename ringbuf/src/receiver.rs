@@ -329,7 +329,7 @@ impl<T> Slot<T> {
     }
 }
 
-/// What a slot is for the reader.
+/// The meaning of a slot to the reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     Value,

@@ -120,7 +120,7 @@ pub struct Sender<T> {
 /// The array of slots that the writer uses.
 struct Array<T> {
     producer: OneProducer<T>,
-    /// It has a free slot for each send before this number.
+    /// The array has a free slot for each send before this number.
     until: u64,
     slots: usize,
     /// The number of its first slot.

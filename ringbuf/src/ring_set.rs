@@ -1,4 +1,4 @@
-//! Many rings of one reader: which of them have slots.
+//! The ring set: tells a reader with many rings which of them have slots to read.
 //!
 //! Each ring has a bit, which its [`Waker`] sets. The bits of all readers of a thread lie together, a byte for each. So they stay
 //! in the processor's cache, while the rings of a reader have left it by the reader's next turn.

@@ -51,17 +51,17 @@ impl<F: Fn() + Send + Sync> Notify for F {
 
 /// The state shared by a sleeper and its wakers.
 struct WakeState {
-    /// What: the sleeper is asleep or about to sleep. Use: writers read it after each send.
+    /// Whether the sleeper is asleep or about to sleep. Writers read this flag after each send.
     /// Invariant: only the sleeper sets it; a waker that clears it notifies.
     asleep: CachePadded<AtomicBool>,
     notifications: AtomicU64,
     notify: Box<dyn Notify>,
 }
 
-/// What all wakers of a thread have in common.
+/// The state shared by all wakers of a thread.
 struct Target {
     state: Arc<WakeState>,
-    /// If the thread has many readers.
+    /// The readers' marks, if the thread has many readers.
     marks: Option<Arc<Marks>>,
 }
 

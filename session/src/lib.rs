@@ -1,4 +1,4 @@
-//! What a client process needs for exactly-once commands on a ringraft cluster that it reaches over the
+//! The client side of exactly-once commands, for a process that reaches a ringraft cluster over the
 //! servers' own protocol: the encoding of requests and answers, and the numbers of commands. No I/O, no clock, no dependencies.
 //! For nodes that call `Node::serve`, take the complete client `ringraft-client` instead.
 //!

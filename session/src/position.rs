@@ -1,4 +1,4 @@
-//! A position in the feed of a group, which names its history.
+//! A position in the feed of a group. Each position names the history that it belongs to.
 //!
 //! ```text
 //!  0         1         9       17      25      29         32
@@ -47,9 +47,9 @@ impl PositionParts {
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PositionError {
-    /// Their length or checksum is wrong.
+    /// The length or the checksum is wrong.
     Malformed,
-    /// They have this format version, from a later release.
+    /// The bytes have this format version, from a later release.
     Version(u8),
 }
 

@@ -80,7 +80,7 @@ impl<'a> Commands<'a> {
 pub enum Consistency {
     /// Every write that was acknowledged before the read began.
     Linearizable,
-    /// The same, but a leader with a lease relies on the clocks and asks no quorum.
+    /// Every write that `Linearizable` sees, but a leader with a lease relies on the clocks and asks no quorum.
     Lease,
     /// Every write that was acknowledged `max_age` before the read began, except those in the last `max_lag` entries.
     BoundedStaleness {
@@ -205,14 +205,14 @@ impl<'a> Call<'a> {
 /// How well a node can serve. A client prefers a later variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// It is no member, or is stopping.
+    /// The node is not a member, or is stopping.
     OutOfService,
     Leaderless,
     Follower,
     Leader,
 }
 
-/// What a node says about itself: first, after each change, and in answer to a ping.
+/// A node's status. The node sends it first, after each change, and in answer to a ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
     pub cluster: u64,
@@ -262,13 +262,13 @@ impl Status {
 /// How an attempt has ended. Unless a variant says otherwise, the attempt had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It has succeeded. The value is the index, and the bytes are the reply. For `Open` they are the session and its window.
+    /// The request has succeeded. The value is the index, and the bytes are the reply. For `Open` they are the session and its window.
     Done,
-    /// It has succeeded, but the client has too many unread answers. A repetition gets the reply.
+    /// The request has succeeded, but the client has too many unread answers. A repetition gets the reply.
     Discarded,
-    /// It has succeeded, now or earlier, and the reply is lost.
+    /// The request has succeeded, now or earlier, and the reply is lost.
     ReplyLost,
-    /// It may have had its effect, or may still have it.
+    /// The request may have had its effect, or may still have it.
     Unknown,
     Busy,
     /// Another node leads, and this one does not forward.
@@ -363,7 +363,7 @@ pub struct FeedItem<'a> {
     pub time_us: u64,
     /// The position right after this item.
     pub position: Position,
-    /// What has happened.
+    /// The event that this item reports.
     pub event: FeedEvent<'a>,
 }
 
@@ -380,14 +380,14 @@ pub enum FeedEvent<'a> {
     },
     /// A timer has fired.
     Timer {
-        /// Its key.
+        /// The timer's key.
         key: u64,
         /// The log time at which it was due.
         due_us: u64,
     },
     /// A session was closed or has expired.
     SessionEnded {
-        /// Its id.
+        /// The session's id.
         session: u64,
     },
     /// The state machine has emitted these bytes.

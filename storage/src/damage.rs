@@ -1,4 +1,4 @@
-//! What a directory lost: the damage found, and how far the log may have reached.
+//! Reports of a directory's data loss: the damage found, and how far the log may have reached.
 
 /// A damaged place in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,7 +9,7 @@ pub struct Damage {
     pub offset: u64,
     /// The first damaged index, if the damage affects a record.
     pub index: Option<u64>,
-    /// What is wrong.
+    /// A description of the damage.
     pub detail: String,
 }
 
@@ -50,7 +50,7 @@ pub struct DataLoss {
     /// node then votes for no other candidate in that term or an earlier one. Only entries appended after that count
     /// for `upto`, and `term` is at least that term.
     pub vote_lost: bool,
-    /// The operator declared that this directory replaces one that is gone for good.
+    /// The operator declared that this directory replaces one that is permanently lost.
     pub replaces: bool,
     /// The damage that this start found, for the log line. Empty if an earlier start found it.
     pub damage: Vec<Damage>,

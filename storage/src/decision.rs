@@ -1,4 +1,4 @@
-//! What a start can find in a directory, and what it does about each finding. The whole policy is one table:
+//! The recovery policy: the possible findings in a directory at a start, and the action for each. The whole policy is one table:
 //! [`decide`].
 //!
 //! `docs/file_format.md` has the same table with the reasons. `recovery/plan.rs` finds, `recovery/repair.rs` acts.
@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-/// What recovery found in a file.
+/// A finding of recovery about a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Found {
@@ -21,16 +21,16 @@ pub enum Found {
     Spare,
     /// A full segment. The log continues in the next one.
     Sealed {
-        /// Its first index.
+        /// The segment's first index.
         first: u64,
-        /// Its last index.
+        /// The segment's last index.
         last: u64,
     },
     /// The last segment, with an intact marker at its end.
     Tail {
-        /// Its first index.
+        /// The segment's first index.
         first: u64,
-        /// Its last index.
+        /// The segment's last index.
         last: u64,
         /// Whether there are nonzero bytes after the marker: old records of the file, or writes that were not flushed.
         leftovers: bool,
@@ -64,7 +64,7 @@ pub enum Found {
     SegmentDamaged {
         /// Offset of the damage, in bytes.
         offset: u64,
-        /// It held records of the log, or may have. Otherwise it was a spare.
+        /// The segment held records of the log, or may have. Otherwise it was a spare.
         in_use: bool,
     },
     /// A segment of a log that cannot be recovered.
@@ -95,7 +95,7 @@ pub enum Found {
     JournalMissing,
 }
 
-/// What a start does about a finding.
+/// The action that a start takes on a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Leaves the file as it is.
@@ -266,7 +266,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// What recovery found about a snapshot.
+/// A finding of recovery about a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotFound {
@@ -289,7 +289,7 @@ pub enum SnapshotFound {
     ReplacesLog {
         /// The last index in the snapshot.
         index: u64,
-        /// Its term.
+        /// The term of the entry at `index`.
         term: u64,
     },
 }

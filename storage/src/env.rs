@@ -1,4 +1,4 @@
-//! What the logs of a process share: flusher and journal, background thread, descriptors.
+//! The environment is the resources that the logs of a process share: flusher and journal, background thread, descriptors.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -14,7 +14,7 @@ use crate::medium::flush::FlushService;
 /// The directory of a log among others: see [`Env::disk`].
 pub type SharedDisk = Journaled<Disk>;
 
-/// What the logs of a process share, so that thousands of them need no more threads than one, and two descriptors each.
+/// The resources that the logs of a process share, so that thousands of them need no more threads than one, and two descriptors each.
 /// Clones are the same environment.
 ///
 /// [`Env::disk`] returns directories for its logs. Each has a lock of its own, which takes no descriptor on Linux. Lock the
@@ -47,8 +47,8 @@ pub struct Env {
 }
 
 impl Env {
-    /// Starts the flusher, for logs below `directory`, which the caller has locked. Their journal will be there, too. What an
-    /// earlier one has must be written back by now: [`HostDirectory::open`](crate::HostDirectory::open) does that.
+    /// Starts the flusher, for logs below `directory`, which the caller has locked. Their journal will be there, too. The entries of an
+    /// earlier journal must be written back by now: [`HostDirectory::open`](crate::HostDirectory::open) does that.
     ///
     /// # Errors
     /// The chosen flush method is not available, or no thread can be started.
@@ -56,7 +56,7 @@ impl Env {
         Env::start_with(directory, flush, JournalOptions::default())
     }
 
-    /// The same with other limits of the journal.
+    /// Starts the flusher as `start` does, with the given limits for the journal.
     ///
     /// # Errors
     /// As [`Env::start`].

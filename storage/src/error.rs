@@ -48,7 +48,7 @@ pub enum StorageError {
         found: u64,
         /// The id of this node.
         expected: u64,
-        /// What to do.
+        /// Advice for the operator.
         advice: String,
     },
     /// The file has a format version that this build does not read.
@@ -81,7 +81,7 @@ pub enum StorageError {
     Membership {
         /// The file.
         path: PathBuf,
-        /// What is wrong with the list.
+        /// The problem with the list.
         source: MembershipError,
     },
     /// Durable data is damaged or missing. Nothing was changed.
@@ -95,7 +95,7 @@ pub enum StorageError {
         offset: u64,
         /// The first damaged index, if the damage affects a record.
         index: Option<u64>,
-        /// What was found there.
+        /// A description of the damage.
         detail: String,
     },
     /// A single snapshot is damaged, missing or cannot be used. The log and the other snapshots are not affected.
@@ -106,14 +106,14 @@ pub enum StorageError {
         path: PathBuf,
         /// The first damaged range of the file, in bytes, if there is one.
         bytes: Option<Range<u64>>,
-        /// What is wrong.
+        /// A description of the problem.
         detail: String,
     },
     /// A backup cannot be used or made, or not here. Nothing was changed.
     Backup {
         /// The backup, or the directory.
         path: PathBuf,
-        /// What is wrong, and what to do.
+        /// The problem, and its remedy.
         detail: String,
     },
     /// The options contradict each other or exceed a limit. The text names the option and the limit.
@@ -125,7 +125,7 @@ pub enum StorageError {
     },
 }
 
-/// What to do about most files that belong to another node.
+/// The advice for most files that belong to another node.
 pub(crate) const CHECK_DIRECTORY: &str = "check that it is the right directory";
 
 impl StorageError {
@@ -317,7 +317,7 @@ impl fmt::Display for StorageError {
     }
 }
 
-/// What the operator can do about an error of the operating system.
+/// Returns advice for the operator about an error of the operating system.
 fn io_advice(op: &str, source: &io::Error) -> Option<String> {
     match source.kind() {
         io::ErrorKind::StorageFull => Some("free some space and start again".into()),
@@ -345,7 +345,7 @@ fn fmt_locked(f: &mut fmt::Formatter<'_>, path: &Path, holder: Option<u32>) -> f
     }
 }
 
-/// The same text as `Display`, because a `main` that returns the error prints this.
+/// Writes the same text as `Display`, because a `main` that returns the error prints this.
 impl fmt::Debug for StorageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -14,11 +14,11 @@
 //! - [`Membership`]: the one encoding of a group's members.
 //! - [`snapshot`]: the state in files of its own, so that the log before it can be purged.
 //! - [`Backup`] (`backup/`): the state of a group in one file, from which new groups begin.
-//! - `recovery/`: what a start does. [`decision`] lists what it can find, and the action for each.
+//! - `recovery/`: opens a directory at a start. [`decision`] lists the possible findings, and the action for each.
 //! - [`inspect`]: shows the same without changing anything.
 //! - [`scrub`]: rereads the disk in the background, and repairs damaged records.
-//! - [`Env`]: what the logs of a process share: flusher, background thread, descriptors.
-//! - [`journal`]: one file for short flushes, and for what many logs flush at the same time.
+//! - [`Env`]: the resources that the logs of a process share: flusher, background thread, descriptors.
+//! - [`journal`]: a shared redo log for short flushes, and for the flushes of many logs at the same time.
 //! - [`medium`]: the interface to disks, implemented by [`medium::disk`] and [`medium::memory`]. [`medium::probe`]
 //!   measures the disk itself.
 //!

@@ -1,4 +1,4 @@
-//! The members of a group as bytes. The files `identity` and `peers`, the headers of snapshots, and membership changes
+//! The encoding of a group's members. The files `identity` and `peers`, the headers of snapshots, and membership changes
 //! in the log all use this encoding.
 //!
 //! ```text
@@ -35,20 +35,20 @@ const VOTER: u8 = 1;
 const OUTGOING: u8 = 2;
 const LEARNER: u8 = 4;
 const HAS_PRIORITY: u8 = 8;
-/// In the first of the later fields.
+/// A flag in the first of the later fields.
 const RETURNING_VOTER: u8 = 1;
 /// The first of two bits in the same field for the [`Author`]. All members have the same.
 const AUTHOR_AT: u8 = 1;
-/// In the same field.
+/// A flag in the first of the later fields.
 const OPEN_SINCE_RESTORE: u8 = 8;
 
-/// Who has chosen the members of a group whose log has seats.
+/// The party that has chosen the members of a group whose log has seats.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Author {
-    /// They are as founded or restored.
+    /// The members are as founded or restored.
     Founders = 1,
-    /// They have followed the lists of the nodes, or a lost directory was replaced.
+    /// The members have followed the lists of the nodes, or a lost directory was replaced.
     Lists = 2,
     /// A caller has changed or reset them.
     Administrator = 3,
@@ -61,13 +61,13 @@ pub struct Member {
     pub id: u64,
     /// The incarnation of its directory; 0: not known yet.
     pub incarnation: u64,
-    /// It votes.
+    /// Whether the member votes.
     pub voter: bool,
-    /// It is a voter of the old set during joint consensus.
+    /// Whether the member is a voter of the old set during joint consensus.
     pub outgoing: bool,
-    /// It gets the log and does not vote.
+    /// Whether the member gets the log and does not vote.
     pub learner: bool,
-    /// Its priority in elections, if it has one.
+    /// The member's priority in elections, if it has one.
     pub priority: Option<u16>,
     /// Where the others reach it, at most 255 bytes.
     pub address: String,
@@ -94,9 +94,9 @@ pub struct Membership {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// It has an unknown version: a later version of the software wrote it.
+    /// The membership has an unknown version: a later version of the software wrote it.
     Version(u16),
-    /// It has these unknown flags: a later version of the software wrote it.
+    /// The membership has these unknown flags: a later version of the software wrote it.
     Flags(u16),
     /// A member has these unknown roles: a later version of the software wrote it.
     Roles {
@@ -427,7 +427,7 @@ impl Membership {
         Self::of_entry(record.header.index, record.payload)
     }
 
-    /// The same for the payload of entry `index`.
+    /// Decodes the membership in the payload of entry `index`.
     #[doc(hidden)]
     pub fn of_entry(index: u64, payload: &[u8]) -> Result<Self, MembershipError> {
         let membership = Self::decode(payload)?;

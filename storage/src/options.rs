@@ -40,7 +40,7 @@ pub struct Options {
     /// peers; [`crate::Recovered::data_loss`] says what is missing, and what the node must not do until it has it again.
     /// Default: false.
     pub heal: bool,
-    /// Whether a new directory replaces one that is gone for good. Nothing tells what the old one acknowledged, so the
+    /// Whether a new directory replaces one that is permanently lost. Nothing tells what the old one acknowledged, so the
     /// new one is created with [`crate::Recovered::data_loss`]: everything may be missing, and the vote is lost. Has no
     /// effect on a directory that already holds a log. Default: false.
     pub replaces: bool,

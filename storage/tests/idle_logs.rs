@@ -1,4 +1,4 @@
-//! What an idle log costs: memory, descriptors, maps, and the time to create it.
+//! Measures the cost of an idle log: memory, descriptors, maps, and the time to create it.
 //!
 //! `LOGS=3000 cargo test --release -p ringraft-storage --test idle_logs -- --nocapture` measures as many as a large
 //! process has.

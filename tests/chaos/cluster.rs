@@ -1,4 +1,4 @@
-//! The nodes: one process per host.
+//! The nodes of the cluster under test: one process per host.
 //!
 //! Invariant: a node exits only when the harness ended it or allowed it to. [`Cluster::check_health`] verifies this.
 
@@ -64,7 +64,7 @@ struct Server {
     launcher: Vec<String>,
 }
 
-/// What a node reports about itself.
+/// The Raft status that a node reports.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RaftStatus {
     pub(crate) term: u64,

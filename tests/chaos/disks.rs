@@ -28,14 +28,14 @@ pub(crate) enum Storage {
     Plain,
     /// One small ext4 file system per node.
     Ext4,
-    /// The same on a block device with injectable I/O errors.
+    /// One ext4 file system per node, on a block device with injectable I/O errors.
     Faulty,
-    /// The same on an image that can be copied at one instant.
+    /// One ext4 file system per node, on an image that can be copied at one instant.
     Reflink,
 }
 
 impl Storage {
-    /// What this kind needs and the machine does not have.
+    /// Returns a requirement of this kind of storage that the machine does not meet, if any.
     pub(crate) fn missing_requirement(self) -> Option<String> {
         let common = ["losetup", "mkfs.ext4", "mount", "umount", "truncate"];
         let more: &[&str] = match self {

@@ -14,7 +14,7 @@ use test_support::error::Fallible;
 use test_support::network::{HUB, RAFT_PORT, addr};
 use test_support::rng::Rng;
 
-/// What a proxy does to the traffic of a link.
+/// The faults that a proxy injects into the traffic of a link.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LinkFaults {
     /// Upper bound of the delay of each chunk. Chunks stay in order.

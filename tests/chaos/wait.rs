@@ -1,4 +1,4 @@
-//! Waiting that a signal interrupts.
+//! Waits that a signal can interrupt.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

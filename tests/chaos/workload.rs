@@ -28,7 +28,7 @@ const GLOBAL_COUNTER: &str = "total";
 /// Client number of the final reads.
 const FINAL_READER: usize = 1000;
 
-/// What all clients of a round observed.
+/// The observations of all clients in a round.
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
     pub(crate) records: Vec<Record>,

@@ -18,7 +18,7 @@ use crate::image::{Image, bind};
 /// Lines of each container's log that a failure prints.
 const LOG_LINES: usize = 25;
 
-/// What a file says about a container.
+/// A container, as a deployment file specifies it.
 #[derive(Clone, Default)]
 pub struct Spec {
     pub command: Vec<String>,
@@ -99,7 +99,7 @@ impl<'a> Site<'a> {
         assert!(self.running.insert(name.into(), container).is_none());
     }
 
-    /// What all containers with this name have logged.
+    /// Returns the log output of all containers with this name.
     pub fn log(&self, name: &str) -> String {
         fs::read_to_string(self.folder("logs").join(name)).unwrap_or_default()
     }
@@ -184,7 +184,7 @@ impl Container {
         kill_process(Pid::from_child(&self.process), signal).expect("a child");
     }
 
-    /// As `kubectl exec` and a health check do.
+    /// Returns a command that runs in the container, as `kubectl exec` and a health check do.
     pub fn exec(&self, words: &[impl AsRef<str>]) -> Command {
         command(&self.spec, self.host, &self.root, words)
     }

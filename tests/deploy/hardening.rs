@@ -1,4 +1,4 @@
-//! The sandbox of a unit: systemd rates it as tight, and its filter allows each system call that the server makes.
+//! Checks the sandbox of a unit: systemd rates it as tight, and its filter allows each system call that the server makes.
 //!
 //! A refused call fails with EPERM, after which a server may go on without io_uring or priorities. So only a trace shows it.
 

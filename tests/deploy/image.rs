@@ -13,7 +13,7 @@ pub const NAME: &str = "ringraft:local";
 const BUILT: &str = "/source/target/release/";
 
 pub struct Image {
-    /// It lies in memory that only the sandbox sees, and is never removed: it has mounts of this machine's folders.
+    /// The root folder. It lies in memory that only the sandbox sees, and is never removed: it has mounts of this machine's folders.
     pub root: PathBuf,
     /// Ids of the user and the group.
     pub user: (u32, u32),
@@ -65,7 +65,7 @@ impl Image {
     }
 }
 
-/// What follows the only instruction with this name.
+/// Returns the arguments of the only instruction with this name.
 fn instruction<'a>(stage: &'a str, name: &str) -> &'a str {
     let lines = stage.lines().filter_map(|line| line.split_once(' '));
     let found: Vec<_> = lines.filter(|(first, _)| *first == name).collect();

@@ -20,7 +20,7 @@ pub fn items(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 impl Manifest {
-    /// Also checks what a play cannot show.
+    /// Reads the manifest of a server, and checks the properties that a play cannot show.
     pub fn read(server: &str, image: &Image) -> Self {
         let manifest = Self::parse(&crate::read(&format!("kubernetes/{server}.yaml")));
         let (set, pod) = (&manifest.set()["spec"], manifest.pod());
@@ -117,7 +117,7 @@ impl Manifest {
         (id("runAsUser"), id("runAsGroup"))
     }
 
-    /// What follows the name of a pod in its DNS name.
+    /// Returns the suffix that follows the name of a pod in its DNS name.
     pub fn domain(&self) -> String {
         let service = text(&self.set()["spec"]["serviceName"]);
         format!(".{service}.{NAMESPACE}.svc")

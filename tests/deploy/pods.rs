@@ -1,4 +1,4 @@
-//! What the controller of a StatefulSet, the kubelet and DNS do with a manifest.
+//! Emulates the StatefulSet controller, the kubelet and DNS for a manifest.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -61,7 +61,7 @@ impl<'a> Pods<'a> {
         self.site.publish_names(&self.manifest.domain());
     }
 
-    /// Their volumes stay.
+    /// Deletes these pods, and keeps their volumes.
     pub fn delete(&mut self, ordinals: impl IntoIterator<Item = usize>, signal: Signal) {
         let names: Vec<String> = ordinals.into_iter().map(|one| self.name(one)).collect();
         for name in &names {

@@ -1,4 +1,4 @@
-//! The life of a StatefulSet, while a client writes through its service. No acknowledged key may be missing after any step.
+//! Plays the life of a StatefulSet, while a client writes through its service. No acknowledged key may be missing after any step.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -207,7 +207,7 @@ fn empty_majority_waits(pods: &mut Pods<'_>) {
     pods.delete(0..2, Signal::TERM);
 }
 
-/// As docs/deployment.md says.
+/// Restores the pods from a backup, as docs/deployment.md says.
 fn restore(pods: &mut Pods<'_>, backup: &Path) {
     let (domain, port) = (pods.manifest.domain(), pods.manifest.raft_port());
     let line = |at| format!("{}={}{domain}:{port}", at + 1, pods.name(at));

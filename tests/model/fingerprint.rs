@@ -132,7 +132,7 @@ fn traits(world: &World, kept: Set, at: usize) -> u64 {
         | disk.place as u64
 }
 
-/// What `node` knows about the directory `other`.
+/// Encodes the knowledge that `node` has of the directory `other`.
 fn view(node: &Disk, other: &Disk, at: usize) -> u64 {
     let slot = node.slot_of(other);
     let met = node.met[other.id as usize].map_or(0, |met| 1 + u64::from(met as usize == at));

@@ -1,4 +1,4 @@
-//! The four promises, checked against what the model knows: which logs were committed, and where each directory is. No check calls a rule.
+//! Checks the life cycle's four promises against the model's facts: the committed logs, and where each directory is. No check calls a rule.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Breadth-first search over all states, so a counterexample is a shortest one.
+//! Breadth-first search over all states of the model, so a counterexample is a shortest one.
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt::{self, Write};

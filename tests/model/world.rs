@@ -11,7 +11,7 @@ pub const CORRECT_LIST: u64 = 1;
 /// A set of directories, of ids or of commands.
 pub type Set = u16;
 
-/// What a log says about an id.
+/// The state of a node id in a log.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Slot {
     None,
@@ -29,7 +29,7 @@ pub struct Log {
     pub number: u64,
     pub slots: [Slot; MAX_NODES],
     pub commands: Set,
-    /// It has the one command that a history may add to those of a backup or of an earlier history.
+    /// Whether the log has the one command that a history may add to those of a backup or of an earlier history.
     pub is_full: bool,
     pub is_restored: bool,
 }

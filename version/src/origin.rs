@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Of the name of a commit.
+/// The number of digits in an abbreviated commit hash.
 const DIGITS: usize = 8;
 
 #[derive(Debug, Default)]

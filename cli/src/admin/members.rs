@@ -1,4 +1,4 @@
-//! The members of a group.
+//! The `admin` command that shows the members of a group.
 
 use ringraft::admin::{AdminError, GroupReport, Hosts};
 use serde_json::json;
@@ -59,7 +59,7 @@ pub(super) fn show(
     Ok(())
 }
 
-/// What the leader knows about a member.
+/// Describes a member's state, as the leader sees it.
 fn state(report: &GroupReport, member: u32) -> String {
     let peer = report.peers.iter().find(|peer| peer.id == member);
     match peer {

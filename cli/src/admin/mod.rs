@@ -142,9 +142,9 @@ enum Command {
 
 #[derive(Clone, Debug, Args)]
 struct NewNode {
-    /// Its id
+    /// The id of the node
     id: u32,
-    /// Its raft address
+    /// The raft address of the node
     #[arg(value_name = "HOST:PORT")]
     addr: String,
     #[command(flatten)]
@@ -153,7 +153,7 @@ struct NewNode {
 
 #[derive(Clone, Debug, Args)]
 struct OneNode {
-    /// Its id
+    /// The id of the node
     id: u32,
     #[command(flatten)]
     expected: Expected,

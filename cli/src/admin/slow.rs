@@ -1,4 +1,4 @@
-//! Why commands are slow: the hop that takes the time, followers that lag, and full rings, each with what to do.
+//! Explains why commands are slow: the hop that takes the time, followers that lag, and full rings, each with what to do.
 
 use ringraft::admin::{GroupReport, HopReport, Hosts};
 use serde_json::json;

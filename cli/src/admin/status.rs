@@ -1,4 +1,4 @@
-//! The groups on each node, and snapshots of them.
+//! The `admin` commands that show the status of the groups on each node, and take snapshots.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -113,7 +113,7 @@ fn row(node: u32, report: &GroupReport, committed: u64) -> [String; 13] {
     ]
 }
 
-/// What is wrong, with the remedy; one line each.
+/// Lists the problems with their remedies, one line each.
 fn problems(survey: &Survey) -> Vec<String> {
     let mut lines = Vec::new();
     if survey.groups().is_empty() {

@@ -1,4 +1,4 @@
-//! Who leads: one group, and all of them evenly.
+//! The `admin` commands that transfer the leadership of one group, or spread all leaders evenly.
 
 use ringraft::admin::{AdminError, Answer, Command, Hosts, Rebalanced};
 use serde_json::json;

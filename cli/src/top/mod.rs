@@ -45,7 +45,7 @@ pub(crate) struct TopArgs {
     once: bool,
 }
 
-/// What the nodes reported, and when.
+/// The time of a survey of the nodes, and its result.
 type Look = (Instant, Result<Survey, String>);
 
 pub(crate) fn run(args: &TopArgs, out: &mut Output) -> Result<ExitCode, CliError> {

@@ -1,4 +1,4 @@
-//! What the view shows: the latest reports, rates between two of them, and a short history.
+//! The data that `top` shows: the latest reports, rates between two of them, and a short history.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,4 +1,4 @@
-//! `backup --data` and `restore`. `tests/it/runbook.rs` in the root runs them with a cluster.
+//! Tests of `backup --data` and `restore`. `tests/it/runbook.rs` in the root runs them with a cluster.
 
 use super::*;
 

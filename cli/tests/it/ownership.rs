@@ -1,4 +1,4 @@
-//! Who can read what the tool and a node create, and who owns it.
+//! Tests of the permissions and owners of the files that the tool and a node create.
 
 use std::os::unix::fs::{MetadataExt, chown};
 

@@ -1,4 +1,4 @@
-//! The argument of `probe`. `tests/deploy` in the root runs it against servers.
+//! Tests of the argument of `probe`. `tests/deploy` in the root runs it against servers.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;

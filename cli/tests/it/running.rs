@@ -1,4 +1,4 @@
-//! The tool's view of nodes that run in this process.
+//! Tests of the tool's view of nodes that run in this process.
 
 use std::net::TcpListener;
 use std::process::Command;

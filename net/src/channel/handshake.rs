@@ -13,13 +13,13 @@ use crate::stream::Stream;
 /// The code of a refusal that only channels have: a client must tell a wrong key from a node that has gone down.
 const WRONG_KEY: u8 = 10;
 
-/// What one side brings to its channels.
+/// One side's settings for its channels.
 #[derive(Clone, Debug)]
 pub struct Terms {
     pub guard: Guard,
-    /// The versions of the messages that it speaks.
+    /// The versions of the messages that this side speaks.
     pub versions: RangeInclusive<u16>,
-    /// Its node id; 0 for a client.
+    /// This side's node id; 0 for a client.
     pub node: u64,
     /// The longest body that it receives.
     pub max_body_bytes: usize,
@@ -35,7 +35,7 @@ pub enum ChannelError {
 }
 
 impl ChannelError {
-    /// For a frame that cannot be decoded, or is out of place.
+    /// Creates the error for a frame that cannot be decoded, or is out of place.
     pub fn malformed(kind: u8) -> Self {
         Self::Refused(format!("malformed or unexpected frame of kind {kind:#04x}"))
     }

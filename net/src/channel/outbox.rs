@@ -8,7 +8,7 @@ const FULL_BYTES: usize = 32 << 10;
 #[derive(Debug, Default)]
 pub struct Outbox {
     bytes: Vec<u8>,
-    /// So many of the bytes were written.
+    /// The number of bytes already written.
     sent: usize,
     /// The start and the kind of the last frame, while it lacks its header.
     open: Option<(usize, u8)>,

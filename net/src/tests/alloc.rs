@@ -1,4 +1,4 @@
-//! Sending and receiving a frame allocates nothing.
+//! Tests that sending and receiving a frame allocates nothing.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

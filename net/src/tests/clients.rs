@@ -1,4 +1,4 @@
-//! Clients: programs that belong to no node.
+//! Tests of clients: programs that belong to no node.
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Frames in transit: partial writes, lanes, limits.
+//! Tests of frames in flight: partial writes, lanes, limits.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Protected connections: with a shared key, and with TLS.
+//! Tests of protected connections: with a shared key, and with TLS.
 
 use std::fs;
 use std::io::{ErrorKind, IoSlice, Read, Write};
@@ -341,7 +341,7 @@ fn a_certificate_that_cannot_be_trusted_is_refused() {
 
 type Flaw = fn(&mut CertificateParams);
 
-/// What is wrong with a certificate, what the error says, and whether it is good enough for a port for clients.
+/// Flawed certificates: the flaw, the text of its error, and whether the certificate is good enough for a port for clients.
 const FLAWS: [(Flaw, &str, bool); 6] = [
     (
         |it| it.not_after = date_time_ymd(2020, 1, 1),

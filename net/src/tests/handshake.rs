@@ -1,4 +1,4 @@
-//! Dialing, refusal, and replaced connections.
+//! Tests of dialing, refusal, and replaced connections.
 
 use std::net::TcpListener;
 use std::time::Duration;

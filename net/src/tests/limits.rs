@@ -1,4 +1,4 @@
-//! Without free descriptors, connections stay up, the poll does not spin, and new connections are
+//! Tests of a process without free descriptors: connections stay up, the poll does not spin, and new connections are
 //! accepted once there is room.
 
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Dead, silent and stuck peers are detected and do not affect the others; wake-ups of the poll.
+//! Tests of the poll's wake-ups, and that dead, silent and stuck peers are detected and do not affect the others.
 
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;

@@ -1,4 +1,4 @@
-//! Peers configured by host name, and dialing from either side.
+//! Tests of peers configured by host name, and of dialing from either side.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Connections without a valid hello are closed, and connected peers are unaffected.
+//! Tests that connections without a valid hello are closed, and connected peers are unaffected.
 
 use std::time::Duration;
 

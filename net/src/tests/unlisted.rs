@@ -1,4 +1,4 @@
-//! Nodes of the cluster that are not listed as peers, and processes that share a node id.
+//! Tests of cluster nodes that are not listed as peers, and of processes that share a node id.
 
 use std::net::TcpListener;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Rings stay usable after a closure has panicked.
+//! Tests that rings stay usable after a closure has panicked.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 

@@ -1,4 +1,4 @@
-//! When a sleeper is notified, and when not.
+//! Tests of when a sleeper is notified, and when not.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

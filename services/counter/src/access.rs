@@ -1,4 +1,4 @@
-//! Who may use the port for clients: passwords, and TLS as Redis has it.
+//! Access control on the port for clients: passwords, and TLS as Redis has it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ impl AccessArgs {
     }
 }
 
-/// What a client needs to use this server. Clones share users and certificate.
+/// The access control of this server: passwords and TLS. Clones share users and certificate.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     users: Option<Arc<UsersFile>>,

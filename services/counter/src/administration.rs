@@ -17,7 +17,7 @@ use crate::own_node;
 use crate::reply::Reply;
 use crate::servers::Servers;
 
-/// Commands under way; further ones are refused.
+/// Limit on commands in flight; further ones are refused.
 const MAX_RUNNING: usize = 16;
 /// How long a command waits for a leader, for another change to end, or for a new node that does not answer.
 const PATIENCE: Duration = Duration::from_secs(15);

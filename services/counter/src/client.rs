@@ -1,4 +1,4 @@
-//! The state of a connection that its commands change, and what they can access.
+//! The state of a connection that its commands change, and the context in which they run.
 
 use ringraft::session::SessionMetrics;
 use ringraft::{Consistency, Node};
@@ -50,7 +50,7 @@ impl Default for Client {
     }
 }
 
-/// What the commands can access.
+/// The parts of the server that the commands can access.
 #[derive(Debug)]
 pub struct Context<'a> {
     pub node: &'a Node,

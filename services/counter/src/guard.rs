@@ -1,4 +1,4 @@
-//! How the connections to the other servers are protected.
+//! The protection of the connections to the other servers.
 
 use clap::Args;
 use net::GuardOptions;

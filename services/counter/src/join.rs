@@ -1,4 +1,4 @@
-//! What a server that joins a cluster asks the servers that it was told (`--join`).
+//! Asks the servers listed in `--join` for the id of their cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

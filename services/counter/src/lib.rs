@@ -194,7 +194,7 @@ impl ServeArgs {
         Ok(())
     }
 
-    /// For peers, and for clients.
+    /// Returns the pod's ports: for peers, and for clients.
     fn pod_ports(&self) -> Result<(u16, u16), &'static str> {
         let port = |addr: &Option<String>| addr.as_ref()?.rsplit_once(':')?.1.parse().ok();
         let ports = port(&self.listen).zip(port(&self.listen_clients));

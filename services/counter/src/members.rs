@@ -1,4 +1,4 @@
-//! The commands `RAFT …`: their syntax.
+//! The syntax of the commands `RAFT …`.
 
 use ringraft::{Member, MemberChange, MemberChangeError, NodeId};
 

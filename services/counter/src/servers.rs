@@ -1,4 +1,4 @@
-//! Where the servers accept clients, by node. Part of the replicated state, because the members of the group are
+//! The client address of each server, by node. It is part of the replicated state, because the members of the group are
 //! known by their raft addresses only: so each server can name the others to its clients, and pass commands on to the
 //! leader.
 //!

@@ -1,4 +1,4 @@
-//! The names of all commands, the errors for other ones, and what `COMMAND` says about them.
+//! The command table: the names of all commands, the errors for unsupported ones, and the replies to `COMMAND`.
 
 use crate::resp::Writer;
 use crate::store::MAX_KEY_BYTES;

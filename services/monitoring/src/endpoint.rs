@@ -47,11 +47,11 @@ struct Server {
 #[derive(Default)]
 struct Connections {
     count: usize,
-    /// Those that may be closed: first those that have their answer, then those that have not sent their whole request, the oldest first.
+    /// The connections that may be closed: first the answered ones, then those with an incomplete request, the oldest first.
     waiting: VecDeque<Arc<TcpStream>>,
 }
 
-/// What the answers are made from.
+/// The sources of the answers: the metrics, and the readiness check.
 struct Source {
     /// Locked while its text is made, so that memory is needed for one text at a time.
     registry: Mutex<Registry>,
@@ -162,7 +162,7 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
     }
 }
 
-/// One of the connections that there may be at a time.
+/// A permit for one of the limited number of connections.
 struct ConnectionPermit {
     // Dropped in this order: the descriptor is free before the place is.
     stream: Arc<TcpStream>,
@@ -364,7 +364,7 @@ impl<'a> Limited<'a> {
         }
     }
 
-    /// Waits until the client has the answer: closing a connection with unread input would discard what is still on its way.
+    /// Waits until the client has the answer: closing a connection with unread input would discard the bytes still in flight.
     fn close(mut self) -> io::Result<()> {
         self.stream.shutdown(Shutdown::Write)?;
         self.deadline = self.deadline.min(Instant::now() + REQUEST_TIMEOUT);

@@ -20,7 +20,7 @@ const ENTRIES: Scale = Scale {
 
 /// A metric with all its labels.
 pub(crate) struct Family {
-    /// Without the suffix `_total` that counters get.
+    /// The name, without the suffix `_total` that counters get.
     pub(crate) name: &'static str,
     pub(crate) kind: MetricType,
     pub(crate) help: &'static str,

@@ -1,4 +1,4 @@
-//! Whether a node can serve clients.
+//! The readiness check: whether a node can serve clients.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub fn readiness(node: &Node) -> Result<(), String> {
     }
 }
 
-/// What keeps the node from serving, whatever it has applied.
+/// Returns the reason, if any, why the node cannot serve, whatever it has applied.
 fn obstacle(status: &Status) -> Option<String> {
     if let Some(fault) = &status.error {
         return Some(format!("stopped by a fault: {fault}"));

@@ -60,7 +60,7 @@ impl<'a, 'b> Values<'a, 'b> {
         self.labelled(&[], value.into())
     }
 
-    /// One of several values, told apart by a label.
+    /// Writes one of several values, told apart by a label.
     pub(crate) fn labelled(&mut self, others: &[Label<'_>], value: u64) -> fmt::Result {
         let group = self.group;
         let labels = Labels { group, others };

@@ -1,4 +1,4 @@
-//! The dashboard and the alert rules: each metric that they query exists. `promtool.sh` checks the syntax of the queries.
+//! Tests that the dashboard and the alert rules query only metrics that exist. `promtool.sh` checks the syntax of the queries.
 
 use std::fs;
 use std::path::Path;

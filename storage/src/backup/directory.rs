@@ -18,7 +18,7 @@ use crate::snapshot::{SnapshotId, SnapshotMeta};
 /// Payload bytes of a chunk with records.
 const CHUNK_BYTES: u32 = 64 << 10;
 
-/// What a directory holds: entries `first..=last`, and snapshots.
+/// The content of a directory: entries `first..=last`, and snapshots.
 struct Holdings {
     identity: Identity,
     /// The members that founded the group, if this node was there.
@@ -27,7 +27,7 @@ struct Holdings {
     newest: Option<Membership>,
     first: u64,
     last: u64,
-    /// With the members as of each; oldest first.
+    /// The snapshots, with the members as of each; oldest first.
     snapshots: Vec<(SnapshotId, Membership)>,
 }
 

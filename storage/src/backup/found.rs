@@ -30,9 +30,9 @@ const BATCH_BYTES: usize = 4 << 20;
 /// A group that is to begin with a backup.
 #[derive(Clone, Debug)]
 pub struct NewGroup {
-    /// Its number in the new cluster.
+    /// The group's number in the new cluster.
     pub group_id: u32,
-    /// Its members. Each of them has to begin with the same backup, so the number [`Membership::founding`] has to follow from
+    /// The group's members. Each of them has to begin with the same backup, so the number [`Membership::founding`] has to follow from
     /// [`Backup::digest`]: it keeps out those that do not.
     pub founding: Membership,
     /// The options of its log.

@@ -15,7 +15,7 @@ use crate::snapshot::format::Header;
 pub struct Backup {
     /// The file.
     pub path: PathBuf,
-    /// Its length, in bytes.
+    /// The file's length, in bytes.
     pub bytes: u64,
     /// The cluster that it is from.
     pub cluster_id: u64,

@@ -29,7 +29,7 @@ pub(super) fn first_part(path: &Path) -> Result<Option<PartReader<Source>>, Stor
     PartReader::open(BufReader::with_capacity(BUFFER_BYTES, file), path, 0)
 }
 
-/// What the payload of a part is.
+/// The kind of payload in a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     /// The state of the state machine.
@@ -50,7 +50,7 @@ pub(super) struct PartReader<R> {
     content: Content,
     header: Header,
     crc: u32,
-    /// What the footer has to say.
+    /// The expected footer.
     sums: Footer,
     /// The last chunk was shorter than the others, so the footer follows.
     is_last: bool,

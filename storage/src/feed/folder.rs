@@ -1,4 +1,4 @@
-//! The list of the files of notes, which their writer and their readers share, and their folder on any medium.
+//! The list of the feed's note files, shared by their writer and readers, and access to their folder on any medium.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -90,7 +90,7 @@ pub(super) trait Folder: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError>;
     /// Makes these files durable with their names, unless they were removed.
     fn flush(&self, names: &[String]) -> Result<(), StorageError>;
-    /// The same folder without the journal and the threads of its host; `None` for a medium in memory.
+    /// Returns this folder without the journal and the threads of its host; `None` for a medium in memory.
     fn detached(&self) -> Option<Arc<dyn Folder>>;
 }
 

@@ -1,4 +1,4 @@
-//! Blocks and notes as bytes.
+//! The encoding of the feed's blocks and notes.
 //!
 //! ```text
 //!  block:  0       4        8       16     24      32       40                44
@@ -14,7 +14,7 @@ use crate::record::{u32_at, u64_at};
 
 pub(super) const HEADER_BYTES: usize = 44;
 const NOTE_HEADER_BYTES: usize = 13;
-/// Its last byte is the format version.
+/// The magic number of a block. Its last byte is the format version.
 const MAGIC: [u8; 4] = *b"rrf\x01";
 
 const SKIPPED: u8 = 1;

@@ -1,4 +1,4 @@
-//! A reader gets exactly the notes of an entry, or a gap.
+//! Tests that a reader gets exactly the notes of an entry, or a gap.
 
 use std::ops::RangeInclusive;
 

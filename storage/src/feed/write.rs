@@ -48,7 +48,7 @@ struct Active {
     /// The name of the file that this process appends to, and its length.
     newest: Option<String>,
     len: u64,
-    /// That file, unless the group is idle.
+    /// The open file that `newest` names, unless the group is idle.
     file: Option<Box<dyn NoteFile>>,
     /// The files that were written since the last flush.
     unflushed: Vec<String>,

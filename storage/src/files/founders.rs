@@ -1,4 +1,4 @@
-//! The file `founders`: who has founded the group that this node has joined. Only nodes of the release f7023cfe use it.
+//! The file `founders`: the founding members of the group that this node has joined. Only nodes of the release f7023cfe use it.
 //!
 //! ```text
 //!  0        8        12    14      15      16         24

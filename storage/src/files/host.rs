@@ -38,7 +38,7 @@ const MAX_NAME: usize = 64;
 pub struct HostIdentity {
     /// The cluster.
     pub cluster_id: u64,
-    /// Its name, for people; at most 64 bytes.
+    /// The cluster's name, for people; at most 64 bytes.
     pub cluster_name: String,
     /// The node.
     pub node_id: u64,

@@ -49,7 +49,7 @@ pub struct Identity {
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityFile {
-    /// Whose directory it is.
+    /// The ids of the directory's owner.
     pub identity: Identity,
     /// The members that founded the group. `None`: the node joined a group that existed.
     pub founding: Option<Membership>,
@@ -112,7 +112,7 @@ impl IdentityFile {
         Self::read_in(dir, "")
     }
 
-    /// The same for the log in `folder`, which is empty or ends with `/`.
+    /// Reads the file of the log in `folder`, which is empty or ends with `/`.
     pub(crate) fn read_in<D: Dir>(dir: &D, folder: &str) -> Result<(Self, Copies), StorageError> {
         let name = format!("{folder}{IDENTITY_NAME}");
         let read = small_file::read_copies(dir, &name, (MAGIC, VERSION), Self::decode);

@@ -1,4 +1,4 @@
-//! Which state machine wrote a directory or a snapshot, so that no other one reads it.
+//! The machine format identifies which state machine wrote a directory or a snapshot, so that no other one reads it.
 
 use std::fmt;
 use std::path::Path;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `host` | `host` | cluster and node of a process's directory, which holds those of its groups |
 //! | `identity` | `identity`, `origin` | cluster, group, node and incarnation of a group's directory; the founding members |
-//! | `founders` | `founders` | who has founded the group that the node has joined |
+//! | `founders` | `founders` | the founding members of the group that the node has joined |
 //! | `list` | `start_list` | the list of members with which the node was last started |
 //! | `meta` | `meta`, `needs_journal` | term, vote, an unfinished truncation or reset; whether the log needs the journal |
 //! | `peers` | `known_peers` | the incarnation of each peer's directory |

@@ -25,7 +25,7 @@ pub(crate) const LEN: usize = 32;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr need\n");
 const VERSION: u16 = 1;
 
-/// What a start says of a log whose flag is set.
+/// The error text of a start that finds a log whose flag is set.
 pub(crate) const MISSING: &str =
     "the journal of its host is missing, with acknowledged records that may be nowhere else";
 

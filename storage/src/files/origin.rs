@@ -1,4 +1,4 @@
-//! How a directory began: 16 bytes of the file `identity`. `log/origin.rs` changes them.
+//! The origin records how a directory began, in 16 bytes of the file `identity`. `log/origin.rs` changes them.
 //!
 //! ```text
 //!  0         8      12      13      16

@@ -1,4 +1,4 @@
-//! The file `settings`: what the state machine of this node was configured with, so that a start notices a change.
+//! The file `settings`: the configuration of this node's state machine, so that a start notices a change.
 //!
 //! ```text
 //!  0        8        12    14    16

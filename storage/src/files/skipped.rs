@@ -23,7 +23,7 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr skpd\n");
 pub struct Skipped {
     /// The first entry of that part.
     pub first: u64,
-    /// Its last entry.
+    /// The last entry of that part.
     pub last: u64,
     /// The indexes of the skipped entries, in order.
     pub indexes: Vec<u64>,

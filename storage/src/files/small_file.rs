@@ -1,4 +1,4 @@
-//! What the small files of a directory have in common: their header, two copies, and how a file is replaced.
+//! The code that the small files of a directory share: their header, their two copies, and the replacement of a file.
 //!
 //! ```text
 //!  0       8        12        14

@@ -20,11 +20,11 @@ pub enum Dumped<'a> {
     Record {
         /// The file.
         file: &'a str,
-        /// Its offset, in bytes.
+        /// The record's offset in the file, in bytes.
         offset: u64,
         /// The record.
         record: Record<'a>,
-        /// It follows a damaged place, so the log cannot be read up to here.
+        /// The record follows a damaged place, so the log cannot be read up to here.
         after_damage: bool,
     },
     /// A damaged place where a record should be.

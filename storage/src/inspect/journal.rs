@@ -1,4 +1,4 @@
-//! The groups of a host as its next start finds them: with what only the journal has.
+//! A view of a host's groups as its next start finds them, including the data that only the journal has.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,7 @@ pub fn host_of(group: &Path) -> Result<Option<PathBuf>, StorageError> {
     Ok(parents.find(is_host).map(Path::to_owned))
 }
 
-/// What the journal of a host has for its groups. It is read once, for any number of them.
+/// The entries that a host's journal has for its groups. The journal is read once, for any number of groups.
 #[derive(Debug)]
 pub struct JournalView {
     pending: Pending,
@@ -58,7 +58,7 @@ impl JournalView {
         Ok(Self { pending, refusal })
     }
 
-    /// The same for the host of a group. A group by itself has an empty journal.
+    /// Reads the journal of a group's host. A group by itself has an empty journal.
     ///
     /// # Errors
     /// As [`JournalView::of_host`].

@@ -41,7 +41,7 @@ use crate::recovery::reset;
 use crate::snapshot::id::{self, SnapshotId, SnapshotMeta};
 use crate::snapshot::scan::{self, FolderScan};
 
-/// What a directory holds, and what the next start does with it.
+/// A report on a directory: its content, and the actions of the next start.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Inspection {
@@ -69,16 +69,16 @@ pub struct Inspection {
     pub segments: Vec<SegmentReport>,
     /// The files in `snap/`, with the finding and the action of the next start.
     pub snapshots: Vec<Decision>,
-    /// What a start does with the log on a node without peers. A damaged file `peers` prevents the start in any case.
+    /// The outcome of opening the log on a node without peers. A damaged file `peers` prevents the start in any case.
     pub alone: Outcome,
-    /// The same on a node that can heal from its peers.
+    /// The outcome of opening the log on a node that can heal from its peers.
     pub with_peers: Outcome,
 }
 
-/// What a start does with a directory.
+/// The outcome of a start with a directory.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// It opens the log, with these records.
+    /// The start opens the log, with these records.
     Opens {
         /// Index of the first record; `last + 1` if there is none.
         first: u64,
@@ -92,9 +92,9 @@ pub enum Outcome {
         /// The decision for each file.
         decisions: Vec<Decision>,
     },
-    /// It refuses the log, with this error.
+    /// The start refuses the log, with this error.
     Refused(StorageError),
-    /// It creates a log: the directory holds none.
+    /// The start creates a log: the directory holds none.
     Empty,
 }
 
@@ -174,7 +174,7 @@ impl Inspection {
         aside.map(|decision| set_aside(&decision.file)).collect()
     }
 
-    /// What the next start does with the log. Whether the node has peers to heal from follows from
+    /// Returns the outcome of opening the log at the next start. Whether the node has peers to heal from follows from
     /// [`Inspection::membership`].
     pub fn next_start(&self) -> &Outcome {
         let own = self.identity.value().map(|file| &file.identity);
@@ -243,7 +243,7 @@ fn place(error: &StorageError) -> String {
     format!("{path} is damaged at offset {offset}{index}: {detail}")
 }
 
-/// What the directory of a process holds, apart from its groups.
+/// A report on the directory of a process, apart from its groups.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct HostInspection {
@@ -257,7 +257,7 @@ pub struct HostInspection {
     pub groups: Vec<u32>,
     /// The journal has entries, or is damaged: the files of the groups may lack what is durable there. The next start writes it back.
     pub has_journal: bool,
-    /// What is wrong with the file `host`, and the groups that belong to another node; one line each.
+    /// The problems with the file `host`, and the groups that belong to another node; one line each.
     pub damage: Vec<String>,
 }
 
@@ -317,7 +317,7 @@ pub fn inspect(path: &Path) -> Result<Inspection, StorageError> {
     inspect_with(path, &JournalView::of_group(path)?)
 }
 
-/// The same with a journal that was read before.
+/// Inspects the directory of one group, with a journal that was read before.
 ///
 /// # Errors
 /// As [`inspect`].
@@ -395,9 +395,9 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
 pub struct SnapshotReport {
     /// The file, relative to the directory.
     pub file: String,
-    /// Its id.
+    /// The snapshot's id.
     pub id: SnapshotId,
-    /// Its metadata, or the damage.
+    /// The snapshot's metadata, or the damage.
     pub read: Result<SnapshotMeta, StorageError>,
 }
 

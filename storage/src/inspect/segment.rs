@@ -19,7 +19,7 @@ pub enum SegmentState {
     Spare,
     /// Still being allocated.
     Unfinished,
-    /// Its header is damaged.
+    /// The file's header is damaged.
     Unreadable,
     /// Not a file of the log.
     Unknown,
@@ -40,11 +40,11 @@ pub struct MarkerReport {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SegmentReport {
-    /// Its path, relative to the directory.
+    /// The file's path, relative to the directory.
     pub file: String,
-    /// Its length in bytes.
+    /// The file's length in bytes.
     pub file_bytes: u64,
-    /// Its state.
+    /// The file's state.
     pub state: SegmentState,
     /// The segment number in its name.
     pub seq: Option<u64>,

@@ -13,24 +13,24 @@ use crate::recovery::segments::seq_of;
 use crate::recovery::skip_command::{SkipCommand, SkippedRecord, founding_after};
 use crate::snapshot::id::{FOLDER, SnapshotId, WHOLE};
 
-/// What a directory says about a command that is to be skipped.
+/// The state, in one directory, of a command that is to be skipped.
 #[derive(Clone, Debug)]
 pub enum Skippable {
-    /// It can be skipped.
+    /// The command can be skipped.
     Command {
-        /// What changes.
+        /// The change to make to the directory.
         order: SkipCommand,
-        /// Its term, and its bytes.
+        /// The command's term and bytes.
         command: (u64, Vec<u8>),
     },
     /// The log ends with this index, before the command. The node gets it from the others.
     NotReceived {
-        /// What changes.
+        /// The change to make to the directory.
         order: SkipCommand,
         /// The last index in the log.
         last: u64,
     },
-    /// It is skipped already.
+    /// The command is skipped already.
     Skipped,
 }
 
@@ -52,7 +52,7 @@ pub enum NotSkippable {
     },
     /// The entry is neither a command nor that of a timer.
     NoCommand {
-        /// Its kind.
+        /// The entry's kind.
         kind: u8,
     },
     /// There is no intact log.

@@ -77,7 +77,7 @@ pub struct SlotReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MetaReport {
-    /// Its two slots; `None` for a damaged one.
+    /// The file's two slots; `None` for a damaged one.
     pub slots: [Option<SlotReport>; 2],
     /// Why the whole file cannot be read.
     pub error: Option<String>,

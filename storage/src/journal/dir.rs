@@ -257,7 +257,7 @@ impl<D: Dir> JournaledFile<D> {
         range(tracked.map_or(0, |tracked| tracked.written.load(Ordering::Relaxed)))
     }
 
-    /// The same, at the start of the next flush.
+    /// Returns the range that `written` returns, and clears it. Called at the start of a flush.
     pub(super) fn take_written(&self) -> Range<u64> {
         let tracked = self.tracked.as_ref();
         range(tracked.map_or(0, |tracked| tracked.written.swap(0, Ordering::Relaxed)))

@@ -1,4 +1,4 @@
-//! Rounds that are one direct write, begun by the thread that submits them.
+//! Rounds of the journal that are one direct write, begun by the thread that submits them.
 //!
 //! ```text
 //!  Journal::submit ── start ──▶ disk ── Env::reap ──▶ the logs' callbacks, and the start of the next round

@@ -1,4 +1,4 @@
-//! The bytes of the journal.
+//! The file format of the journal.
 //!
 //! ```text
 //!  journal-0: 0        4096                          journal-1 is the same without a header
@@ -96,7 +96,7 @@ pub(super) fn state(bytes: &[u8], path: &Path) -> Result<State, StorageError> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// These bytes are in the file from this offset on.
+    /// The entry's bytes belong in the file, from the entry's offset on.
     Write = 1,
     /// The file is durable without the entries that it has below this number.
     Forget = 2,
@@ -186,7 +186,7 @@ impl<'a> Round<'a> {
         (self.end(), self.live_from)
     }
 
-    /// Its length in the file.
+    /// Returns the round's length in the file, with its padding.
     pub(super) fn step(&self) -> usize {
         (ROUND_LEN + self.entries.len()).next_multiple_of(STEP as usize)
     }

@@ -1,4 +1,4 @@
-//! What the logs have asked for since the last round began, and of which files the journal has entries.
+//! The journal's shared state: the logs' requests since the last round began, and the files for which the journal has entries.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,30 +20,30 @@ const PAUSE: u32 = 100_000;
 /// The journal counts as shared for so many flushes after many logs have flushed at the same time.
 const SHARED_FOR: u32 = 1024;
 
-/// Who writes a round at the moment.
+/// The state of the write of the current round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Writing {
     Nothing,
     Thread,
     /// A direct write runs.
     Direct,
-    /// It was incomplete, and the thread has to repeat it.
+    /// The direct write was incomplete, and the thread has to repeat it.
     ToRepeat,
 }
 
 /// Whether logs can use the journal.
 #[derive(Debug, Default)]
 pub(super) enum Phase {
-    /// It has no files.
+    /// The journal has no files.
     #[default]
     Missing,
-    /// They are being created.
+    /// The journal's files are being created.
     Creating,
     InUse,
     /// A file could not be written back, so its entries have to stay, or the host is ending. Logs with entries in it leave it
     /// with their next flush.
     Leaving,
-    /// It could not be written. Logs with entries in it cannot flush any more.
+    /// The journal could not be written. Logs with entries in it cannot flush any more.
     Failed(Arc<io::Error>),
 }
 

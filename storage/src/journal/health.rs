@@ -1,4 +1,4 @@
-//! Whether the disk has failed to write a file of which the journal has entries.
+//! Tracks whether the disk has failed to write a file of which the journal has entries.
 //!
 //! The log and the journal both flush such a file. The kernel reports a failed write to one flush only, and drops the data. If the
 //! other flush counted as a success, the journal would void the only copy of acknowledged records. So the flushes of a file take turns,
@@ -36,7 +36,7 @@ impl Health {
         self.flush(&mut self.lock(), file, below)
     }
 
-    /// The same, unless an earlier flush has covered these entries.
+    /// Flushes the file, unless an earlier flush has covered the entries below this number.
     pub(super) fn write_back(&self, file: &impl File, below: u64) -> io::Result<()> {
         let mut flushed_below = self.lock();
         if below <= *flushed_below {

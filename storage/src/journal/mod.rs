@@ -1,10 +1,10 @@
-//! One file for short flushes, and for what many logs flush at the same time.
+//! The journal: a redo log that the logs of a host share, for short flushes and for the flushes of many logs at the same time.
 //!
 //! The segments of 64 logs are 64 files, and each is a request of its own to the disk. So a flush copies what was written to them
 //! since their last one into the journal: one write and one flush, however many logs there are. The segments themselves reach the
 //! disk later, when the kernel writes them back. After a stop, [`replay`] restores them before any log opens.
 //!
-//! A round of the journal can be one direct write, which no other thread takes part in (`direct.rs`). That is quicker than the flush of a
+//! A *round* is one such write and flush. It can be one direct write on the caller's thread (`direct.rs`). That is quicker than flushing a
 //! segment, so a busy log uses the journal for short flushes even if it is alone (`pace.rs`). A thread writes the other rounds (`thread.rs`).
 //!
 //! ```text
@@ -22,7 +22,7 @@
 //!   before it reports success.
 //! - A round that makes entries void counts when another durable one follows it, because damage to the last round goes unnoticed.
 //! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a durable round says so.
-//! - A journal of another run or directory is not replayed (`run.rs`), and no replay overwrites what is newer (`newer.rs`).
+//! - A journal of another run or directory is not replayed (`run.rs`), and no replay overwrites newer data (`newer.rs`).
 //! - An entry is replayed only into the directory that it came from, and that directory knows that it needs it (`flags.rs`).
 //! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
 //!
@@ -111,7 +111,7 @@ impl JournalOptions {
 /// The journal of a directory, for all logs below it. The last user who drops it ends its thread.
 pub struct Journal<D: Dir>(Arc<Core<D>>);
 
-/// What the thread shares with the users.
+/// The state that the journal's thread shares with the journal's users.
 struct Core<D: Dir> {
     root: D,
     /// Length of the path of `root` with its separator.
@@ -141,7 +141,7 @@ struct Core<D: Dir> {
     thread: Mutex<Option<JoinHandle<()>>>,
     /// Unused if the medium has threads.
     stand_in: StandIn<D::File>,
-    /// Empty, and keeps its memory: the files of a flush without the journal, on their way to it.
+    /// A reused buffer that passes the files to a flush without the journal. Empty between uses.
     files: Mutex<Vec<D::File>>,
     flags: Flags,
 }

@@ -1,4 +1,4 @@
-//! Keeps a replay from overwriting what is newer than the journal.
+//! Keeps a replay from overwriting data that is newer than the journal.
 //!
 //! A file may be ahead of its last entry by the writes since its last flush. These bytes stay: nothing tells them from those of a
 //! flush that an older copy of the journal lacks. If the file shows that a later flush was complete, the journal is such a copy, and
@@ -22,12 +22,12 @@ use crate::medium::{Dir, File};
 use crate::record;
 use crate::recovery::segment_reader::SegmentReader;
 
-/// What a file has that is newer than its patches.
+/// The part of a file that is newer than its patches.
 enum Newer {
     Nothing,
     /// The bytes from this offset on, which were not known to be flushed.
     From(u64),
-    /// The same for the slot at this offset.
+    /// The slot of `meta` at this offset, which was not known to be flushed.
     Slot(u64),
     /// Something that was flushed, at this offset.
     Flushed(u64),

@@ -51,7 +51,7 @@ impl<D> Overlay<D> {
         Self::new(dir, Patches::new())
     }
 
-    /// The same directory after its flag "needs the journal" was cleared.
+    /// Returns this view of the directory with the flag "needs the journal" cleared.
     pub(crate) fn without_flag(mut self) -> Self {
         let (at, bytes) = (needs_journal::AT, vec![0; needs_journal::LEN]);
         let of_meta = self.patches.entry(META_NAME.into()).or_default();

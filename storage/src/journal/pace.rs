@@ -1,4 +1,4 @@
-//! Which logs use the journal although few flush at the same time: those whose flushes are short.
+//! Decides which logs use the journal although few flush at the same time: those whose flushes are short.
 //!
 //! A short flush is quickest as one direct write of the journal. A long one is better made in the segment, which writes its bytes
 //! only once. Leaving the journal takes three flushes in a row, so a log must not change its way often:
@@ -21,7 +21,7 @@ use crate::journal::flags::Flag;
 const SHORT_BYTES: u64 = 16 << 10;
 const FULL_CREDIT: u64 = 128;
 
-/// So many short flushes within [`DEMAND_TIME`] are worth the files of a journal.
+/// The number of short flushes within [`DEMAND_TIME`] that justifies creating the files of a journal.
 const DEMAND: u64 = 1024;
 const DEMAND_TIME: Duration = Duration::from_secs(10);
 

@@ -1,4 +1,4 @@
-//! What a start does with a journal: brings the files to the state of the last flush, clears the logs' flags, and removes it.
+//! Replays a journal at a start: brings the files to the state of the last flush, clears the logs' flags, and removes the journal.
 //!
 //! A log whose directory is missing, exchanged or cannot be written must not keep the others from starting. Its entries are set aside
 //! in a file named after its incarnation: a header and one round. The log does not open before they are replayed.
@@ -87,7 +87,7 @@ pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
     root.remove(&name).doing("remove", &path)
 }
 
-/// What a start would write to the logs of a directory. Reading it changes nothing.
+/// The patches that a start would write to the logs of a directory. Reading them changes nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     /// The patches for each incarnation, and the file that has them.
@@ -244,9 +244,9 @@ fn find_logs<D: Dir>(root: &D, (folder, depth): (&str, usize)) -> Result<Vec<OfL
     Ok(logs)
 }
 
-/// What the journal has for one log.
+/// The journal's patches for one log.
 struct OfLog {
-    /// Its directory, relative to that of the journal: empty, or with a `/` at its end.
+    /// The log's directory, relative to that of the journal: empty, or with a `/` at its end.
     folder: String,
     incarnation: u64,
     patches: Patches,

@@ -1,4 +1,4 @@
-//! The file `journal-run`: which journal is the one of this directory.
+//! The file `journal-run`: identifies the journal that belongs to this directory.
 //!
 //! A *run* is the life of one journal, from the creation of its files to their removal. A copy of a directory may mix the files of
 //! several moments. This file stays when the journal goes, so each copy brings it up to date. Whether a journal is missing is
@@ -40,14 +40,14 @@ pub(super) struct LastRun {
     pub(super) has_flags: bool,
 }
 
-/// What a journal in use is to its directory.
+/// The relation of a journal in use to its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Provenance {
-    /// Its entries are needed.
+    /// The journal's entries are needed.
     Current,
-    /// Its run has ended, or a later one. A replay would bring old bytes back to a log that has gone on.
+    /// The journal's run has ended, or a later one. A replay would bring old bytes back to a log that has gone on.
     Earlier,
-    /// It has not begun here, so it must have no entries.
+    /// The journal's run has not begun here, so the journal must have no entries.
     Unknown,
 }
 

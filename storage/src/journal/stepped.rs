@@ -14,17 +14,17 @@ use crate::journal::thread::{IDLE, Next, Progress};
 use crate::journal::{Core, Journal, JournalOptions, locked};
 use crate::medium::Dir;
 
-/// What the thread of a [`SteppedJournal`] waits for before its next step.
+/// The event that the thread of a [`SteppedJournal`] waits for before its next step.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ThreadWaits {
-    /// Only for a processor.
+    /// The thread waits only for a processor.
     Processor,
-    /// For a flush or a direct write.
+    /// The thread waits for a flush or a direct write.
     Disk,
-    /// For a wake-up, at most so long.
+    /// The thread waits for a wake-up, with this timeout.
     Timeout(Duration),
-    /// For a wake-up. It takes no step until then.
+    /// The thread waits for a wake-up. It takes no step until then.
     WakeUp,
 }
 
@@ -128,7 +128,7 @@ impl<D: Dir> SteppedJournal<D> {
         }
     }
 
-    /// What the thread waits for.
+    /// Returns the event that the thread waits for.
     pub fn thread_waits(&self) -> ThreadWaits {
         self.core().stand_in.waits()
     }

@@ -1,4 +1,4 @@
-//! Several logs with one journal, on a disk whose power can fail at any moment. `src/tests/model.rs` plays random sessions with it.
+//! Tests of several logs with one journal, on a disk whose power can fail at any moment. `src/tests/model.rs` adds random sessions.
 
 mod copies;
 mod missing;

@@ -16,7 +16,7 @@ use crate::medium::{Dir, File};
 /// A journal that is not used for so long writes everything back.
 pub(super) const IDLE: Duration = Duration::from_secs(1);
 
-/// What the thread keeps between two steps.
+/// The state that the thread keeps between two steps.
 pub(super) struct Progress<F> {
     round: Round<F>,
     stage: Stage<F>,
@@ -26,20 +26,20 @@ pub(super) struct Progress<F> {
 enum Stage<F> {
     NoRound,
     Taken,
-    /// It is in this file, which has to be flushed.
+    /// The round is in this file, which has to be flushed.
     Written(F),
-    /// Its logs do not know the outcome yet.
+    /// The round's logs do not know the outcome yet.
     Ended(io::Result<()>),
 }
 
-/// What the thread does after a step. A sleep begins with the lock held, so that no wake-up comes in between.
+/// The thread's next action after a step. A sleep begins with the lock held, so that no wake-up comes in between.
 pub(super) enum Next<'a, D: Dir> {
     Step,
     /// Waits for the end of the direct write.
     Reap,
     /// Sleeps until it is woken.
     Sleep(GatheredLock<'a, D>),
-    /// The same, for [`IDLE`] at most. Direct writes do not wake it.
+    /// Sleeps until it is woken, for [`IDLE`] at most. Direct writes do not wake it.
     SleepUntilIdle(GatheredLock<'a, D>),
     End,
 }

@@ -34,7 +34,7 @@ pub(super) struct Writer<D: Dir> {
     position: u64,
     /// Number of the next entry.
     next: u64,
-    /// The same at the end of each file.
+    /// The value of `next` at the end of each file.
     ends: [u64; 2],
     /// The buffer of all writes, if the files take direct ones. They all bypass the page cache then: the kernel hands a direct write to
     /// a worker thread if it meets a cached page.

@@ -13,7 +13,7 @@ use crate::medium::{Dir, File, FileId};
 pub(crate) enum Handle<F> {
     Open(F),
     Closed {
-        /// For error messages.
+        /// The file's path, for error messages.
         path: PathBuf,
         id: FileId,
         /// Reopens the file by its name in the log's directory.

@@ -1,4 +1,4 @@
-//! What recovery hands over to open a log: its records, and its parts.
+//! The data that recovery hands over to open a log: its records, and its parts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::snapshot::Snapshots;
 
-/// What a log's records say beside commands.
+/// The terms and memberships found in a log's records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Notes {
     /// The terms of the records, each with its first index.

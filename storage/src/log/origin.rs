@@ -1,5 +1,5 @@
-//! The only changes of the group that a directory was created for: while its log is empty, it can give up founding a group and wait to
-//! join one, and it can go back to founding. Both replace the file `identity`, and keep the incarnation.
+//! Changes the group that a directory was created for. While its log is empty, a directory can give up founding a group and wait to
+//! join one, or go back to founding. There is no other such change. Both replace the file `identity`, and keep the incarnation.
 //!
 //! A directory that changes its cluster keeps the earlier id in its segments, and in the file `host` until the next start. So both are
 //! checked against the cluster only if [`Origin::has_changed_cluster`] is false. Snapshots pass between nodes, and get the new id.

@@ -19,7 +19,7 @@ use crate::record::{self, Records};
 
 type List = Arc<[Arc<View>]>;
 
-/// What the log shares with its readers.
+/// The state that the log shares with its readers.
 #[derive(Debug)]
 pub(crate) struct Published {
     written: AtomicU64,
@@ -152,7 +152,7 @@ impl Slice {
         EntryReader::new(self.as_ref(), self.first, self.last)
     }
 
-    /// The same entries with a record for each, as many as fit into `max_bytes`. A damaged record stays as it is, so that it gets no
+    /// Returns the entries with a record for each, as many as fit into `max_bytes`. A damaged record stays as it is, so that it gets no
     /// valid checksum.
     fn without_runs(self, max_bytes: u64) -> Slice {
         if self

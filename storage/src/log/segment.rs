@@ -32,7 +32,7 @@ pub(crate) const MAX_ENTRIES: u64 = u32::MAX as u64;
 /// Bytes of the file per index entry, in the segments that are read most.
 const BLOCK: u64 = 4096;
 
-/// The same in cold segments: a log that is never purged needs only a few KiB of memory for each.
+/// Bytes of the file per index entry in cold segments: a log that is never purged needs only a few KiB of memory for each.
 const COLD_BLOCK: u64 = 64 << 10;
 
 /// Batches whose ends are noted. A leader has sent and applied a batch before so many others follow, if nothing is slow.
@@ -213,7 +213,7 @@ impl SparseIndex {
         }
     }
 
-    /// The same index with fewer entries.
+    /// Returns a copy of this index with fewer entries.
     fn thinned(&self, segment_len: u64) -> SparseIndex {
         let thin = SparseIndex::with_block(segment_len, COLD_BLOCK.max(self.block));
         for entry in &self.entries[..self.filled.load(Ordering::Relaxed)] {

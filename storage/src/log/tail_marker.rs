@@ -21,7 +21,7 @@ const NO_LENGTH: u32 = u32::MAX;
 const TAIL: u64 = u64::from_le_bytes(*b"rr tail\n");
 const SEAL: u64 = u64::from_le_bytes(*b"rr seal\n");
 
-/// What ends at the marker.
+/// The kind of a marker: whether the log or only the segment ends there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MarkerKind {
     /// The log.

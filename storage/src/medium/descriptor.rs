@@ -71,7 +71,7 @@ pub fn address_space_limit() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::As).current
 }
 
-/// What the operator can do about such an error.
+/// Returns advice for the operator, if the error is a lack of file descriptors.
 pub(crate) fn advice(error: &io::Error) -> Option<String> {
     if is_own_limit(error) {
         let limit = descriptor_limit().map_or("no limit".into(), |limit| limit.to_string());

@@ -28,7 +28,7 @@ pub enum WriteOutcome {
     Durable,
     /// The write was short, interrupted or cancelled. The disk has reported no error, so the bytes can be written again.
     Incomplete,
-    /// The same, and the file system will refuse further direct writes too.
+    /// The write is incomplete as in `Incomplete`, and the file system will refuse further direct writes too.
     Unsupported,
     /// The disk has failed.
     Failed(io::Error),

@@ -1,7 +1,7 @@
-//! What the disks of a process share: the flusher, the thread that prepares segments, and the reserve of descriptors.
+//! The resources that the disks of a process share: the flusher, the thread that prepares segments, and the reserve of descriptors.
 //!
 //! Invariants:
-//! - A log fails alone: an error, a panic or a slow disk of one log is none of the others.
+//! - A log fails alone: an error, a panic or a slow disk of one log does not fail the others.
 //! - The threads end when the last user of the environment is gone.
 
 use std::sync::Arc;

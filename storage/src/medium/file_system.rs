@@ -1,4 +1,4 @@
-//! Which file system holds a file, and whether direct writes are known to be durable there.
+//! Detects which file system holds a file, and whether direct writes are known to be durable there.
 //!
 //! A file system may accept a direct write with `RWF_DSYNC` and still lose it. The kernel skips the flush if the write looks like an
 //! overwrite, and the disk has FUA or no volatile cache. On btrfs every write looks like one, although the data is in a new extent that
@@ -16,7 +16,7 @@ const XFS: u32 = 0x5846_5342;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FileSystem {
-    /// Its type as `mount` shows it, or `unknown`.
+    /// The file system's type as `mount` shows it, or `unknown`.
     pub name: String,
     /// Direct writes are known to be durable on it.
     pub has_durable_direct_writes: bool,

@@ -9,7 +9,7 @@ use std::{fmt, io};
 use crate::medium::File;
 use crate::medium::ticket::{Request, Ticket};
 
-/// Its lock is never held during a flush.
+/// A thread that flushes files. Its lock is never held during a flush.
 pub(crate) struct FlushThread {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,

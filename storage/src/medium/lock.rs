@@ -69,7 +69,7 @@ impl DiskLock {
         Err(LockError::Held(pid.trim().parse().ok()))
     }
 
-    /// The same lock without a descriptor, where the system allows that: a host has one for each of thousands of groups.
+    /// Keeps the lock and releases its descriptor, where the system allows that: a host has a lock for each of thousands of groups.
     pub(super) fn without_descriptor(self) -> Self {
         #[cfg(target_os = "linux")]
         if let Held::File(file) = &self.0

@@ -43,7 +43,7 @@ pub enum Fault {
     PowerOff,
 }
 
-/// What a power cut does to data that was not flushed.
+/// The effect of a power cut on data that was not flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Loses all of it.
@@ -211,7 +211,7 @@ impl Inode {
         }
     }
 
-    /// What may be left after a power cut now.
+    /// Returns the file as a power cut now may leave it.
     fn survivor(&self, loss: Loss, random: &mut u64) -> Inode {
         let mut image = self.durable.clone();
         let grown = self.len - image.len();
@@ -296,7 +296,7 @@ impl World {
         }
     }
 
-    /// The same for the flush of a file, which also fails once after [`Memory::fail_next_flush`].
+    /// Counts the flush of a file as `step` does. The flush also fails once after [`Memory::fail_next_flush`].
     fn step_flush(&mut self, inode: &mut Inode) -> io::Result<()> {
         self.step()?;
         if std::mem::take(&mut inode.fails_flush) {

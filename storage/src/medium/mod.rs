@@ -82,7 +82,7 @@ pub trait Dir: Clone + Send + Sync + 'static {
     /// to it cannot run out of space.
     fn create(&self, name: &str, len: u64) -> io::Result<Self::File>;
 
-    /// The same for a file that is rarely flushed. Where the system can, only the space is allocated: writing zeros would take
+    /// Creates a rarely flushed file as `create` does. Where the system can, only the space is allocated: writing zeros would take
     /// longer than they save.
     fn allocate(&self, name: &str, len: u64) -> io::Result<Self::File> {
         self.create(name, len)
@@ -178,7 +178,7 @@ pub trait Dir: Clone + Send + Sync + 'static {
 /// Why a lock could not be taken.
 #[derive(Debug)]
 pub enum LockError {
-    /// It is taken, by the process with this id if the lock file shows one.
+    /// The lock is held, by the process with this id if the lock file shows one.
     Held(Option<u32>),
     /// The lock file could not be opened or locked.
     Io(io::Error),
@@ -187,9 +187,9 @@ pub enum LockError {
 /// Identifies a file while it is open or mapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
-    /// The device that holds it.
+    /// The device that holds the file.
     pub device: u64,
-    /// Its inode number there.
+    /// The file's inode number on that device.
     pub number: u64,
 }
 
@@ -202,7 +202,7 @@ pub trait File: Clone + Send + Sync + 'static {
     /// The identity of the file, whatever its name.
     fn id(&self) -> io::Result<FileId>;
 
-    /// Its length in bytes.
+    /// Returns the file's length in bytes.
     fn length(&self) -> io::Result<u64>;
 
     /// Writes all `parts` from `offset` on, one after the other, in one system call if possible.
@@ -361,7 +361,7 @@ impl std::fmt::Debug for FlushOptions {
 #[derive(Debug)]
 pub struct Map {
     kind: MapKind,
-    /// What [`Map::slice`] has lent through this handle. Only ever added to.
+    /// The copies that [`Map::slice`] has lent through this handle. Only ever added to.
     copies: OnceLock<Box<Copies>>,
 }
 

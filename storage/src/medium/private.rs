@@ -1,7 +1,7 @@
 //! Creates files and folders that only their owner can use: a directory holds the whole state of a service.
 //!
-//! What root creates belongs to the owner of the folder that it is in. So a service still opens its directory after an operator has
-//! repaired or restored it as root. Existing files and folders keep their modes and owners.
+//! A file or folder that root creates belongs to the owner of the folder that it is in. So a service still opens its directory after
+//! an operator has repaired or restored it as root. Existing files and folders keep their modes and owners.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;

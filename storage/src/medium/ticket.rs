@@ -1,4 +1,4 @@
-//! The running flush of one log, shared by the log and the service that flushes for many.
+//! A ticket tracks the running flush of one log, shared by the log and the service that flushes for many.
 //!
 //! Invariant: each file of a flush is counted down exactly once, by the thread that learns its outcome. The last one
 //! completes the flush.

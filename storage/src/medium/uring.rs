@@ -121,7 +121,7 @@ impl Job {
 }
 
 struct Requests {
-    /// Those in the ring, by the number that the kernel knows them by.
+    /// The requests in the ring, by the number that the kernel knows them by.
     slots: Vec<Option<Job>>,
     free: Vec<usize>,
     waiting: VecDeque<Job>,
@@ -319,7 +319,7 @@ impl Uring {
         self.wait_until(|| ticket.is_complete());
     }
 
-    /// The same for a condition that the end of a submitted request makes true.
+    /// Waits until `is_over` returns true. The end of a submitted request must make it true.
     pub(crate) fn wait_until(&self, is_over: impl Fn() -> bool) {
         let held = self.completions.lock();
         loop {

@@ -1,4 +1,4 @@
-//! What a start does with the directory that the last stop left behind.
+//! Recovery: opens the directory that the last stop left behind, and repairs its log.
 //!
 //! | step | file |
 //! |---|---|

@@ -172,7 +172,7 @@ struct Opening<D: Dir> {
     found: Vec<Decision>,
 }
 
-/// What recovery made of the log files.
+/// The result of recovering the log files.
 struct Recovery<F> {
     /// The recovered log, if anything is left of it.
     log: Option<Loaded<F>>,

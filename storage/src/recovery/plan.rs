@@ -38,7 +38,7 @@ pub(crate) struct TruncationIntent {
     pub(crate) single_copy: bool,
 }
 
-/// What a start may do about damage.
+/// The rules for how a start may handle damage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rules {
     /// Durable records that are damaged may be cut off, because the peers have them.
@@ -55,7 +55,7 @@ impl Rules {
     }
 }
 
-/// What the start has to do.
+/// The changes that the start has to make to the log.
 #[derive(Debug)]
 pub(crate) struct RecoveryPlan<F> {
     /// The segments that stay, front to back. If there is none, a new log begins after `base - 1` of `prev_term`.

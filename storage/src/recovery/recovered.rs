@@ -32,7 +32,7 @@ pub struct Recovered {
     pub term_runs: Vec<(u64, u64)>,
     /// The memberships in the records, in order. The last one is in force, committed or not.
     pub memberships: Vec<Membership>,
-    /// What was found and done, file by file.
+    /// The findings and actions of recovery, file by file.
     pub decisions: Vec<Decision>,
     /// Durable data that the directory has lost. Until [`Log::healed`](crate::Log::healed) the node does not
     /// campaign, and compares candidates with the log that it may have had.

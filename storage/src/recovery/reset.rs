@@ -252,7 +252,7 @@ pub(crate) fn replacement<D: Dir>(
     replacement_for(dir, first, last, loaded.prev_term, runs, snapshots)
 }
 
-/// The same for a log that was only inspected.
+/// Returns the snapshot (index and term) that has to replace a log, if any. Also works for a log that was only inspected.
 pub(crate) fn replacement_for<D: Dir>(
     dir: &D,
     first: u64,

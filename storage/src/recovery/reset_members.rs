@@ -1,4 +1,4 @@
-//! Makes this node the only member of its group, after the majority was lost for good (`ringraft repair`).
+//! Makes this node the only member of its group, after the majority was permanently lost (`ringraft repair`).
 //!
 //! The danger: the other members return, form the old majority again, and elect a leader that overwrites this log. So the group gets
 //! a new number, which they do not have, and its nodes refuse each other (`src/flow/network/presence.rs`). The steps, each durable

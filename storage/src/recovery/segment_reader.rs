@@ -21,7 +21,7 @@ const PIECE: usize = 256 << 10;
 /// A page that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnreadablePage {
-    /// Its range in the file.
+    /// The page's range in the file.
     pub(crate) range: Range<u64>,
     /// The error of the operating system.
     pub(crate) detail: String,

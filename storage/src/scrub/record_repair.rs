@@ -36,7 +36,7 @@ const MAX_RANGE_BYTES: usize = 4 << 20;
 /// Bytes to fetch at a time after the first answer.
 const NEXT_FETCH_BYTES: u64 = 64 << 10;
 
-/// What the header of a segment says about its log.
+/// The ids by which the header of a segment names its log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
     pub(super) cluster_id: u64,
@@ -96,7 +96,7 @@ pub enum RepairedRecords {
 /// Why a repair failed.
 #[derive(Debug)]
 pub enum RepairError {
-    /// These are not the requested records. Another peer may have the right ones.
+    /// The peer's bytes are not the requested records. Another peer may have the right ones.
     WrongRecords(String),
     /// The records are intact but do not fit in the damaged place, or too many are damaged.
     DoesNotFit(String),
@@ -345,11 +345,11 @@ pub struct RecordSource<D: Dir> {
 /// Why a requested record is not provided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotFetched {
-    /// The log begins after it.
+    /// The log begins after the record.
     Purged,
-    /// It is not written or not committed here yet.
+    /// The record is not written or not committed here yet.
     Ahead,
-    /// It is damaged here too, or cannot be read.
+    /// The record is damaged here too, or cannot be read.
     Bad,
 }
 

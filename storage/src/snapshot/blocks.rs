@@ -1,8 +1,8 @@
 //! Writes and reads a snapshot file in large blocks, bypassing the page cache where possible.
 //!
 //! A snapshot is written once and rarely read. In the page cache it would evict more useful pages, need memory for each
-//! of its own, and be written back whenever the kernel decides, in front of the log's next flush. Here one block is on
-//! its way to or from the disk while the other is filled or consumed. Two blocks are all the memory that this takes.
+//! of its own, and be written back whenever the kernel decides, in front of the log's next flush. Here one block is in
+//! flight to or from the disk while the other is filled or consumed. Two blocks are all the memory that this takes.
 
 use std::{fmt, io, mem};
 
@@ -47,7 +47,7 @@ struct Block {
     memory: Vec<u8>,
     skip: usize,
     len: usize,
-    /// Its offset in the file, and how many bytes it holds.
+    /// The block's offset in the file, and how many bytes it holds.
     from: u64,
     filled: usize,
 }

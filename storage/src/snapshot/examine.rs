@@ -13,15 +13,15 @@ use crate::snapshot::read::read_piece;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Examined {
-    /// Its path, relative to the log's directory.
+    /// The file's path, relative to the log's directory.
     pub file: String,
-    /// Its length, in bytes.
+    /// The file's length, in bytes.
     pub bytes: u64,
-    /// Its state; `None` for a file that is not a snapshot.
+    /// The snapshot's state; `None` for a file that is not a snapshot.
     pub found: Option<SnapshotFound>,
     /// The id in its name.
     pub id: Option<SnapshotId>,
-    /// Its metadata, if the header is intact.
+    /// The snapshot's metadata, if the header is intact.
     pub meta: Option<SnapshotMeta>,
     /// The number of intact bytes from the front.
     pub sound_bytes: u64,

@@ -110,7 +110,7 @@ impl Header {
         Self::len_of(head)
     }
 
-    /// The same for a header with any magic number.
+    /// Returns the length of the header that begins with `head`, without checking its magic number.
     pub(crate) fn len_of(head: &[u8; HEAD_LEN]) -> Result<usize, NoHeader> {
         let membership_len = usize::from(u16_at(head, 14));
         let service_len = usize::from(u16_at(head, 60));

@@ -32,7 +32,7 @@ pub struct SnapshotMeta {
     pub machine: MachineFormat,
 }
 
-/// What a snapshot has besides its metadata.
+/// The kind of content that a snapshot has besides its metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotPayload {

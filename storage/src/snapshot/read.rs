@@ -49,7 +49,7 @@ impl<D: Dir> SnapshotReader<D> {
         self.checker.meta().expect("`open` has read the header")
     }
 
-    /// What the snapshot has besides its metadata.
+    /// Returns the kind of content that the snapshot has besides its metadata.
     pub fn payload(&self) -> SnapshotPayload {
         self.checker.payload().expect("`open` has read the header")
     }

@@ -1,4 +1,4 @@
-//! Appending, flushing, reading.
+//! Tests of appending, flushing and reading.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Backups of directories, and the directories that begin with them.
+//! Tests of backups of directories, and of the directories that are restored from them.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! How many descriptors a log needs, and what it does when the process has run out of them.
+//! Tests of how many descriptors a log needs, and what it does when the process has run out of them.
 
 use std::fs::{self, File as SystemFile};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Many logs of one process, with a shared flusher and a shared background thread.
+//! Tests of many logs in one process, with a shared flusher and a shared background thread.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Disks that fail.
+//! Tests of logs on failing disks.
 
 use std::io::ErrorKind;
 

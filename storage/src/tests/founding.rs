@@ -1,4 +1,4 @@
-//! How a directory's group began, and what follows from its stored membership.
+//! Tests of a directory's record of its group's founding, and of the effects of its stored membership.
 
 use super::rot::{flip, offset_of};
 use super::*;

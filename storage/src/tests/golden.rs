@@ -1,4 +1,4 @@
-//! Directories of every format version, in `storage/tests/golden`. Each build has to open all of them, and writes the newest
+//! Tests with directories of every format version, in `storage/tests/golden`. Each build has to open all of them, and writes the newest
 //! byte by byte.
 //!
 //! `UPDATE=1 cargo test -p ringraft-storage golden` rewrites the newest one. Never do that to a version that was released:

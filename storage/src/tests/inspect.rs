@@ -1,4 +1,4 @@
-//! Inspection changes nothing, predicts the next start, and copes with any damage.
+//! Tests that inspection changes nothing, predicts the next start, and copes with any damage.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

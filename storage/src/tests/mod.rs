@@ -51,7 +51,7 @@ pub(crate) fn alone() -> Membership {
     alone_at(0)
 }
 
-/// The same, from the entry at `index`.
+/// Returns a group of one voter, as set by the entry at `index`.
 fn alone_at(index: u64) -> Membership {
     let members = vec![Member::voter(NODE, "n2:7100")];
     Membership::new(0xF0, index, members).expect("valid")
@@ -134,11 +134,11 @@ pub(crate) fn batch_in_runs(first: u64, last: u64, term: u64, len: usize) -> Vec
     bytes
 }
 
-/// What the tests do with a log.
+/// The operations that the tests perform on a log.
 pub(crate) trait Story {
     /// Appends `count` records of this term, with payloads of `len` bytes, in one batch.
     fn append_some(&mut self, count: u64, term: u64, len: usize);
-    /// The same in runs.
+    /// Appends entries as `append_some` does, encoded as runs.
     fn append_runs(&mut self, count: u64, term: u64, len: usize);
     /// Makes everything written so far durable.
     fn flush(&mut self);

@@ -1,4 +1,4 @@
-//! Random sessions, compared with the simplest model: a vector of records, and how many of them are durable.
+//! Tests of random sessions, compared with the simplest model: a vector of records, and how many of them are durable.
 //!
 //! In memory, every session is interrupted by power failures that lose random unflushed sectors. What is left must be a
 //! prefix of what was written, and contain everything that was reported durable.
@@ -109,10 +109,10 @@ impl Model {
     }
 }
 
-/// What the tests need of a medium beyond `Dir`.
+/// The operations that the tests need of a medium beyond `Dir`.
 trait Medium: Dir {
     fn hold(&self, hold: bool);
-    /// What is left after a stop.
+    /// Returns the medium as a stop leaves it.
     fn stop(&self, seed: Option<u64>) -> Self;
 }
 
@@ -160,7 +160,7 @@ struct Session<'a, D: Medium> {
     /// `None` only while the log is being reopened.
     log: Option<Log<D>>,
     model: Model,
-    /// What the running flush makes durable: the last index, and the number of saved votes.
+    /// The state that the running flush makes durable: the last index, and the number of saved votes.
     flush: Option<(u64, usize)>,
 }
 

@@ -1,4 +1,4 @@
-//! An empty directory gives up founding, or founds anew; the list of its last start; a loss that the running node learns of.
+//! Tests of an empty directory that gives up founding or founds anew, of the last start's member list, and of a loss found at run time.
 
 use super::*;
 use crate::inspect::{ReadOnly, inspect_in};

@@ -1,4 +1,4 @@
-//! Purging the front of the log.
+//! Tests of purging the front of the log.
 
 use super::*;
 use crate::Disk;

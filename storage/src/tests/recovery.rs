@@ -1,4 +1,4 @@
-//! The rows of the table in `docs/file_format.md`, one test each.
+//! Tests of recovery: one for each row of the table in `docs/file_format.md`.
 
 use super::*;
 use crate::Disk;

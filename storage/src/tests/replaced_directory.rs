@@ -1,4 +1,4 @@
-//! New directories that replace a lost one (`Options::replaces`).
+//! Tests of new directories that replace a lost one (`Options::replaces`).
 
 use super::rot::{Opened, open_with, settled};
 use super::*;

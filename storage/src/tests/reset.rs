@@ -1,4 +1,4 @@
-//! Replacing the log by a snapshot: a stop leaves the old log or the new one.
+//! Tests of replacing the log by a snapshot: a stop leaves the old log or the new one.
 
 use super::*;
 use crate::Disk;

@@ -1,4 +1,4 @@
-//! The reset of the members after a lost majority, with the power cut at every step.
+//! Tests the reset of the members after a lost majority, with the power cut at every step.
 
 use super::*;
 use crate::medium::memory::{Fault, Loss};

@@ -1,4 +1,4 @@
-//! Bit rot: durable data is damaged. With peers the log is cut and heals, without them it is refused. A node that has
+//! Tests of bit rot: durable data is damaged. With peers the log is cut and heals, without them it is refused. A node that has
 //! less than it acknowledged always reports it.
 
 use super::*;

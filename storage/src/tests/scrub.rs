@@ -1,4 +1,4 @@
-//! A scrub finds all damage, and nothing else, whatever the log does meanwhile.
+//! Tests that a scrub finds all damage, and nothing else, whatever the log does meanwhile.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,4 +1,4 @@
-//! A command that an operator orders to be skipped, with the power cut at every step.
+//! Tests of skipping a command by order of an operator, with the power cut at every step.
 
 use super::*;
 use crate::inspect::{NotSkippable, ReadOnly, Skippable, inspect_in, skippable};

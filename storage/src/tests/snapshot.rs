@@ -1,4 +1,4 @@
-//! Snapshot files: a finished one is complete, whatever fails, and a damaged one is found and reported.
+//! Tests of snapshot files: a finished one is complete, whatever fails, and a damaged one is found and reported.
 
 use super::*;
 use crate::Disk;

@@ -1,4 +1,4 @@
-//! Truncation: truncated records never return, wherever the power fails.
+//! Tests that truncated records never return, wherever the power fails.
 
 use super::*;
 use crate::Disk;

@@ -1,4 +1,4 @@
-//! Pages that the disk cannot read: each is reported as damage with its place, like a wrong checksum, and never raises
+//! Tests of pages that the disk cannot read: each is reported as damage with its place, like a wrong checksum, and never raises
 //! a signal.
 
 use super::rot::{flip, offset_of, open_small, open_with, settled, settled_small};

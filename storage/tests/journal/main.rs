@@ -1,4 +1,4 @@
-//! The journal (`src/journal/`) on real file systems: power cuts, and the way that the short flushes of a single log take.
+//! Tests of the journal (`src/journal/`) on real file systems: power cuts, and the write path of a single log's short flushes.
 #![cfg(target_os = "linux")]
 
 mod power_cut;
@@ -21,7 +21,7 @@ use storage::{
 use crate::skip::skip;
 use crate::volume::{EXT4, Kind, Volume, WRITE_BACK};
 
-/// Its files take turns several times.
+/// A journal so small that its files take turns several times.
 const JOURNAL: JournalOptions = JournalOptions {
     file_bytes: 512 << 10,
     from_logs: 4,

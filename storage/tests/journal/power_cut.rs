@@ -1,4 +1,4 @@
-//! Power cuts on each file system of `docs/file-systems.md`, with and without a write cache.
+//! Tests of power cuts on each file system of `docs/file-systems.md`, with and without a write cache.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -26,7 +26,7 @@ const OVERLAY: Kind = Kind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rounds {
     Direct,
-    /// The same, while a copy of the journal shares its blocks.
+    /// Direct writes, while a copy of the journal shares its blocks.
     DirectToSharedBlocks,
     Buffered,
 }
@@ -191,7 +191,7 @@ fn work(
     direct
 }
 
-/// It is long enough to bypass the page cache. Returns its index.
+/// Takes a snapshot that is long enough to bypass the page cache. Returns its index.
 fn take_snapshot(log: &Log<SharedDisk>) -> u64 {
     let index = log.durable();
     let members = vec![Member::voter(1, "n1:7100")];

@@ -1,4 +1,4 @@
-//! A file system in an image on a loop device. What it has not written to the device is missing in a copy of the image.
+//! A file system in an image on a loop device. Data that it has not written to the device is missing in a copy of the image.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -13,7 +13,7 @@ pub(crate) struct Kind {
     pub(crate) mkfs: &'static [&'static str],
     pub(crate) options: &'static str,
     pub(crate) bytes: u64,
-    /// It has no journal of its own, so `e2fsck` has to run after a power cut.
+    /// The file system has no journal of its own, so `e2fsck` has to run after a power cut.
     pub(crate) needs_fsck: bool,
     /// The options of an overlay on top of it.
     pub(crate) overlay: Option<&'static str>,
@@ -29,7 +29,7 @@ pub(crate) const EXT4: Kind = Kind {
 
 /// The device has a volatile cache, and gets requests to flush it.
 pub(crate) const WRITE_BACK: &str = "write back";
-/// It has none. The kernel takes the same shortcuts as for a device with FUA.
+/// The device has no volatile cache. The kernel takes the same shortcuts as for a device with FUA.
 pub(crate) const WRITE_THROUGH: &str = "write through";
 
 /// Returns the output of a program, or why it has failed.

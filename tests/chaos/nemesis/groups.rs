@@ -1,4 +1,4 @@
-//! What happens to one of several groups that share their processes. The others must not notice.
+//! Faults in one of several groups that share their processes. The other groups must not be affected.
 
 use test_support::error::{Error, Fallible};
 use test_support::rng::Rng;

@@ -1,4 +1,4 @@
-//! The faults.
+//! The nemeses. A nemesis injects one kind of fault.
 //!
 //! Each call of [`Nemesis::inject`] injects one fault. It may leave behind what [`World::heal`] can undo: network
 //! faults, paused nodes, and nodes that it killed. Everything else it undoes itself.
@@ -27,7 +27,7 @@ pub(crate) trait Nemesis {
     /// One line for `--list`.
     fn description(&self) -> &'static str;
 
-    /// What the nemesis needs and the machine does not have.
+    /// Returns a requirement of the nemesis that the machine does not meet, if any.
     fn missing_requirement(&self) -> Option<String> {
         self.storage().missing_requirement()
     }

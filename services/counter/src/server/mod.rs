@@ -71,7 +71,7 @@ pub struct Server {
     port: u16,
     slots: Slots<Connection>,
     encoded: Vec<u8>,
-    /// Of the connection that has its turn.
+    /// The number of local replies in the current connection's turn.
     local_replies: u32,
     busy_since: Option<Instant>,
     /// How long a request is retried while the node is busy or has no leader, before the client gets an error.

@@ -1,4 +1,4 @@
-//! A log knows whether it needs a journal, whatever else is gone.
+//! Tests that a log knows whether it needs a journal, whichever other files are missing.
 
 use super::*;
 use crate::files::needs_journal;
@@ -7,7 +7,7 @@ use crate::journal::run::LastRun;
 
 const FOLDERS: [&str; 3] = ["group-1", "group-2", "group-3"];
 
-/// What `rm journal-*` leaves.
+/// Removes the journal's files, as `rm journal-*` does.
 fn remove_journal(memory: &Memory) {
     for name in memory.list("").expect("listed") {
         memory.remove(&name).expect("removed");

@@ -1,4 +1,4 @@
-//! A log by itself, whose short flushes are direct writes of the journal.
+//! Tests of a single log, whose short flushes are direct writes of the journal.
 
 use super::*;
 use crate::medium::direct::WriteOutcome;
