@@ -116,7 +116,7 @@ const LAYERS: &[Layers] = &[
         sources: "services/common/src",
         order: &[
             "budget clients monitor outbox pod properties queue secrets start",
-            "event_loop log process",
+            "event_loop java log process",
         ],
         exceptions: &[],
     },
