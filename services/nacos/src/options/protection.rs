@@ -199,6 +199,11 @@ impl Options {
         {
             return Ok(());
         }
+        if TOPICS.contains(&key) && setting.text.is_empty() {
+            return Err(setting.error(format!(
+                "{key:?} has no value. If this file is YAML, give it the extension .yml"
+            )));
+        }
         // Other options protect more when they are off.
         let turns_off = is_off
             && ["enable", "enabled", "security"]

@@ -255,7 +255,12 @@ impl<'a> Sources<'a> {
             return Ok(());
         }
         self.source_count += 1;
-        match file.extension().and_then(|it| it.to_str()) {
+        match file
+            .extension()
+            .unwrap_or_default()
+            .to_ascii_lowercase()
+            .to_str()
+        {
             Some("xml") => {
                 return Err(format!(
                     "{name}: this server reads no settings in XML. Write them as properties"

@@ -326,6 +326,7 @@ fn a_login_switch_that_is_not_understood_is_never_off() {
         .collect();
     for (text, says) in [
         ("a=b\nKEY=${NACOS_AUTH_ENABLE}", "line 2"),
+        ("nacos:\n core:\n  auth:\n   enabled: true", "YAML"),
         ("KEY=", "true or false"),
         ("KEY=ture", "true or false"),
         ("KEY=true # for all", "true or false"),
@@ -416,6 +417,7 @@ fn from_each_source(key: &str, value: &str) -> Vec<(String, Result<Options, Stri
             &conditional,
         ),
         ("", "conf/application.yml", &yaml),
+        ("spring.config.import=a.YML", "conf/a.YML", &yaml),
         ("", "conf/application-default.properties", &line),
         ("", "init.d/custom.properties", &line),
     ] {
