@@ -37,6 +37,8 @@ class Draw:
     def __init__(self, random, namespace, major):
         self.random, self.namespace, self.major = random, namespace, major
         self.is_gray = random.random() < 0.4
+        # A clone has the `config_tags` of its original here, and none in Nacos: a round has tags or clones.
+        self.has_tags = random.random() < 0.5
 
     def maybe(self, *values, chance=0.3):
         return self.random.choice(values) if self.random.random() < chance else None
@@ -81,7 +83,7 @@ class Draw:
             "type": self.maybe("yaml", "json", "properties", "ini", chance=0.7),
             "appName": self.maybe("shop", "bank"),
             "desc": self.maybe("why", "说明"),
-            "config_tags": self.maybe("x", "y", "x,z"),
+            "config_tags": self.maybe("x", "y", "x,z", chance=0.5) if self.has_tags else None,
             "src_user": self.maybe("ann"),
             "tag": self.gray("canary", "other"),
         }
@@ -153,7 +155,7 @@ class Draw:
         return http("POST v1/cs/configs/listener", {"Listening-Configs": line}, headers=headers, reads=True)
 
     def transfer(self):
-        if self.maybe(True, chance=0.5):
+        if self.has_tags or self.maybe(True, chance=0.5):
             fields = {"tenant": self.namespace, "ids": "", "group": self.maybe(*GROUPS), "appName": self.maybe("shop")}
             return self.http(["GET v1/cs/configs?exportV2=true", "GET v3/admin/cs/config/export"], fields, view=without_descriptions)
         source, target = self.id_of(self.key()), self.key()
@@ -202,6 +204,7 @@ ACCEPTED = [
     Accepted(".*", r"headers\.vipserver-tag", "the answer names the selected tag, as in Nacos 1", lambda it: it.theirs == ABSENT),
     Accepted("ConfigQueryRequest", r"body\.tag", "a refusal does not repeat the tag of its request", lambda it: it.statuses[0] == 300),
     Accepted("GET v3/client/.*", r"headers\..*", "a content has the same headers in all versions", lambda it: it.theirs == ABSENT),
+    Accepted("GET v3/client/.*", r".*\.contentType", "a gray release without a main content has the type text", values("text", None)),
     Accepted("POST v3/.*clone", r"body\.message", "an empty clone has Nacos's code, and words of its own", values("nothing was imported", "Imported file data is empty")),
     Accepted("GET v3/client/.*", r"body\.data", "a refusal says why", values("config data not exist", None)),
     Accepted(DETAILS, r".*\.desc", KEPT + "a publication without a description does not erase it", lambda it: it.theirs is None and it.ours != ABSENT),
