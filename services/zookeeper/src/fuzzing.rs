@@ -21,7 +21,7 @@ use crate::store::acl;
 use crate::store::answer::Room;
 use crate::store::command::{Command, Policy, Reply, Request};
 use crate::store::cost::Cost;
-use crate::store::machine::{Machine, Place};
+use crate::store::machine::{EntryInfo, Machine};
 use crate::store::notifications::Shared;
 use crate::store::query::Query;
 use crate::store::query_batch::{self, End, Outcome};
@@ -42,13 +42,13 @@ struct Client {
 impl Client {
     fn propose(&mut self, command: &[u8]) -> Vec<u8> {
         self.index += 1;
-        let place = Place {
+        let info = EntryInfo {
             time_us: self.index * 1_000_000,
             origin: NodeId(1),
             is_local: true,
         };
         let mut reply = Vec::new();
-        self.machine.decide(place, command, &mut reply);
+        self.machine.decide(info, command, &mut reply);
         reply
     }
 

@@ -27,7 +27,7 @@ const EVENT_BYTES: usize = 256;
 
 /// When a command got into the log, and from which server.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct EntryInfo {
     pub(crate) time_us: u64,
     pub(crate) origin: NodeId,
     /// This process has proposed it.
@@ -133,7 +133,7 @@ impl Machine {
     }
 
     /// Decides on a command.
-    pub(crate) fn decide(&mut self, place: Place, command: &[u8], reply: &mut Vec<u8>) {
+    pub(crate) fn decide(&mut self, info: EntryInfo, command: &[u8], reply: &mut Vec<u8>) {
         match Command::read(command) {
             Err(_) => reply.push(Reply::Close as u8),
             Ok(Command::Import(import)) => match self.state.import(import) {
@@ -153,7 +153,7 @@ impl Machine {
             }
             Ok(Command::Open { timeout, password }) => {
                 self.state.next_zxid();
-                let id = self.state.next_session(place.origin.0);
+                let id = self.state.next_session(info.origin.0);
                 let session = Session {
                     password,
                     timeout,
@@ -190,7 +190,7 @@ impl Machine {
                 self.state.sessions.remove(&id);
                 let mut events = Vec::new();
                 self.state.tree.end_session(id, zxid, &mut events);
-                if self.audits && place.is_local {
+                if self.audits && info.is_local {
                     audit::session_ended(id, &events);
                 }
                 self.fire(events);
@@ -198,7 +198,7 @@ impl Machine {
                 reply.push(Reply::SendAndClose as u8);
                 frame(reply, |out| reply_header(out, xid, zxid, 0));
             }
-            Ok(Command::Update(request)) => self.update(&request, place, reply),
+            Ok(Command::Update(request)) => self.update(&request, info, reply),
             Ok(Command::Compare { .. } | Command::Digest { .. }) => {}
         }
     }
@@ -217,7 +217,7 @@ impl Machine {
         });
     }
 
-    fn update(&mut self, request: &Request<'_>, place: Place, reply: &mut Vec<u8>) {
+    fn update(&mut self, request: &Request<'_>, info: EntryInfo, reply: &mut Vec<u8>) {
         if request.session != 0 {
             let session = self.state.sessions.get_mut(&request.session);
             let is_next = |session: &&mut Session| {
@@ -231,7 +231,7 @@ impl Machine {
         let zxid = self.state.next_zxid();
         let change = Change {
             zxid,
-            time: (place.time_us / 1000) as i64,
+            time: (info.time_us / 1000) as i64,
             session: request.session,
             ids: request.ids,
             policy: request.policy,
@@ -240,7 +240,7 @@ impl Machine {
         let update = Update::read(request.operation, &mut Input(request.body));
         let done = update.map_err(Code::from).and_then(|update| {
             let done = self.state.tree.update(change, &update, &mut events);
-            if self.audits && place.is_local && request.session != 0 {
+            if self.audits && info.is_local && request.session != 0 {
                 audit::request(request, &update, done.as_ref().ok());
             }
             done
@@ -359,12 +359,12 @@ impl StateMachine for Machine {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, reply)) = batch.next() {
             let index = entry.index;
-            let place = Place {
+            let info = EntryInfo {
                 time_us: entry.time_us,
                 origin: entry.origin,
                 is_local: entry.local,
             };
-            self.decide(place, entry.command, reply);
+            self.decide(info, entry.command, reply);
             // Before the reply, which is sent when the next command is taken.
             self.publish();
             self.shared.tell(index, &mut self.news);
