@@ -365,8 +365,9 @@ impl Clients {
                 let id = self.by_session.remove(&session);
                 if let Some((at, connection)) = id.and_then(|id| self.get(id)) {
                     connection.is_closing = true;
-                    // Without a request under way, the client has not closed it, but was silent for too long: it may never read.
-                    connection.is_cut = connection.pending.is_empty();
+                    // Without a change under way, the client has not closed it, but was silent for too long: it may never read.
+                    let first = connection.pending.front();
+                    connection.is_cut |= first.is_none_or(|it| it.kind != Pending::Update);
                     if connection.is_cut {
                         cut_off(connection.socket.peer, EXPIRED);
                     }

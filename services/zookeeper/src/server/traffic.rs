@@ -1,7 +1,7 @@
 //! The turn of one connection in the event loop: it is read, its requests are taken, and its replies are written.
 //!
 //! Back-pressure holds requests back, but no sign of life. A session lives while bytes arrive from its client, while the client reads from a
-//! full socket, and while the server has no memory for it.
+//! full socket, and while its bytes stay unread because the server has no memory for them or still works on earlier requests.
 
 use std::io;
 
@@ -36,8 +36,9 @@ impl Server {
         connection.settle();
         let is_starved = connection.account.is_starved;
         self.clients.has_starved |= is_starved;
+        let is_held_back = is_starved || waits && !connection.is_blocked;
         if was_blocked && connection.socket.unsent() < unsent
-            || is_starved && connection.socket.is_readable()
+            || is_held_back && connection.socket.is_readable()
         {
             self.clients.note_alive(connection, at);
         }

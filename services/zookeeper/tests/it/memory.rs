@@ -117,6 +117,7 @@ fn a_client_that_pings_or_reads_keeps_its_session_behind_a_large_batch() {
         (!other.exists("/silent").expect("a reply")).then_some(())
     });
     assert!(other.exists("/pings").expect("a reply") && other.exists("/reads").expect("a reply"));
+    servers.until_logged("its session has expired");
     // Most replies do not exist yet, so they have the new data.
     assert_eq!(set(&mut other, 1), Some(0));
     let replies = std::iter::repeat_with(|| pinging.receive().expect("a reply").0.len());
@@ -125,6 +126,36 @@ fn a_client_that_pings_or_reads_keeps_its_session_behind_a_large_batch() {
         .take(1100)
         .filter(|len| *len > 900_000);
     assert!(large.count() < 100);
+}
+
+/// The replies are short, so the socket is never full. A silent client that begins later is the clock.
+#[test]
+fn a_client_that_pings_keeps_its_session_behind_slow_queries() {
+    let (servers, mut other) = start(SMALL_BUDGET);
+    let part = |operation| Packet::default().int(operation).bool(false).int(-1).0;
+    let end = |parts| Packet(parts).int(-1).bool(true).int(-1);
+    let create = |n| [part(CREATE), client::create(&format!("/{n}"), 0).0].concat();
+    let nodes = end((0..2000).flat_map(create).collect());
+    assert_eq!(other.call(14, nodes).expect("a reply").0, 0);
+    let mut pinging = servers.connect(0, Session::default(), 4000);
+    assert_eq!(pinging.create("/pings", 1).expect("a reply"), 0);
+    let too_many_children = [part(8), path("/").bool(false).0].concat().repeat(300);
+    for _ in 0..400 {
+        pinging
+            .request(22, end(too_many_children.clone()))
+            .expect("sent");
+    }
+    // The change waits for the queries, and the pings wait behind the change.
+    pinging
+        .request(CREATE, client::create("/last", 0))
+        .expect("sent");
+    let mut silent = servers.connect(0, Session::default(), 6000);
+    assert_eq!(silent.create("/silent", 1).expect("a reply"), 0);
+    servers.until("the silent session ends", || {
+        pinging.request(PING, Packet::default()).expect("sent");
+        (!other.exists("/silent").expect("a reply")).then_some(())
+    });
+    assert!(other.exists("/pings").expect("a reply"));
 }
 
 #[test]
