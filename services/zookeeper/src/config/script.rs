@@ -1,7 +1,8 @@
 //! Reads the variables from shell scripts such as `java.env`, without running them.
 //!
-//! Assignments, quotes, `$NAME`, `${NAME:-DEFAULT}` and `source` work as in a shell. The output of a command is [`UNKNOWN`]. A `-D`
-//! property under a condition, or in another command, is *doubtful*: it has no effect, and `unread.rs` logs or refuses it.
+//! Assignments, quotes, `$NAME`, `${NAME:-TEXT}`, `${NAME:+TEXT}` and `source` work as in a shell. The output of a command is [`UNKNOWN`].
+//! A `-D` property under a condition, after a `return`, or in another command or its here-document, is *doubtful*: it has no effect, and
+//! `unread.rs` logs or refuses it.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -16,6 +17,7 @@ use super::options::Setting;
 /// Stands for text that only a shell could compute.
 pub(super) const UNKNOWN: &str = "\0";
 const MAX_NESTED_FILES: usize = 8;
+const MAX_NESTED_VARIABLES: usize = 32;
 /// Linux passes no longer variable to a program.
 const MAX_WORD_BYTES: usize = 128 << 10;
 
@@ -73,12 +75,20 @@ impl Shell {
     fn run(&mut self, script: &str, file: &str) -> Result<(), String> {
         let script = script.replace("\r\n", "\n").replace('\r', "\n");
         let (text, mut is_chained) = (&mut script.chars().peekable(), false);
-        let mut command = None;
+        let (mut command, mut delimiter, outer_blocks) = (None, None, self.open_blocks);
         while let Some(&next) = text.peek() {
             if next == '#' {
                 while text.next_if(|char| *char != '\n').is_some() {}
             } else if text.next_if(|char| ends_word(*char)).is_none() {
+                let unquoted = text
+                    .clone()
+                    .take_while(|char| !ends_word(*char) && !"\"'$".contains(*char));
+                let redirects = unquoted.filter(|char| *char == '<').count() == 2;
                 let word = self.word(text)?;
+                if redirects || delimiter.as_deref() == Some("") {
+                    let name = word.rsplit("<<").next().unwrap_or_default();
+                    delimiter = Some(name.trim_start_matches('-').to_owned());
+                }
                 self.open_blocks += usize::from(is_chained);
                 self.take(word, &mut command, file)?;
                 self.open_blocks = self.open_blocks.saturating_sub(is_chained.into());
@@ -86,8 +96,12 @@ impl Shell {
                 // A command may follow its `&&` on the next line.
                 is_chained = "&|".contains(next) || is_chained && command.is_none();
                 command = None;
+                if let Some(delimiter) = delimiter.take_if(|_| next == '\n') {
+                    self.doubt(&here_document(text, &delimiter), file)?;
+                }
             }
         }
+        self.open_blocks = outer_blocks;
         Ok(())
     }
 
@@ -111,6 +125,8 @@ impl Shell {
             (_, "{", _) | ("", "if" | "case" | "for" | "while" | "until", _) => {
                 self.open_blocks += 1
             }
+            // The rest of the script may not run.
+            ("", "return", _) => self.open_blocks += 1,
             ("", "}" | "fi" | "esac" | "done", _) => {
                 self.open_blocks = self.open_blocks.saturating_sub(1)
             }
@@ -150,7 +166,7 @@ impl Shell {
     }
 
     fn doubt(&mut self, text: &str, file: &str) -> Result<(), String> {
-        let source = format!("{file}, under a condition or in a command");
+        let source = format!("{file}, under a condition, after `return` or in a command");
         for argument in java::arguments(text)? {
             if let Some((name, value)) = argument
                 .find("-D")
@@ -215,17 +231,41 @@ impl Shell {
             Some(_) => format!("({}", enclosed(text, '(', ')')),
             None => from_fn(|| text.next_if(|char| is_in_name(*char))).collect(),
         };
-        let (name, default) = inner.split_once(":-").unwrap_or((&inner, ""));
-        match self.variables.get(name).filter(|value| !value.is_empty()) {
-            Some(value) => value.clone(),
-            None if inner.is_empty() => "$".into(),
-            None if name.chars().all(is_in_name) && !default.contains(['$', '`']) => {
-                default.trim_matches('"').into()
+        if inner.is_empty() {
+            return "$".into();
+        }
+        // The text stays, so that a property in it is noticed.
+        let unknown = || [UNKNOWN, inner.find("-D").map_or("", |at| &inner[at..])].concat();
+        let (name, rest) =
+            inner.split_at(inner.find(|char| !is_in_name(char)).unwrap_or(inner.len()));
+        let value = self
+            .variables
+            .get(name)
+            .filter(|value| !value.is_empty() || !rest.starts_with(':'));
+        match (rest.trim_start_matches(':').split_at_checked(1), value) {
+            _ if rest.is_empty() => value.cloned().unwrap_or_default(),
+            (Some(("-", _)), Some(value)) => value.clone(),
+            (_, Some(value)) if value.contains(UNKNOWN) => unknown(),
+            (Some(("+", _)), None) => String::new(),
+            (Some(("-", text)), None) | (Some(("+", text)), Some(_))
+                if text.matches('$').count() <= MAX_NESTED_VARIABLES =>
+            {
+                let quoted = format!("\"{}\"", text.replace('"', ""));
+                self.word(&mut quoted.chars().peekable())
+                    .unwrap_or_else(|_| unknown())
             }
-            // The text stays, so that a property in it is noticed.
-            None => [UNKNOWN, inner.find("-D").map_or("", |at| &inner[at..])].concat(),
+            _ => unknown(),
         }
     }
+}
+
+/// The lines before the one with the delimiter.
+fn here_document(text: &mut Text<'_>, delimiter: &str) -> String {
+    let lines = from_fn(|| {
+        text.peek()?;
+        Some(String::from_iter(text.take_while(|char| *char != '\n')) + "\n")
+    });
+    lines.take_while(|line| line.trim() != delimiter).collect()
 }
 
 /// The text up to the bracket that closes an open one.
@@ -272,6 +312,18 @@ mod tests {
             ),
             ("A=; eval A=-Db; : ${A:=-Dc}", "", "bc"),
             ("if true; then B=x; fi; A=-Da=$B", "-Da=\0", ""),
+            (
+                "A=-Da\n: <<'E'\nit's off:\nA=-Db\nE\nA+='<<'\nA+=c",
+                "-Da<<c",
+                "b",
+            ),
+            ("cat <<- E >file\nA=-Db\n\tE\nA+=-Da", "-Da", "b"),
+            ("A=-Da\ntest -f file || return 0\nA=-Db", "-Da", "b"),
+            (
+                "B=b; A=\"${A:+$A }${C-}${B:+-D$B }${C:--Dc=${B}}\"",
+                "-Db -Dc=b",
+                "",
+            ),
         ] {
             let mut shell = Shell::default();
             shell.run(script, "").expect(script);

@@ -600,4 +600,6 @@ fn a_setting_whose_loss_opens_nothing_is_named_in_the_log() {
     );
     let setup = load_with("ssl.keyStore.location=a", "", &[]).expect("valid");
     assert_eq!(setup.config.ignored, ["ssl.keyStore.location"]);
+    let setup = load_with("", "", &[("ALLOW_ANONYMOUS_LOGIN", "1")]).expect("valid");
+    assert_eq!(setup.config.ignored, ["ALLOW_ANONYMOUS_LOGIN"]);
 }

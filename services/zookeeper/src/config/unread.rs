@@ -74,7 +74,7 @@ fn protects(Setting { name, value, .. }: &Setting) -> bool {
             name.replace(word, " ")
         });
     let without_effect: &[&str] = match has(&plain, "allow skip disable") {
-        true => &["", "true", "yes"],
+        true => &["", "true", "yes", "1"],
         false => &["", "false", "no", "none", "off", "0"],
     };
     let letters = letters(name);
