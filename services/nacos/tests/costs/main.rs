@@ -50,6 +50,11 @@ fn every_request_has_a_case_and_takes_only_the_memory_that_its_size_allows() {
                 found.map(|it| format!("{} {}, {}: {it}", case.method, case.target, input.name)),
             );
             count += 1;
+            if input.name.starts_with("metadata") {
+                // The next change would copy the stored metadata, which is not the cost of its input.
+                server.remove_instance();
+                server.prepare();
+            }
         }
     }
     println!("{count} inputs for {} routes and types", served.len());

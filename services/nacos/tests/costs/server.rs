@@ -118,6 +118,10 @@ impl Server {
         self.must("POST /v1/ns/instance?serviceName=s&ip=127.0.0.1&port=1");
     }
 
+    pub(crate) fn remove_instance(&self) {
+        self.must("DELETE /v1/ns/instance?serviceName=s&ip=127.0.0.1&port=1");
+    }
+
     /// All routes as `METHOD path`, and all types as `GRPC type`.
     pub(crate) fn requests(&self) -> BTreeSet<String> {
         let texts = ROUTES.get().expect("the server runs").split('"');
