@@ -553,7 +553,6 @@ fn a_protection_that_nothing_reads_stops_the_start() {
     }
     for (name, value) in [
         ("JVMFLAGS", "-DsslQuorum=true"),
-        ("JAVA_TOOL_OPTIONS", "-Djdk.tls.disabledAlgorithms=RSA"),
         ("ZOO_CFG_EXTRA", "sslQuorum=true"),
         ("ZOO_ENABLE_AUTH", "yes"),
         ("ZOO_SERVER_PASSWORDS", "hidden"),
@@ -563,6 +562,9 @@ fn a_protection_that_nothing_reads_stops_the_start() {
     ] {
         refuses(load_with("", "", &[(name, value)]), name);
     }
+    let algorithms = [("JAVA_TOOL_OPTIONS", "-Djdk.tls.disabledAlgorithms=RSA")];
+    refuses(load_with(WITH_TLS, "", &algorithms), "JAVA_TOOL_OPTIONS");
+    load_with("", "", &algorithms).expect("no port has TLS");
     for script in [
         &format!("[ -f /a ] && JVMFLAGS={LOGIN}"),
         "JVMFLAGS=$(cat flags)",

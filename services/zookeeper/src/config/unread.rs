@@ -95,6 +95,10 @@ fn is_dormant(name: &str, found: &Found, setup: &Setup) -> bool {
         found.options.get("enforce.auth.enabled").is_some() || setup.settings.auth.requires_sasl();
     is_detail("ssl.") && !setup.has_client_tls()
         || is_detail("ssl.quorum.") && setup.config.peer_tls.is_none()
+        || name.starts_with("jdk.tls.")
+            && !setup.has_client_tls()
+            && setup.config.peer_tls.is_none()
+            && setup.settings.admin.https.is_none()
         || name.starts_with("admin.") && setup.config.admin_addr.is_none()
         || name == "enforce.auth.schemes" && is_decided
 }
