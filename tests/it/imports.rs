@@ -115,7 +115,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "budget clients monitor outbox pod properties queue secrets start",
+            "budget clients fairness monitor outbox pod properties queue secrets start",
             "event_loop java log process",
         ],
         exceptions: &[],

@@ -4,7 +4,8 @@
 //! - [`clients`]: rate-limited lines about clients.
 //! - [`budget`]: the memory that clients may take.
 //! - [`event_loop`]: one thread that serves thousands of clients.
-//! - [`outbox`]: proposes the commands of one of its turns with few calls.
+//! - [`fairness`]: pauses a client with heavy requests while others are busy.
+//! - [`outbox`]: proposes the commands of one turn of the loop with few calls.
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
@@ -18,6 +19,7 @@
 pub mod budget;
 pub mod clients;
 pub mod event_loop;
+pub mod fairness;
 pub mod java;
 pub mod log;
 pub mod monitor;

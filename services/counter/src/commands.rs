@@ -77,7 +77,9 @@ pub fn dispatch(
         }
     };
     let needs_password = !context.access.admits(&client.login);
-    if needs_password && !matches!(name, "auth" | "hello" | "quit" | "reset") {
+    // The client of a user who was removed during a transaction has to leave it before it can log in.
+    let discards = name == "discard" && client.transaction.is_some();
+    if needs_password && !discards && !matches!(name, "auth" | "hello" | "quit" | "reset") {
         reply.error("NOAUTH Authentication required.");
         return Action::Replied;
     }

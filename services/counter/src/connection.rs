@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use common::event_loop::Socket;
+use common::fairness::Pace;
 use ringraft::session::{self, Request};
 use ringraft::{Consistency, RequestError};
 
@@ -64,6 +65,7 @@ pub struct Connection {
     pub socket: Socket,
     pub client: Client,
     pub parser: Parser,
+    pub pace: Pace,
     pending: VecDeque<Pending>,
     /// Total size of the replies in `pending`.
     pending_reply_bytes: usize,
@@ -102,6 +104,7 @@ impl Connection {
                 ..Client::default()
             },
             parser: Parser::default(),
+            pace: Pace::default(),
             pending: VecDeque::new(),
             pending_reply_bytes: 0,
             front: 0,

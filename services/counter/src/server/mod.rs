@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use common::clients;
 use common::event_loop::{EventLoop, Listener, Service, Slots, Socket, Turn};
+use common::fairness::LightRequests;
 use common::outbox::Outbox;
 use ringraft::session::SessionMetrics;
 use ringraft::{CompletionQueue, Driver, Guard, Node, ProposeError, ShutdownError, Watch};
@@ -45,6 +46,9 @@ const LOCAL_REPLIES_PER_TURN: u32 = 32;
 const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
 /// Limit for the buffers of a client that has yet to send its password.
 const MAX_UNAUTHENTICATED_BYTES: usize = 512 << 10;
+/// A request with so much work delays other clients noticeably. Work is counted in bytes, and an argument counts as `ARGUMENT_WORK`.
+const HEAVY_WORK: usize = 256 << 10;
+const ARGUMENT_WORK: usize = 64;
 /// From so many gathered commands or bytes on, the node gets them before the turn ends.
 const OUTBOX_COMMANDS: usize = 2048;
 const OUTBOX_BYTES: usize = 256 << 10;
@@ -73,6 +77,7 @@ pub struct Server {
     encoded: Vec<u8>,
     /// The number of local replies in the current connection's turn.
     local_replies: u32,
+    light: LightRequests,
     busy_since: Option<Instant>,
     /// How long a request is retried while the node is busy or has no leader, before the client gets an error.
     retry_timeout: Duration,
@@ -136,7 +141,7 @@ impl Service for Server {
         self.resubmit_refused(connection, index);
         self.local_replies = 0;
         let blocked = loop {
-            let blocked = !self.handle_requests(connection, index);
+            let blocked = !self.handle_requests(connection, index, turn.now);
             if !self.access.admits(&connection.client.login)
                 && connection.memory() > MAX_UNAUTHENTICATED_BYTES
             {
@@ -231,6 +236,7 @@ impl Server {
             slots: Slots::default(),
             encoded: Vec::new(),
             local_replies: 0,
+            light: LightRequests::default(),
             busy_since: None,
             retry_timeout,
             limits,
@@ -321,13 +327,17 @@ impl Server {
     }
 
     /// Handles all complete requests in the buffer. Returns false if one has to wait; it stays in the buffer.
-    fn handle_requests(&mut self, connection: &mut Connection, index: usize) -> bool {
+    fn handle_requests(&mut self, connection: &mut Connection, index: usize, now: Instant) -> bool {
         while connection.socket.begin < connection.socket.input.len() {
             if !connection.has_room() {
                 return false;
             }
             if self.local_replies == LOCAL_REPLIES_PER_TURN {
                 self.slots.mark_ready(index);
+                return false;
+            }
+            if connection.pace.is_paused(&self.light, now) {
+                self.slots.retry_later(index);
                 return false;
             }
             let used = match connection
@@ -348,6 +358,13 @@ impl Server {
             };
             if !self.handle_request(connection, index) {
                 return false;
+            }
+            let work = used + self.encoded.len() + connection.parser.args().len() * ARGUMENT_WORK;
+            self.encoded.clear();
+            if work >= HEAVY_WORK {
+                connection.pace.note_heavy(&self.light, now);
+            } else {
+                connection.pace.note_request(&mut self.light, now);
             }
             connection.parser.next();
             connection.socket.begin += used;

@@ -7,13 +7,13 @@ use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Instant;
 
 use common::event_loop::Socket;
+use common::fairness::Pace;
 use ringraft::{Index, NodeId};
 
 use crate::auth::Login;
 use crate::clients::lane::Lane;
 use crate::clients::latency::{Answered, Latency};
 use crate::clients::memory::{Account, Use};
-use crate::clients::pacing::Pace;
 use crate::protocol::jute::frame;
 use crate::protocol::records::{Id, Ids, OwnedIds, op};
 use crate::store::cost::{Cost, Excess};

@@ -6,7 +6,6 @@ pub(crate) mod held;
 pub(crate) mod lane;
 pub(crate) mod latency;
 pub(crate) mod memory;
-pub(crate) mod pacing;
 mod session_tracker;
 
 use std::collections::HashMap;
@@ -17,6 +16,7 @@ use std::time::Instant;
 use common::budget::SMALL_BYTES;
 use common::clients::{cut_off, cut_off_with};
 use common::event_loop::Slots;
+use common::fairness::{LightRequests, Pace};
 use ringraft::{Index, RequestError};
 
 use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
@@ -24,7 +24,6 @@ use crate::clients::counters::Counters;
 use crate::clients::held::HeldReply;
 use crate::clients::latency::Latency;
 use crate::clients::memory::Memory;
-use crate::clients::pacing::{LightRequests, Pace};
 use crate::clients::session_tracker::Leases;
 use crate::protocol::jute::{Input, Output};
 use crate::protocol::reconfiguration::Configured;

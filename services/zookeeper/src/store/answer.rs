@@ -6,7 +6,7 @@ use std::io;
 
 use crate::protocol::jute::Output;
 
-/// A request with so much work delays other clients noticeably (`clients/pacing.rs`).
+/// A request with so much work delays other clients noticeably (`common::fairness`).
 pub(crate) const HEAVY_WORK: usize = 512 << 10;
 /// The work for a part of a `multi` or `multiRead`, and for a watch.
 pub(crate) const PART_WORK: usize = 256;

@@ -14,14 +14,14 @@ const HEAVY_FOR: Duration = Duration::from_secs(2);
 
 /// The requests of connections that are not heavy.
 #[derive(Debug, Default)]
-pub(crate) struct LightRequests {
+pub struct LightRequests {
     count: u64,
     last: Option<Instant>,
 }
 
 /// The pacing of one connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pace {
+pub struct Pace {
     /// The end of the last heavy request, and the count of light ones at that time.
     last_heavy: Option<(Instant, u64)>,
     is_paused: bool,
@@ -30,28 +30,32 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    pub(crate) fn note_request(&self, light: &mut LightRequests, now: Instant) {
+    /// Records that a request of the connection was taken.
+    #[inline]
+    pub fn note_request(&self, light: &mut LightRequests, now: Instant) {
         if !self.is_heavy(now) {
             (light.count, light.last) = (light.count + 1, Some(now));
         }
     }
 
     /// Records the end of a heavy request.
-    pub(crate) fn note_heavy(&mut self, light: &LightRequests, now: Instant) {
+    pub fn note_heavy(&mut self, light: &LightRequests, now: Instant) {
         self.is_paused = self.competes(light, now) || self.is_paused(light, now);
         self.held_since = None;
         self.last_heavy = Some((now, light.count));
     }
 
     /// Whether the connection is heavy, and light requests have come since its last heavy one.
-    pub(crate) fn competes(&self, light: &LightRequests, now: Instant) -> bool {
+    pub fn competes(&self, light: &LightRequests, now: Instant) -> bool {
         self.is_heavy(now)
             && self
                 .last_heavy
                 .is_some_and(|(_, count)| count < light.count)
     }
 
-    pub(crate) fn is_paused(&mut self, light: &LightRequests, now: Instant) -> bool {
+    /// Whether the connection's next request has to wait.
+    #[inline]
+    pub fn is_paused(&mut self, light: &LightRequests, now: Instant) -> bool {
         if self.is_paused
             && let Some((since, count)) = self.last_heavy
         {
@@ -64,7 +68,9 @@ impl Pace {
         self.is_paused
     }
 
-    pub(super) fn is_heavy(&self, now: Instant) -> bool {
+    /// Whether the connection has had a heavy request recently.
+    #[inline]
+    pub fn is_heavy(&self, now: Instant) -> bool {
         self.last_heavy.is_some_and(|(at, _)| now - at < HEAVY_FOR)
     }
 }
