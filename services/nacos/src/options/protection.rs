@@ -211,8 +211,8 @@ impl Options {
                 .any(|it| name.ends_with(it));
         if is_about_protection(key) && !turns_off && !self.is_harmless(&name, &value) {
             return Err(setting.error(format!(
-                "{key:?} is about login, rights or TLS, and this server cannot honour it. Correct or remove it. The server is protected \
-                 by {LOGIN}=true, --client-tls-cert and --tls-cert"
+                "{key:?} is about login, rights or TLS, and this server cannot honour it. Correct or remove it. To protect the server, \
+                 use {LOGIN}=true, --client-tls-cert and --tls-cert"
             )));
         }
         self.ignore(key, true);
@@ -236,7 +236,7 @@ impl Options {
         HARMLESS.iter().any(|it| name.starts_with(&letters(it))) || TLS.iter().any(is_detail_of)
     }
 
-    fn operators_log_in(&self) -> bool {
+    pub(super) fn operators_log_in(&self) -> bool {
         self.auth || self.ignores(ADMIN_LOGIN) || self.ignores(CONSOLE_LOGIN)
     }
 
@@ -251,6 +251,23 @@ impl Options {
     /// `environment` counts again.
     pub(super) fn check_protection(&self, environment: &Sources<'_>) -> Result<(), String> {
         let asked = switched_on(environment, false)?;
+        // Many images of Java programs have this variable. Nacos's scripts do not read it, so its other options stay without an effect.
+        let slip = environment
+            .variable("JAVA_OPTS")
+            .unwrap_or_default()
+            .split_whitespace();
+        let mut options = slip.filter_map(|it| {
+            it.trim_matches(['"', '\''])
+                .trim_start_matches("-D")
+                .split_once('=')
+        });
+        if let Some((key, _)) =
+            options.find(|(key, value)| is_about_protection(key) && switch(key, value) != Ok(false))
+        {
+            return Err(format!(
+                "variable JAVA_OPTS: {key} is about login, rights or TLS, and is not read from there. Move it to JAVA_OPT"
+            ));
+        }
         for Tls {
             switches,
             is_of_clients,
@@ -275,7 +292,7 @@ impl Options {
             for (name, (is_met, flags)) in switches.into_iter().zip(needs) {
                 if !is_met && (self.ignores(name) || asked.contains(&name)) {
                     return Err(format!(
-                        "{name} is on, and this server does not read the files of Nacos's options for TLS. Start it with {flags}, or \
+                        "{name} is on, and this server does not read the files of Nacos's options for TLS. Start it with {flags} (in PEM), or \
                          set {}=false",
                         switches[0]
                     ));

@@ -109,6 +109,18 @@ impl Options {
             if let Some((setting, _)) =
                 found.max_by_key(|(it, precedence)| (it.source, *precedence))
             {
+                let differs = |name: &&str| {
+                    given(name).is_some_and(|it| sources.value(setting).as_deref() != Ok(it))
+                };
+                if let Some(name) = variable.filter(differs) {
+                    if name.starts_with("NACOS_AUTH") && options.operators_log_in() {
+                        return Err(setting.error(format!(
+                            "{} differs from the variable {name}. Remove one of the two",
+                            setting.key
+                        )));
+                    }
+                    options.ignore(name, true);
+                }
                 match sources.value(setting) {
                     // The file of the image has `${NACOS_AUTH_TOKEN}`. Without a key the servers agree on one.
                     Err(_) if names[0] == TOKEN_KEY => options.ignore(TOKEN_KEY, true),

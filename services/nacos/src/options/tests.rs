@@ -564,3 +564,29 @@ fn a_published_key_signs_nothing_in_any_form_and_others_are_read_as_in_nacos() {
         );
     }
 }
+
+#[test]
+fn a_variable_about_the_login_is_not_dropped() {
+    let file = b"nacos.core.auth.system.type=nacos\nnacos.core.auth.plugin.nacos.token.secret.key=";
+    let login = ("NACOS_AUTH_ENABLE", "true");
+    for variable in [
+        ("NACOS_AUTH_SYSTEM_TYPE", "ldap"),
+        ("NACOS_AUTH_TOKEN", "own"),
+        ("JAVA_OPTS", "-Xmx1g -Dserver.ssl.enabled=true"),
+    ] {
+        let error = started(file, None, &[login, variable]).expect_err(variable.0);
+        assert!(error.contains(variable.0), "{error}");
+    }
+    started(
+        file,
+        None,
+        &[
+            login,
+            ("NACOS_AUTH_SYSTEM_TYPE", "nacos"),
+            ("JAVA_OPTS", "-Da=b"),
+        ],
+    )
+    .expect("they agree");
+    let open = started(file, None, &[("NACOS_AUTH_TOKEN", "own")]).expect("nobody logs in");
+    assert!(open.ignores("NACOS_AUTH_TOKEN"));
+}

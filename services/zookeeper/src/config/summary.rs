@@ -10,6 +10,9 @@ impl Setup {
         let (config, settings) = (&self.config, &self.settings);
         let login = match &settings.auth.required[..] {
             [] => "not required".into(),
+            schemes if schemes.iter().any(|it| *it == "ip") => {
+                "not required (every client has the scheme ip)".into()
+            }
             schemes => format!("required ({})", schemes.join(" or ")),
         };
         let lists = if settings.auth.skips_acl {

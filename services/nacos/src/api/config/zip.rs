@@ -184,6 +184,9 @@ pub(crate) fn unpack(archive: &[u8], charset: Charset<'_>) -> Result<Unpacked, D
             Err(reason) => unpacked.skip(name, reason),
         }
     }
+    if files.len() > MAX_FILES {
+        return Err(Damage::TooLarge);
+    }
     match (metadata.get(METADATA_V2), metadata.get(METADATA)) {
         (Some(text), _) => describe(read_metadata(text, deadline)?, files, unpacked),
         (None, text) => with_applications(text.map_or("", |text| text), files, unpacked),

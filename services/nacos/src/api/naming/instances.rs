@@ -132,7 +132,7 @@ pub(super) async fn patch(
         of: Selection::EitherKind(key(&app, fields)?),
         edit: Edit {
             weight,
-            is_enabled: fields.flag("enabled")?,
+            is_enabled: fields.flag("enabled")?.or(fields.flag("enable")?),
             app: fields.get("app").map(str::to_owned),
             metadata: fields
                 .unless_null("metadata")
