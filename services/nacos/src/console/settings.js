@@ -9,14 +9,15 @@ import { adjust } from "./parts.js";
 /**
  * @typedef {Record<string, string>} Texts
  * @typedef {{ metadata: Texts, protectThreshold?: number, selector?: { expression?: string } }} Values
+ * @typedef {{ key: string, values: Values }} Open
  */
 
 const EXAMPLE = '{"version": "2"}';
 
-/** The open form, with the values that it began with: a refresh must not replace what is typed. @type {{ key: string, values: Values } | null} */
+/** The open form, with the values that it began with: a refresh must not replace what is typed. @type {Open | null} */
 let open = null;
 
-/** @param {typeof open} next */
+/** @param {Open | null} next */
 function show(next) {
   if (open) forget(`edit ${open.key}`);
   open = next;
