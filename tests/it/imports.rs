@@ -102,6 +102,7 @@ const LAYERS: &[Layers] = &[
         order: &[
             "clients monitor outbox pod properties queue secrets start",
             "event_loop log process",
+            "java",
         ],
         exceptions: &[],
     },

@@ -91,7 +91,16 @@ fn clients_use_https_and_certificates_change_while_the_server_runs() {
     let check = b"\x12\x14\x1a\x12ServerCheckRequest";
     fs::write(files.path("check"), frame(check)).expect("a writable directory");
     let (request, answer) = (format!("@{}", path("check")), path("answer"));
-    let call = ["--http2", "--data-binary", &request, "--output", &answer];
+    let kind = "content-type: application/grpc";
+    let call = [
+        "--http2",
+        "--header",
+        kind,
+        "--data-binary",
+        &request,
+        "--output",
+        &answer,
+    ];
     let grpc = format!("localhost:{}{CALL}", servers.port(0) + 1_000);
     assert_eq!(
         files.curl(&format!("http://{grpc}"), &["--http2-prior-knowledge"]),
