@@ -114,7 +114,7 @@ enum FlushArg {
 }
 
 impl Args {
-    /// What is wrong with the options together.
+    /// Describes a conflict between the options, if there is one.
     fn problem(&self) -> Option<String> {
         let problems = [
             (

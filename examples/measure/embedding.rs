@@ -1,4 +1,4 @@
-//! A subscriber beside the group's commits, and the costs of a million pending timers.
+//! Measures a subscriber beside the group's commits, and the costs of a million pending timers.
 
 use std::error::Error;
 use std::io;
@@ -13,7 +13,7 @@ use crate::Common;
 use crate::figures::{Figures, Goal};
 
 const TIMERS: u64 = 1_000_000;
-/// One command sets so many.
+/// The number of timers that one command sets.
 const TIMERS_PER_COMMAND: u64 = 1_000;
 
 #[derive(clap::Args)]

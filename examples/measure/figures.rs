@@ -99,7 +99,7 @@ impl Figures {
         self.row(&name).operands.push((value, base));
     }
 
-    /// The same for a ratio that has a goal.
+    /// Records a ratio that has a goal.
     pub(crate) fn ratio(&mut self, name: impl Into<String>, value: f64, base: f64, goal: Goal) {
         let name = name.into();
         self.note_ratio(name.clone(), value, base);

@@ -1,4 +1,4 @@
-//! Many groups on shared hosts: their throughput beside that of a single group, and the costs of idle ones.
+//! Measures many groups on shared hosts: their throughput beside that of a single group, and the costs of idle ones.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     Ok(figures)
 }
 
-/// The same number of commands in flight in one group, and spread over many.
+/// Measures the same number of commands in flight in one group, and spread over many.
 fn throughput(args: &Args, hosts: &mut Cluster, figures: &mut Figures) -> Result<(), String> {
     figures.condition("payload", PAYLOAD.len());
     figures.condition("in_flight", IN_FLIGHT);
@@ -136,7 +136,7 @@ fn measure(
     span.writes_per_s()
 }
 
-/// What groups cost that have no requests.
+/// Measures the cost of groups that have no requests.
 fn idle(
     args: &Args,
     groups: u32,

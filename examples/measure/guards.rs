@@ -1,4 +1,5 @@
-//! What guards cost. Clusters without a guard, with a shared key and with TLS alternate within a round.
+//! Measures the cost of guards, which protect connections. Clusters without a guard, with a shared key and with TLS alternate within a
+//! round.
 
 use std::fs;
 use std::path::Path;
@@ -86,7 +87,7 @@ pub(crate) fn start(dir: &Path, guard: Guard) -> Result<Cluster, String> {
         .start_all(Count::default)
 }
 
-/// The same load on each cluster, one after the other; each round begins with another one.
+/// Puts the same load on each cluster, one after the other; each round begins with another one.
 fn compare(
     clusters: &[(&str, Cluster)],
     round: usize,

@@ -1,4 +1,4 @@
-//! Changes of the members, and of the leader, while clients write at a steady rate.
+//! Measures changes of the members, and of the leader, while clients write at a steady rate.
 //!
 //! Two of five nodes wait to be added. A cycle adds one, removes a member, and replaces another one;
 //! the removed nodes then wait with empty directories, and the next cycle adds them. The clients
@@ -16,7 +16,7 @@ use crate::figures::{Figures, Goal};
 
 const MEMBERS: usize = 3;
 const NODES: usize = 5;
-/// Commands are counted towards a change for so long after it.
+/// Commands are counted towards a change for this long after it.
 const SETTLED: Duration = Duration::from_millis(100);
 /// The longest waits are compared between times of this length, with a change of the leader and
 /// without.
@@ -253,7 +253,7 @@ impl Group {
         Ok(Self { cluster })
     }
 
-    /// What the members can write per second, and the rate to measure at: the wanted one if that is at
+    /// Returns the members' writes per second, and the rate to measure at: the wanted one if that is at
     /// most half of it.
     fn steady_rate(&self, wanted: u64) -> Result<(f64, u64), String> {
         let many = Clients::writers(4096, 16);

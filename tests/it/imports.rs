@@ -1,4 +1,4 @@
-//! Which file may import which: no circles, and each layer only those below it.
+//! Checks the imports between files: no circles, and each layer only those below it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

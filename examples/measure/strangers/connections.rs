@@ -1,5 +1,5 @@
-//! Strangers that connect to some addresses all the time: some stay silent, some send garbage as fast as it is taken, and some have a
-//! certificate of another authority.
+//! Unauthenticated clients that connect to some addresses all the time: some stay silent, some send garbage as fast as it is taken, and
+//! some have a certificate of another authority.
 //!
 //! They stand for other machines. So they have a core of their own, and each connection has a source address of its own: with one for
 //! all, the kernel soon spends most of the time in search of a free port.

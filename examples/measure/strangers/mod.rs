@@ -1,5 +1,6 @@
-//! What strangers can do to a cluster with TLS: they connect to the raft port of every node all the time, while clients write at a
-//! steady rate. The nodes and their clients have one core, and the strangers another one, as if they were on other machines.
+//! Measures the effect of unauthenticated clients on a cluster with TLS: they connect to the raft port of every node all the time, while
+//! clients write at a steady rate. The nodes and their clients have one core, and the strangers another one, as if they were on other
+//! machines.
 
 mod connections;
 

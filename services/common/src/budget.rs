@@ -73,7 +73,7 @@ impl Budget {
     /// Takes `bytes`.
     ///
     /// # Errors
-    /// The connection or the server has not so much left.
+    /// The connection or the server has too little budget left.
     pub fn charge(&self, bytes: usize) -> Result<Charge, Exhausted> {
         let mut charge = self.empty_charge();
         charge.resize(bytes).map(|()| charge)
@@ -116,7 +116,7 @@ impl Charge {
     /// Changes the charge to `bytes`. Shrinking always succeeds.
     ///
     /// # Errors
-    /// The connection or the server has not so much left. The charge is unchanged.
+    /// The connection or the server has too little budget left. The charge is unchanged.
     pub fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
         if bytes > self.bytes {
             self.budget.take(bytes - self.bytes, bytes <= SMALL_BYTES)?;

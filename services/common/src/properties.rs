@@ -15,7 +15,7 @@ use std::{fs, io};
 pub struct Property {
     /// The line in which the entry begins, from 1.
     pub line: usize,
-    /// Its name.
+    /// The property's name.
     pub key: String,
     /// `None` if nothing follows the name, not even `=` or `:`. Java takes that for an empty value.
     pub value: Option<String>,

@@ -1,4 +1,4 @@
-//! What a server does before its node starts: it opens the port for probes, and waits for its own names.
+//! The steps of a server before its node starts: it opens the port for probes, and waits for its own names.
 //!
 //! The name of a new container often resolves only some time after its start. A liveness probe has to pass meanwhile.
 

@@ -17,7 +17,7 @@ use test_support::zookeeper::{self as client, Client, GET, PING, Packet, SET, Se
 
 /// Length of the data in each node.
 const DATA: usize = 100;
-/// Of the sessions, in milliseconds. A client pings three times as often.
+/// The timeout of the sessions, in milliseconds. A client pings three times as often.
 const TIMEOUT: i32 = 30_000;
 /// Threads that keep idle sessions alive.
 const THREADS: usize = 16;

@@ -1,4 +1,4 @@
-//! Requests of clients, whatever bytes they have, against one state machine; and the same bytes as each other input of a server.
+//! The fuzz target: passes arbitrary bytes to one state machine as requests, and to each other input of a server.
 //!
 //! Checked: none panics; every answer is made of complete packets and fits its room; a query that waits for room sets no watch; a change gets
 //! the next zxid; the tree stays consistent, and its snapshot is read as the same state.

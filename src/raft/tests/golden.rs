@@ -9,7 +9,7 @@
 //! | .. `[window=4] [window-bytes=4000] [append-bytes=1000]` | .. with these limits |
 //! | .. `[lease=95]` | .. with leases of 95 ms |
 //! | .. `[joining=4,5]` | .. and these nodes, which know no member |
-//! | .. `[rest=200]` | .. and a rest when nothing was under way for 200 ms |
+//! | .. `[rest=200]` | .. and quiescence when nothing was in flight for 200 ms |
 //! | .. `[commit-delay=1]` | .. and a commit index that waits for an append for 1 ms |
 //! | `restore 1 term=2 [vote=1] [log=1,1,2]` | restarts node 1 with this durable state; `log` has the term of each entry |
 //! | `campaign 1` | lets the election timer of 1 expire |

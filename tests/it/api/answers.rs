@@ -26,7 +26,7 @@ fn a_request_can_be_blocked_on_awaited_or_given_a_callback() {
         let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
         let gate = journal.shut();
 
-        // After the time limit the request is returned, still under way.
+        // After the time limit the request is returned, still in flight.
         let waited = node.propose(b"1").expect("it is taken");
         let waited = waited
             .wait_timeout(Duration::from_millis(1))

@@ -38,7 +38,7 @@ impl Hosts {
         }
     }
 
-    /// The same hosts, after all have been shut down.
+    /// Starts the same hosts again, after all have been shut down.
     fn start_again(self) -> Self {
         let hosts = self.members.iter().map(|member| {
             let path = self.dir.path().join(format!("host-{}", member.id));

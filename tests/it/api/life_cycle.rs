@@ -723,7 +723,7 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
 fn a_lost_directory_heals_while_its_group_rests() {
     let mut site = Site::new(true);
     site.tune = |config| {
-        // A leader ends a rest by itself after 40 election timeouts, which is later than the test's deadline.
+        // A leader ends quiescence by itself after 40 election timeouts, which is later than the test's deadline.
         config.group.election_timeout = Duration::from_secs(1);
         config.group.rest_after = Some(config.group.election_timeout);
     };

@@ -1,4 +1,4 @@
-//! Most members of a group are gone for good, and the last one goes on alone.
+//! Most members of a group are permanently lost, and the last one goes on alone.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Groups that have nothing to do: they rest, and wake when something happens.
+//! Idle groups: they quiesce, and wake when something happens.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use ringraft::{Consistency, Node, Role};
 use super::hosts::{Hosts, commit, group_config};
 use super::{DEADLINE, Machine, answer, until};
 
-/// Opens groups that rest soon, on all hosts, and waits until they do. Each has applied a command.
+/// Opens groups that quiesce soon, on all hosts, and waits until they do. Each has applied a command.
 fn open_resting(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
     let open = |id| {
         let mut config = group_config(id, &hosts.members);
@@ -80,7 +80,7 @@ fn a_group_rests_again_after_another_node_was_made_the_leader() {
     until_rest(&groups);
 }
 
-/// A follower rests for 60 s at most, and the test waits for half of that.
+/// A follower stays quiescent for 60 s at most, and the test waits for half of that.
 #[test]
 fn groups_at_rest_elect_another_leader_when_theirs_is_gone() {
     let hosts = Hosts::start();

@@ -1,4 +1,4 @@
-//! Another node leads: because a caller asks for it, or because the leader shuts down. No request fails meanwhile.
+//! Leadership transfers: because a caller asks for it, or because the leader shuts down. No request fails meanwhile.
 
 use std::sync::RwLock;
 

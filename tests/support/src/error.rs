@@ -1,4 +1,4 @@
-//! Why a round ends early.
+//! The errors that end a round of a fault test early.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! How a test says that this machine lacks something that it needs. The gate counts these lines.
+//! Reports that a test is skipped because this machine lacks something. The gate counts these lines.
 //!
 //! Crates whose tests need nothing else from here include this file by its path, which spares them the build of the certificates.
 

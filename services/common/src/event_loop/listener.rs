@@ -26,7 +26,7 @@ pub struct Listener {
     tls: Option<TlsServer>,
     /// A client may do without TLS.
     is_unified: bool,
-    /// Its queue may contain clients. Set by its event, which does not repeat for clients already queued.
+    /// The accept queue may contain clients. Set by its event, which does not repeat for clients already queued.
     is_ready: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What the event loop asks of a server.
+//! The interface between the event loop and a server's protocol.
 
 use std::io;
 use std::net::SocketAddr;
@@ -69,7 +69,7 @@ pub trait Service {
     fn check(&mut self) -> Result<(), String>;
 }
 
-/// What the connections of a turn share.
+/// The state that the connections of a turn share.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Turn {

@@ -8,9 +8,9 @@ use std::mem;
 struct Slot<C> {
     connection: Option<Box<C>>,
     generation: u64,
-    /// It is listed as ready, or waits for its place in the current turn.
+    /// The connection is listed as ready, or waits for its place in the current turn.
     is_ready: bool,
-    /// It is listed for a retry.
+    /// The connection is listed for a retry.
     has_retry: bool,
 }
 

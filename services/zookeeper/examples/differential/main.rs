@@ -59,7 +59,7 @@ struct Args {
     read_only: bool,
 }
 
-/// What happens on both servers, one after the other.
+/// A step that runs on both servers, one after the other.
 enum Step {
     /// A client sends requests all at once, each with an xid.
     Ask {

@@ -18,7 +18,7 @@ pub(crate) enum Zxids {
     None,
 }
 
-/// What a packet says, without what may differ.
+/// Describes a packet, without the fields that may differ.
 pub(crate) fn normalized(
     operation: i32,
     mut packet: Packet,

@@ -4,7 +4,7 @@ use test_support::zookeeper::Packet;
 
 pub(crate) const SET_WATCHES: i32 = 105;
 pub(crate) const CONFIG: &str = "/zookeeper/config";
-/// Who the first client is, with the hash of its password.
+/// The id of the first client, with the hash of its password.
 const OF_FIRST: &str = "first:2dHcgc5zv0ON9V5JRV3NRJq+904=";
 const ODD_IDS: [(&str, &str); 16] = [
     ("digest", "a:"),

@@ -1,4 +1,4 @@
-//! What expires when, as the word `dump` shows it: sessions and connections.
+//! The expiry times of sessions and connections, as the word `dump` shows them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -26,7 +26,7 @@ const WORDS: [&str; 17] = [
     "wchc", "wchp", "dirs", "gtmk", "hash",
 ];
 
-/// What the answers are made from.
+/// The server's state, from which the answers are made.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,

@@ -12,9 +12,9 @@ use crate::protocol::jute::Malformed;
 use crate::protocol::reconfiguration::describe;
 use crate::protocol::server_line::{ServerLine, server_id};
 
-/// The header of a request is no longer.
+/// The most bytes in the header of a request.
 const MAX_HEADER: usize = 8 << 10;
-/// It has no more fields.
+/// The most fields in the header of a request.
 const MAX_FIELDS: usize = 128;
 pub(crate) const OK: &str = "200 OK";
 pub(crate) const UNAVAILABLE: &str = "503 Service Unavailable";
@@ -42,7 +42,7 @@ const COMMANDS: [(&str, &str); 21] = [
     ("watches_by_path", "wchp"),
     ("zabstate", "zabstate"),
 ];
-/// What an answer in JSON of unknown length begins with: it ends with the connection.
+/// The header of a JSON answer of unknown length. Such an answer ends with the connection.
 const HEADER: &str =
     "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n";
 
@@ -53,7 +53,7 @@ pub(crate) struct Request<'a> {
     path: &'a str,
     pub(crate) query: &'a str,
     pub(crate) authorization: Option<&'a [u8]>,
-    /// Of the body.
+    /// The length of the body.
     pub(crate) length: Option<u64>,
     /// The client sends the body only when it is told to.
     pub(crate) awaits_continue: bool,

@@ -17,12 +17,12 @@ use crate::clients::counters::{Counters, Summary};
 use crate::clients::latency::Latency;
 use crate::store::notifications::{Figures, Shared};
 
-/// Those of the latencies in `mntr`, each with its name; and those of all summaries for Prometheus.
+/// The percentiles of the latencies in `mntr`, each with its name; and the quantiles of all summaries for Prometheus.
 const PERCENTILES: [(f64, &str); 4] = [(0.5, "p50"), (0.95, "p95"), (0.99, "p99"), (0.999, "p999")];
 const QUANTILES: [f64; 3] = [0.5, 0.9, 0.99];
 const HELP: &str = "As ZooKeeper's metric of this name.";
 
-/// What the event loop knows at one moment.
+/// The event loop's figures at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
     counters: Counters,

@@ -1,4 +1,4 @@
-//! What operators ask a server: the four-letter words, the commands of the admin server, and metrics.
+//! The interfaces for operators: the four-letter words, the commands of the admin server, and metrics.
 
 pub(crate) mod dump;
 pub(crate) mod four_letter;

@@ -75,7 +75,7 @@ impl Acceptor {
         })
     }
 
-    /// That of `krb5.conf`; empty if it names none.
+    /// Returns the default realm of `krb5.conf`; empty if it names none.
     pub(super) fn default_realm(&self) -> String {
         let name = Name::new(b"any", Some(GSS_NT_KRB5_PRINCIPAL));
         let name = name.and_then(|name| text(&name.canonicalize(Some(GSS_MECH_KRB5))?));

@@ -27,11 +27,11 @@ const MAX_TOKEN: usize = 64 << 10;
 pub(crate) struct Options {
     /// `java.security.auth.login.config`.
     pub(crate) jaas: Option<PathBuf>,
-    /// Its section for this server, if that is not `Server` (`sasl.serverconfig`).
+    /// The JAAS file's section for this server, if that is not `Server` (`sasl.serverconfig`).
     pub(crate) section: Option<String>,
-    /// What `${NAME}` stands for in that file.
+    /// The values for `${NAME}` in the JAAS file.
     pub(crate) properties: BTreeMap<String, String>,
-    /// An `authProvider.N` names that for SASL.
+    /// An `authProvider.N` names the provider for SASL.
     pub(crate) has_provider: bool,
     /// `kerberos.removeHostFromPrincipal` and `kerberos.removeRealmFromPrincipal`.
     pub(crate) removes_host: bool,
@@ -109,7 +109,7 @@ pub(crate) enum Login {
     New,
     Digest(digest_md5::Challenge),
     Kerberos(Box<kerberos::Exchange>),
-    /// It has succeeded or failed. A connection has one attempt.
+    /// The login has succeeded or failed. A connection has one attempt.
     Over,
 }
 
@@ -117,7 +117,7 @@ pub(crate) enum Login {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) token: Option<Vec<u8>>,
-    /// Who the client is, once it has proved that.
+    /// The client's user name, once it is authenticated.
     pub(crate) user: Option<String>,
 }
 

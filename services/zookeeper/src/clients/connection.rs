@@ -19,10 +19,10 @@ use crate::protocol::records::{Id, Ids, OwnedIds, op};
 use crate::store::cost::{Cost, Excess};
 use crate::tls::subject;
 
-/// No further request is taken with so many in flight, or so many bytes of them.
+/// No further request is taken with this many in flight, or so many bytes of them.
 const MAX_PENDING: usize = 1024;
 const MAX_PENDING_BYTES: usize = 4 << 20;
-/// A request in flight is charged so many times: the reply to a `multi` has up to four times its length.
+/// A request in flight is charged this many times: the reply to a `multi` has up to four times its length.
 const PENDING_FACTOR: usize = 5;
 /// The memory of an event that waits, beside its packet.
 const EVENT_BYTES: usize = 64;
@@ -52,7 +52,7 @@ pub(crate) enum Phase {
     Up(Attached),
 }
 
-/// What a request under way is.
+/// The kind of a request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pending {
     Update,
@@ -85,9 +85,9 @@ pub(crate) struct Transfer {
 pub(crate) struct Connection {
     pub(crate) socket: Socket,
     pub(crate) phase: Phase,
-    /// It asks for the state of the server, over HTTP.
+    /// The client asks for the state of the server, over HTTP.
     pub(crate) is_admin: bool,
-    /// It was made while the server was cut off from the others: it has no session, and may only ask.
+    /// The connection was made while the server was cut off from the others: it has no session, and may only ask.
     pub(crate) is_read_only: bool,
     pub(crate) ids: OwnedIds,
     /// Bytes of ids that were checked for events since the last sweep.
@@ -102,9 +102,9 @@ pub(crate) struct Connection {
     pub(crate) transfer: Option<Transfer>,
     /// When bytes were last received or sent. Kept only while it has no session.
     pub(crate) active: Instant,
-    /// Events that wait for the replies under way, which may be of earlier states, each with the entry that has caused it.
+    /// Events that wait for the replies in flight, which may be of earlier states, each with the entry that has caused it.
     events: VecDeque<(Index, Vec<u8>)>,
-    /// Their bytes.
+    /// The bytes in `events`.
     waiting: usize,
     /// All of one kind: a change waits for earlier queries, which must not see it, and a query for earlier changes. A `sync` or
     /// `reconfig` is alone.
@@ -120,7 +120,7 @@ pub(crate) struct Connection {
     pub(crate) is_blocked: bool,
     /// Nothing more is read, and the connection is closed when all is sent.
     pub(crate) is_closing: bool,
-    /// It is closed at once: what the socket does not take is lost.
+    /// The connection is closed at once: bytes that the socket does not take are lost.
     pub(crate) is_cut: bool,
     /// The client has sent or read something since the server has looked.
     pub(crate) is_alive: bool,
@@ -135,7 +135,7 @@ pub(crate) struct Connection {
     pub(crate) last_xid: i32,
 }
 
-/// Who a client is by its address, as Java writes that.
+/// Returns the id for a client's address, as Java writes it.
 pub(crate) fn address(peer: SocketAddr) -> Id {
     let text = match peer.ip().to_canonical() {
         IpAddr::V4(ip) => ip.to_string(),
@@ -200,7 +200,7 @@ impl Connection {
         }
     }
 
-    /// Who the client is by its certificate.
+    /// Returns the id that the client's certificate proves.
     pub(crate) fn certified(&self) -> Option<Id> {
         let subject = subject::of(self.socket.certificate()?)?;
         Some(Id::new("x509", &subject))
@@ -212,14 +212,14 @@ impl Connection {
         self.phase == Phase::New && !self.is_cut && (self.unsent() > 0 || !is_working)
     }
 
-    /// Whether a request of this kind has to wait for those under way.
+    /// Whether a request of this kind has to wait for those in flight.
     pub(crate) fn has_to_wait(&self, kind: Pending) -> bool {
         let latest = self.pending.back();
         latest.is_some_and(|latest| latest.kind != kind || kind == Pending::Sync)
             || self.is_reconfiguring()
     }
 
-    /// Whether the request under way is a `reconfig`.
+    /// Whether the request in flight is a `reconfig`.
     pub(crate) fn is_reconfiguring(&self) -> bool {
         (self.pending.front()).is_some_and(|asked| asked.operation == op::RECONFIG)
     }
@@ -352,7 +352,7 @@ impl Connection {
         }
     }
 
-    /// Sends all events, if no reply is under way.
+    /// Sends all events, if no reply is in flight.
     pub(crate) fn release_if_idle(&mut self) {
         if self.pending.is_empty() {
             self.release_events(Index::MAX);

@@ -1,4 +1,4 @@
-//! What a server counts for monitoring, beside the packets and the latency of its connections.
+//! A server's counters for monitoring, beside the packets and the latency of its connections.
 
 use std::time::Duration;
 

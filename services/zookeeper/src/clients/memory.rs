@@ -1,4 +1,4 @@
-//! The memory that clients may take, and what a connection has charged to it.
+//! The memory budget of the clients, and each connection's charge to it.
 //!
 //! A connection that the server's budget refuses is starved: it waits, and tries again at each check. If it starves for long, the server
 //! closes the connection with the most memory (`Clients::check_memory`).
@@ -9,9 +9,9 @@ use crate::store::notifications::CLIENT_MEMORY_BYTES;
 
 /// The longest reply, unless `jute.maxbuffer` is higher.
 const REPLY_BYTES: usize = 64 << 20;
-/// With so many unsent bytes, a connection gets no further replies until its client reads.
+/// With this many unsent bytes, a connection gets no further replies until its client reads.
 const WINDOW_BYTES: usize = 16 << 20;
-/// The same while the budget is scarce.
+/// The limit of unsent bytes while the budget is scarce.
 const SCARCE_WINDOW_BYTES: usize = 16 << 10;
 
 #[derive(Debug)]

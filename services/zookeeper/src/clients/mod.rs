@@ -1,4 +1,4 @@
-//! The connections of all clients, and what reaches them: replies, events, and the ends of their sessions.
+//! The connections of all clients, and the delivery of replies, events and the ends of sessions to them.
 
 pub(crate) mod connection;
 pub(crate) mod counters;
@@ -44,9 +44,9 @@ pub(crate) const MAX_CLIENTS: usize = (1 << SLOT_BITS) - 1;
 const PASSWORD: usize = 16;
 /// A reason for ending a connection.
 const EXPIRED: &str = "its session has expired";
-/// After so many checks, about three seconds, a connection that waits for memory gets that of another one.
+/// After this many checks, about three seconds, a connection that waits for memory gets that of another one.
 const MAX_STARVED_CHECKS: u32 = 60;
-/// Between two sweeps, the events of a connection may pass over so many bytes of its ids. The first bytes of the ids do not count.
+/// Between two sweeps, the events of a connection may pass over this many bytes of its ids. The first bytes of the ids do not count.
 const MAX_CHECKED_ID_BYTES: usize = 32 << 20;
 const ORDINARY_ID_BYTES: usize = 2 << 10;
 
@@ -68,7 +68,7 @@ pub(crate) struct Clients {
     by_ip: HashMap<IpAddr, usize>,
     /// Packets sent to connections that have ended, less those before the statistics were reset.
     sent_before: i64,
-    /// Of all requests.
+    /// The latency of all requests.
     latency: Latency,
     pub(crate) counters: Counters,
     pub(crate) leases: Leases,
@@ -132,7 +132,7 @@ impl Clients {
         }
     }
 
-    /// Requests under way.
+    /// Requests in flight.
     pub(crate) fn pending(&self) -> usize {
         self.iter().map(|connection| connection.pending.len()).sum()
     }
@@ -365,7 +365,7 @@ impl Clients {
                 let id = self.by_session.remove(&session);
                 if let Some((at, connection)) = id.and_then(|id| self.get(id)) {
                     connection.is_closing = true;
-                    // Without a change under way, the client has not closed it, but was silent for too long: it may never read.
+                    // Without a change in flight, the client has not closed it, but was silent for too long: it may never read.
                     let first = connection.pending.front();
                     connection.is_cut |= first.is_none_or(|it| it.kind != Pending::Update);
                     if connection.is_cut {

@@ -5,11 +5,11 @@
 
 use std::time::{Duration, Instant};
 
-/// A pause ends after so many light requests, after this time without one, or after `MAX_PAUSE`.
+/// A pause ends after this many light requests, after this time without one, or after `MAX_PAUSE`.
 const PAUSE_REQUESTS: u64 = 512;
 const QUIET: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(50);
-/// A connection counts as heavy for so long after a heavy request.
+/// A connection counts as heavy for this long after a heavy request.
 const HEAVY_FOR: Duration = Duration::from_secs(2);
 
 /// The requests of connections that are not heavy.

@@ -1,4 +1,4 @@
-//! How long each session may stay silent. Every server follows the sessions, and the leader ends those whose time is over, by its own
+//! Tracks the timeouts of sessions. Every server follows the sessions, and the leader ends those whose time is over, by its own
 //! clock. A new leader grants every session its full time, and the time in which a leader did not run does not count.
 
 use std::collections::{BTreeMap, HashMap};

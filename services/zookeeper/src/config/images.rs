@@ -12,7 +12,7 @@ use super::options::{Setting, letters};
 use super::sources::{Base, Found, Sources};
 
 const ANONYMOUS: &str = "ALLOW_ANONYMOUS_LOGIN";
-/// What follows one of these is the name of an option, if the variable stands for one.
+/// The prefixes of the variables. The remainder is the name of an option, if the variable stands for one.
 const PREFIXES: [&str; 3] = ["ZOO_CFG_", "ZOO_", "ZOOKEEPER_"];
 /// The beginnings of the variables that ask for SASL.
 const FOR_SASL: [&str; 7] = [

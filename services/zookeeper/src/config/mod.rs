@@ -69,7 +69,7 @@ pub struct Config {
     pub peer_tls: Option<PeerTls>,
     /// `user:hash` of one who may do everything.
     pub super_digest: Option<String>,
-    /// What was in the file and has no effect here.
+    /// The options in the file that have no effect here.
     pub ignored: Vec<String>,
 }
 
@@ -134,7 +134,7 @@ impl Default for Settings {
     }
 }
 
-/// What [`Tls`] and [`PeerTls`] have no field for.
+/// The settings that [`Tls`] and [`PeerTls`] have no field for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TlsSettings {
     /// `ssl.clientAuth=want`.
@@ -146,7 +146,7 @@ pub(crate) struct TlsSettings {
     pub(crate) peer_suites: Suites,
     /// `clientPort` takes TLS too (`client.portUnification`).
     pub(crate) unified: Option<Protection>,
-    /// Those of the key store and of the trust store below `ssl.quorum`.
+    /// The passwords of the key store and of the trust store below `ssl.quorum`.
     pub(crate) peer_passwords: [String; 2],
     /// The port for the other servers takes connections with TLS and without (`portUnification`).
     pub(crate) peer_mode: Option<TlsMode>,
@@ -155,7 +155,7 @@ pub(crate) struct TlsSettings {
 /// The options of the admin server, apart from its address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AdminSettings {
-    /// What the paths of the commands begin with, if not `/commands` (`admin.commandURL`).
+    /// The prefix of the commands' paths, if not `/commands` (`admin.commandURL`).
     pub(crate) prefix: Option<String>,
     /// `admin.forceHttps` or `admin.portUnification`.
     pub(crate) https: Option<Protection>,
@@ -200,7 +200,7 @@ pub(crate) const DEFAULT_NAME: &str = "zookeeper";
 pub(crate) const POD_PORT: u16 = 2888;
 
 impl Setup {
-    /// What protects the connections between the servers.
+    /// Returns the protection of the connections between the servers.
     pub(crate) fn peer_guard(&self) -> Result<Guard, String> {
         let Some(PeerTls { keys, authorities }) = self.config.peer_tls.clone() else {
             return Ok(Guard::default());
@@ -221,7 +221,7 @@ impl Setup {
         self.config.tls.is_some() || self.settings.tls.unified.is_some()
     }
 
-    /// What protects `secureClientPort`.
+    /// Returns the protection of `secureClientPort`.
     pub(crate) fn client_protection(&self) -> Option<Protection> {
         self.config.tls.as_ref().map(|tls| Protection {
             key_store: tls.key_store.clone(),

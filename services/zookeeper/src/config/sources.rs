@@ -1,4 +1,4 @@
-//! Where options come from. A later source replaces an earlier one, as in ZooKeeper:
+//! The sources of options. A later source replaces an earlier one, as in ZooKeeper:
 //!
 //! 1. `-D` properties in the variables for Java's flags, also as the scripts beside the file set them, and on the command line
 //! 2. the configuration file, or else the `ZOO_*` variables of ZooKeeper's official image
@@ -35,7 +35,7 @@ const VARIABLES: [(&str, &str); 11] = [
     ("ZOO_AUTOPURGE_SNAPRETAINCOUNT", "autopurge.snapRetainCount"),
     ("ZOO_4LW_COMMANDS_WHITELIST", "4lw.commands.whitelist"),
 ];
-/// Its other variables that configure a server.
+/// The official image's other variables that configure a server.
 const LISTS: [&str; 2] = ["ZOO_SERVERS", "ZOO_CFG_EXTRA"];
 const OTHERS: [&str; 2] = ["ZOO_MY_ID", "ZOO_CONF_DIR"];
 /// The variables that start scripts put on Java's command line: those of Kafka and Confluent's image, of Debian, and of ZooKeeper.
@@ -56,7 +56,7 @@ const DEBIAN_DIR: &str = "/etc/zookeeper";
 const DEBIAN_DEFAULTS: &str = "/etc/default/zookeeper";
 const COMMAND_LINE: &str = "the command line";
 
-/// What a server is configured by.
+/// The sources of a server's configuration.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Sources {

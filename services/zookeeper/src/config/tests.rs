@@ -1,4 +1,4 @@
-//! Files, properties and variables as operators write them.
+//! Tests of files, properties and variables as operators write them.
 
 use std::fs;
 

@@ -162,7 +162,7 @@ fn numbered(dir: &Path, kind: &str) -> Result<Vec<Numbered>, String> {
     list(dir, kind).map(|[own, _]| own)
 }
 
-/// The same, and the files that have a foreign suffix after such a name.
+/// Lists the files `kind.ZXID`, and the files that have a foreign suffix after such a name.
 fn list(dir: &Path, kind: &str) -> Result<[Vec<Numbered>; 2], String> {
     let dir = dir.join("version-2");
     let failed = |error| {
@@ -196,7 +196,7 @@ mod tests {
 
     const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/zookeeper-3.8");
 
-    /// What was read, as numbers that differ if anything does.
+    /// Reads the files, and returns digests of their data.
     fn digests(files: &Files) -> Result<Vec<(String, u64)>, String> {
         let data = files.read()?;
         let nodes = data.nodes.iter();

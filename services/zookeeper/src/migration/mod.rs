@@ -44,7 +44,7 @@ const STEP_HEADER_BYTES: usize = 16;
 /// A new attempt follows a failed one after this pause.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What was moved.
+/// A summary of the data that was moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moved {
     /// Nodes of the tree.

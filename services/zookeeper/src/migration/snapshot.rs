@@ -26,7 +26,7 @@ const TTL: i64 = 0xff << 56;
 /// Bytes of long access lists for each byte of a snapshot that a client sends. The file has a list once, the log once for each node.
 const MAX_LIST_EXPANSION: u64 = 32;
 const WRONG_SUM: &str = "its checksum is wrong";
-/// What follows each part of a snapshot: a checksum of all before it, and the text `/`.
+/// The length of the seal that follows each part of a snapshot: a checksum of all before it, and the text `/`.
 const SEAL: usize = 13;
 /// The part after the nodes, if it has no digest of ZooKeeper's tree: the zxid 0, the version 2, and the value 0.
 const NO_DIGEST: [u8; 20] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0];

@@ -1,4 +1,4 @@
-//! Directories as servers, crashes and operators leave them.
+//! Tests of directories as servers, crashes and operators leave them.
 
 use std::io::Write;
 

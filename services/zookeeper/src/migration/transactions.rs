@@ -14,10 +14,10 @@ use crate::store::command::Password;
 use crate::store::tree::{CONFIG, Tree};
 use crate::store::znode::{Data as Bytes, Node, Rules};
 
-/// Of the format of logs and snapshots.
+/// The version of the format of logs and snapshots.
 pub(super) const VERSION: i32 = 2;
 const MAGIC: i32 = i32::from_be_bytes(*b"ZKLG");
-/// What ends each transaction.
+/// The byte that ends each transaction.
 const END: u8 = b'B';
 const OPEN_SESSION: i32 = -10;
 /// The digest of ZooKeeper's tree, which may follow a transaction.

@@ -1,4 +1,4 @@
-//! What clients and servers say to each other: ZooKeeper's encoding, its records and its requests.
+//! The client protocol: ZooKeeper's encoding, its records and its requests.
 
 pub(crate) mod jute;
 pub(crate) mod path;

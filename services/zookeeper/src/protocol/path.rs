@@ -43,7 +43,7 @@ pub(crate) fn path_of(key: &str) -> String {
     }
 }
 
-/// What the keys of all children begin with.
+/// Returns the common prefix of the keys of all children.
 pub(crate) fn prefix_of_children(path: &str) -> String {
     match path {
         "/" => "\0".to_owned(),
@@ -51,7 +51,7 @@ pub(crate) fn prefix_of_children(path: &str) -> String {
     }
 }
 
-/// What the keys of all deeper descendants begin with.
+/// Returns the common prefix of the keys of all deeper descendants.
 pub(crate) fn prefix_of_descendants(path: &str) -> String {
     match path {
         "/" => "/".to_owned(),

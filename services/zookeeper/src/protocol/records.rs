@@ -52,7 +52,7 @@ pub(crate) mod xid {
 /// The rules by which a request is decided. Its entry in the log names them, so that every later version decides it alike.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Edition {
-    /// Those of the release 531ac4f. Servers use them while a member runs that version.
+    /// The rules of the release 531ac4f. Servers use them while a member runs that version.
     #[default]
     First,
     /// Access lists are stored as ZooKeeper stores them, and a `reconfig` writes its lines in full.
@@ -95,7 +95,7 @@ impl From<Malformed> for Code {
     }
 }
 
-/// What is known of a node, as clients see it.
+/// The metadata of a node, as clients see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stat {
     pub(crate) czxid: i64,
@@ -126,7 +126,7 @@ impl Stat {
     }
 }
 
-/// Who a client is, or who may do something: a scheme, and a name in it. A clone shares the text.
+/// The identity of a client, or of an entry in an access list: a scheme, and a name in it. A clone shares the text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Id {
     pub(crate) scheme: Arc<str>,
@@ -151,7 +151,7 @@ impl Id {
 
 /// The id of a client that may do everything.
 pub(crate) const SUPER: (&str, &str) = ("super", "");
-/// The same for each client of a server with `skipACL`. Clients do not see it.
+/// The id of each client of a server with `skipACL`. Clients do not see it.
 pub(crate) const UNCHECKED: (&str, &str) = ("super", "skipACL");
 
 impl From<(&str, &str)> for Id {
@@ -160,7 +160,7 @@ impl From<(&str, &str)> for Id {
     }
 }
 
-/// Who asks: ids as they are encoded, so that a request is passed on and read without copies of them.
+/// The ids of a request's client as they are encoded, so that a request is passed on and read without copies of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ids<'a>(&'a [u8]);
 
@@ -224,7 +224,7 @@ impl OwnedIds {
     }
 }
 
-/// What an [`Id`] may do with a node.
+/// An entry of an access list: the permissions of an [`Id`] on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Acl {
     pub(crate) perms: i32,

@@ -10,13 +10,13 @@ const NODE_OF_ZERO: NodeId = NodeId(4_000_000_000);
 /// A server of the ensemble: `server.1=host:port:electionPort:participant`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerLine {
-    /// Its id.
+    /// The server's id.
     pub id: u32,
     /// Where the other servers reach it, as `host:port`.
     pub addr: String,
     /// Whether it votes, or only follows (`observer`).
     pub votes: bool,
-    /// What follows the `=`.
+    /// The text after the `=`.
     pub text: String,
 }
 
@@ -92,7 +92,7 @@ impl ServerLine {
         port.unwrap_or(0)
     }
 
-    /// The same line with another address for the other servers.
+    /// Returns this line with another address for the other servers.
     pub(crate) fn with_addr(&self, addr: &str) -> Self {
         let host = self.addr.rsplit_once(':').map_or("", |(host, _)| host);
         let ports = self.text.get(host.len() + 1..).unwrap_or_default();
@@ -104,7 +104,7 @@ impl ServerLine {
         }
     }
 
-    /// The same line with other addresses for clients, spelled as after its first `;`.
+    /// Returns this line with other addresses for clients, spelled as after its first `;`.
     pub(crate) fn with_client_addrs(&self, addrs: &str) -> Self {
         let own = self.text.split(';').next().unwrap_or_default();
         let text = format!("{own};{addrs}");

@@ -58,7 +58,7 @@ pub(crate) enum Update<'a> {
         path: &'a str,
         version: i32,
     },
-    /// Of a container, or of a node whose time is over. Only servers ask for it.
+    /// Deletes a container, or a node whose time to live is over. Only servers ask for it.
     DeleteExpired {
         path: &'a str,
         /// How long a container stays that never had a child. Servers up to f7023cfe neither write nor read this field.

@@ -1,4 +1,4 @@
-//! What the servers do on their own: the leader learns which sessions are alive and ends the others, and deletes nodes whose time is
+//! The servers' periodic work: the leader learns which sessions are alive and ends the others, and deletes nodes whose time is
 //! over.
 
 use std::sync::atomic::Ordering;
@@ -18,9 +18,9 @@ use crate::store::query::{EXPIRED, FORGET, Query};
 const SESSIONS_IN_MESSAGE: usize = 4096;
 /// The leader hears of the sessions so often at least.
 const MAX_REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// What a node takes beside its path and data, about.
+/// The approximate memory of a node, beside its path and data.
 const NODE_BYTES: u64 = 300;
-/// What a message to the leader begins with. Earlier versions also send 2, with a digest.
+/// The first byte of a message to the leader. Earlier versions also send 2, with a digest.
 const ALIVE: u8 = 1;
 pub(super) const LISTENS: u8 = 3;
 /// A longer time between two checks means that the server was paused, and could hear nobody.

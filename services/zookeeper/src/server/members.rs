@@ -25,7 +25,7 @@ use crate::store::tree::CONFIG;
 /// How long the leader waits for the first answer of a new voter.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What the leader of a term knows.
+/// The state that a leader keeps for one term.
 #[derive(Debug, Default)]
 pub(super) struct Leading {
     term: u64,
@@ -36,7 +36,7 @@ pub(super) struct Leading {
     seen: Option<Index>,
     /// Since when it has seen them.
     seen_since: Option<Instant>,
-    /// The members that it has asked for since. One for an earlier text may still be under way.
+    /// The members that it has asked for since. One for an earlier text may still be in flight.
     asked: Vec<Vec<Member>>,
     /// The version of the node whose `reconfig` was given up.
     given_up: Option<i32>,

@@ -46,14 +46,14 @@ const QUERY_BATCH: u64 = u64::MAX - 2;
 const CHECK: Duration = Duration::from_millis(50);
 /// Silent connections, containers that were left, and nodes whose time is over are looked for so often.
 const SCAN: Duration = Duration::from_secs(1);
-/// So many commands or bytes gather, or wait for a busy node. Further requests stay in their connections.
+/// The most commands and bytes that gather, or wait for a busy node. Further requests stay in their connections.
 const OUTBOX_COMMANDS: usize = 128;
 const OUTBOX_BYTES: usize = 64 << 10;
 /// Reasons for ending a connection.
 const NO_LEADER: &str = "this server knows no leader";
 const NO_MEMBER: &str = "this server is no member";
 
-/// What the start of a server has made for it, beside the node.
+/// The parts of a server that its start creates, beside the node.
 pub(crate) struct Parts {
     pub(crate) shared: Shared,
     pub(crate) guard: Guard,
@@ -108,10 +108,10 @@ pub(crate) struct Server {
     now: Instant,
 }
 
-/// What becomes of a packet.
+/// The result of an attempt to take a packet.
 enum Taken {
     Yes,
-    /// It waits for earlier requests, or for room.
+    /// The packet waits for earlier requests, or for room.
     Later,
 }
 

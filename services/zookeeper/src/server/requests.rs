@@ -16,7 +16,7 @@ use crate::store::command::{Command, Policy, Request};
 use crate::store::cost::{Cost, Excess};
 use crate::store::query::Query;
 
-/// What a command or a query has beside the body of its request and the ids, at most.
+/// The most bytes in a command or a query, beside the body of its request and the ids.
 const ENVELOPE_BYTES: usize = 32;
 
 impl Server {

@@ -255,7 +255,7 @@ struct Job {
     config: Config,
     shared: Shared,
     ids: OwnedIds,
-    /// The configuration turns the command on in so many words.
+    /// The configuration turns the command on explicitly.
     is_asked_for: bool,
     streams: bool,
     awaits_continue: bool,

@@ -1,4 +1,4 @@
-//! Threads for what would block the event loop. Each kind of work has its own, so that no login waits for a snapshot.
+//! Threads for work that would block the event loop. Each kind of work has its own, so that no login waits for a snapshot.
 //!
 //! A connection has one job at most, which bounds the queues.
 
@@ -19,7 +19,7 @@ pub(super) enum Work {
     Transfers,
 }
 
-/// What a job has to say to its connection.
+/// The output of a job for its connection.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Login {

@@ -1,4 +1,4 @@
-//! Who may do what with a node.
+//! Access control: the permissions of clients on a node.
 
 use std::collections::HashSet;
 
@@ -98,7 +98,7 @@ pub(crate) fn digest(credentials: &[u8]) -> Id {
     )
 }
 
-/// Who has an id, without what proves it.
+/// Returns the user name in an id, without the hash of the password.
 pub(crate) fn user<'a>(scheme: &str, id: &'a str) -> &'a str {
     match scheme {
         "digest" => id.split(':').next().unwrap_or_default(),

@@ -14,7 +14,7 @@ pub(crate) fn is_shown() -> bool {
     tracing::enabled!(target: "audit", tracing::Level::INFO)
 }
 
-/// What the server or its operator does. `result`: `success`, `failure` or `invoked`.
+/// Logs an action of the server or its operator. `result`: `success`, `failure` or `invoked`.
 pub(crate) fn server(operation: &str, result: &str) {
     write(&[
         ("user", &own_user()),

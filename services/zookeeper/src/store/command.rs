@@ -1,4 +1,4 @@
-//! The commands in the log: clients' requests, with who asks. Every server decides on them when it applies them.
+//! The commands in the log: requests, with their clients' ids. Every server decides on them when it applies them.
 
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Edition, Ids};
@@ -45,7 +45,7 @@ pub(crate) enum Command<'a> {
 /// A step of an import. Between the first and the last, no session is opened or continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Import<'a> {
-    /// Of an ensemble without nodes, or after an attempt that was not finished.
+    /// Begins an import into an ensemble without nodes, or after an attempt that was not finished.
     Begin,
     /// Each with its id, timeout and password.
     Sessions(&'a [u8]),
@@ -89,7 +89,7 @@ impl<'a> Import<'a> {
     }
 }
 
-/// What the configuration of a client's server says about its requests.
+/// The options of a client's server that apply to its requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Policy {
     /// Quotas limit changes, or are only kept up to date.
@@ -254,13 +254,13 @@ impl<'a> Command<'a> {
     }
 }
 
-/// What the server does with a reply of the state machine, which begins with this.
+/// The first byte of a reply of the state machine, which tells the server how to handle the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Reply {
     /// Sends the rest to the client.
     Send = 1,
-    /// The same, and closes the connection.
+    /// Sends the rest to the client, and closes the connection.
     SendAndClose = 2,
     /// Closes the connection: the session has ended or moved, or an earlier request was lost.
     Close = 3,

@@ -1,4 +1,4 @@
-//! What the state machine tells the server beside replies: events of watches, and what became of sessions.
+//! Notifications from the state machine to the server: events of watches, and what became of sessions.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -43,7 +43,7 @@ pub(crate) enum News {
     Replaced,
 }
 
-/// What a server and its state machine share.
+/// The state that a server and its state machine share.
 #[derive(Clone)]
 pub(crate) struct Shared(Arc<Inner>, Budget);
 

@@ -1,4 +1,4 @@
-//! What the state machine tells operators: who watches what, and which sessions have ephemeral nodes. As text or JSON, in ZooKeeper's form.
+//! The state machine's reports for operators: watches, and the sessions with ephemeral nodes. As text or JSON, in ZooKeeper's form.
 //!
 //! As in ZooKeeper, watches for lists of children are left out. An answer in JSON lacks its opening brace: the server sends that, with
 //! the fields that only the server knows.

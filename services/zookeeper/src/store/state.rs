@@ -9,9 +9,9 @@ use crate::protocol::jute::{Input, Malformed, Output};
 use crate::store::command::{Import, Password};
 use crate::store::tree::Tree;
 
-/// What a snapshot begins with: a name and a version.
+/// The first bytes of a snapshot: a name and a version.
 const MAGIC: &[u8; 8] = b"rrzk\0\0\0\x02";
-/// The same during a restore. The number of the attempt follows, and then two snapshots: the present state and the staged one.
+/// The first bytes during a restore. The number of the attempt follows, and then two snapshots: the present state and the staged one.
 const MAGIC_WITH_STAGED: &[u8; 8] = b"rrzk\0\0\0\x03";
 /// A snapshot is written in pieces of about this size.
 const PIECE: usize = 64 << 10;
@@ -38,7 +38,7 @@ pub(crate) struct State {
     pub(crate) is_importing: bool,
     epoch: u32,
     counter: u32,
-    /// What a restore has brought so far, with the number of its attempt.
+    /// The state that a restore has brought so far, with the number of its attempt.
     staged: Option<(i64, Box<State>)>,
 }
 
@@ -240,7 +240,7 @@ impl State {
         Ok(state)
     }
 
-    /// Its first bytes were taken last.
+    /// Reads one state. The caller has just read its magic bytes into `from.record`.
     fn read_one(from: &mut Pieces<'_>) -> io::Result<Self> {
         if from.record != MAGIC {
             return Err(malformed("it has another format"));

@@ -31,14 +31,14 @@ const MAX_BYTES: usize = 256 << 20;
 /// A connection of this server, for as long as the server runs.
 pub(crate) type ConnectionId = u64;
 
-/// What a watch is for.
+/// The kind of a watch: its subject, and how long it lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// The node itself, once.
     Node,
-    /// The same, by a client that may not read the node. Its event needs no right, like the `exists` that has set it.
+    /// As `Node`, for a client that may not read the node. Its event needs no right, like the `exists` that has set it.
     Existence,
-    /// Its list of children, once.
+    /// The node's list of children, once.
     Children,
     /// Both, until it is removed.
     Persistent,
@@ -54,7 +54,7 @@ const KINDS: [Kind; 5] = [
     Kind::Recursive,
 ];
 
-/// Who sets a watch.
+/// The client that sets a watch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Client {
     pub(crate) connection: ConnectionId,
@@ -65,7 +65,7 @@ pub(crate) struct Client {
 struct Watcher {
     session: i64,
     paths: HashSet<Box<str>>,
-    /// What its watches take, about.
+    /// The approximate memory of this client's watches.
     charge: Charge,
 }
 

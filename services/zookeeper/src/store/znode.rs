@@ -29,7 +29,7 @@ impl Deref for Data {
     }
 }
 
-/// Who may do what with a node, and how long it lives. Most nodes have the rules of their parent, and share them.
+/// The access list and the lifetime of a node. Most nodes have the rules of their parent, and share them.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
     acl: Arc<AccessList>,
@@ -38,7 +38,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Those of a persistent node.
+    /// Creates the rules of a persistent node.
     pub(crate) fn new(acl: impl Into<Vec<Acl>>) -> Arc<Self> {
         Arc::new(Self {
             acl: Arc::new(AccessList::from(acl.into())),
@@ -160,7 +160,7 @@ impl Node {
             .wrapping_add(self.metadata_digest(key))
     }
 
-    /// What a change adds to the [`digest`](Self::digest). Data that is unchanged is not hashed, however long it is.
+    /// Returns the amount that a change adds to the [`digest`](Self::digest). Data that is unchanged is not hashed, however long it is.
     pub(crate) fn digest_since(&self, before: &Self, key: &str) -> u64 {
         let address = |node: &Self| node.data.as_ref().map(|data| data.0.heap_ptr());
         match address(self) == address(before) {

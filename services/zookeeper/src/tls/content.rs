@@ -1,4 +1,4 @@
-//! What the readers of all formats of key stores return.
+//! The content of a key store, as the readers of all formats return it.
 
 pub(super) const WRONG_PASSWORD: &str = "the password is wrong, or the key store is damaged";
 

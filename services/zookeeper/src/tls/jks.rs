@@ -9,7 +9,7 @@ use crate::protocol::jute::{Input, Malformed};
 const MAGIC: i32 = 0xfeed_feed_u32 as i32;
 const KEY: i32 = 1;
 const HASH: usize = 20;
-/// What the hash over the whole store begins with, after the password.
+/// The text that follows the password in the hash over the whole store.
 const SALT: &[u8] = b"Mighty Aphrodite";
 
 pub(super) fn is(bytes: &[u8]) -> bool {

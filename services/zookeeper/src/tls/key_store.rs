@@ -11,7 +11,7 @@ use rustls::pki_types::PrivateKeyDer;
 use super::content::{Content, WRONG_PASSWORD};
 use super::{jks, pem};
 
-/// What a store of Java in the format JCEKS begins with.
+/// The first bytes of a Java key store in the format JCEKS.
 const JCEKS: [u8; 4] = [0xce; 4];
 
 /// A file with certificates, or with a key and its certificates.

@@ -20,7 +20,7 @@ use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 pub use self::key_store::KeyStore;
 use self::verifier::Verifier;
 
-/// What clients are served with (`secureClientPort` and `ssl.*`).
+/// The TLS options for clients (`secureClientPort` and `ssl.*`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
     /// The address for clients that use TLS, as `host:port`.
@@ -40,7 +40,7 @@ pub(crate) enum Versions {
     Only13,
 }
 
-/// What protects a port.
+/// The TLS settings of a port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Protection {
     pub(crate) key_store: KeyStore,
@@ -87,7 +87,7 @@ impl Versions {
     }
 }
 
-/// What was read from the stores.
+/// The keys and certificates that were read from the stores.
 struct Loaded {
     key: Arc<SingleCertAndKey>,
     certificates: Vec<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! The name of whom a certificate belongs to, as Java writes it (RFC 2253): the id of a client in the scheme `x509`.
+//! The subject of a certificate, as Java writes it (RFC 2253): the id of a client in the scheme `x509`.
 
 use std::fmt::Write;
 

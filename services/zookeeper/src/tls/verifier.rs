@@ -19,7 +19,7 @@ use rustls::{
 
 use super::subject;
 
-/// What the other side is.
+/// The role of the other side of a connection.
 #[derive(Clone, Copy, Debug)]
 enum Side {
     Client,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use test_support::rng::Rng;
 use test_support::zookeeper::{self as client, Client, Packet, Session};
 
-/// What the configuration of a server needs for the cases.
+/// The options that a server needs for the cases.
 pub const OPTIONS: &str =
     "4lw.commands.whitelist=*\nextendedTypesEnabled=true\nreconfigEnabled=true\nmaxClientCnxns=0\n";
 /// Stands for the first packet of a connection.

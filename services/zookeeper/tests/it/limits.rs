@@ -1,4 +1,4 @@
-//! What a server refuses, and what it says of itself.
+//! Tests of a server's limits, and of its reports about itself.
 
 use std::cell::Cell;
 use std::io::{Read, Write};

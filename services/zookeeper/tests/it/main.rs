@@ -288,7 +288,7 @@ fn no_reply_overtakes_the_event_of_its_request() {
     }
 }
 
-/// Both were under way at once, so that the query could see an earlier state, and its reply came first.
+/// Both were in flight at once, so that the query could see an earlier state, and its reply came first.
 #[test]
 fn a_query_waits_for_an_earlier_sync() {
     let servers = Servers::start(3);

@@ -1,4 +1,4 @@
-//! Clients that ask for much: they get it as they read, and cannot take the server's memory.
+//! Tests of clients with large replies: they get them as they read, and cannot exhaust the server's memory.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The same operations by gRPC. Each client has a connection with its stream for pushes, as Nacos's clients have.
+//! The operations of `main.rs` by gRPC. Each client has a connection with its stream for pushes, as Nacos's clients have.
 
 use std::io;
 use std::time::{Duration, Instant};

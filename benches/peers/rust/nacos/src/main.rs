@@ -32,7 +32,7 @@ const SERVICES: usize = 1_000;
 const INSTANCES: usize = 100;
 /// How often each sends one.
 const BEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// So a client asks for ten lists in nine seconds, and stays a subscriber of them.
+/// With this ratio, a client asks for ten lists in nine seconds, and stays a subscriber of them.
 const BEATS_PER_LIST: usize = 18;
 /// Until the servers have read the requests of all listeners.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ enum Operation {
     Get,
     /// Registers ephemeral instances, each once
     Register,
-    /// The same with persistent instances
+    /// Registers persistent instances, each once
     RegisterPersistent,
     /// Asks for one of 1,000 services with 10 instances each
     List,
@@ -83,7 +83,7 @@ struct Args {
     threads: usize,
 }
 
-/// What all clients share.
+/// The state that all clients share.
 struct Run {
     args: Args,
     /// All clients are at the same point.

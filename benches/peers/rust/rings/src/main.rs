@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use disruptor::Producer as _;
 
-/// The same as in the project's own benchmark of its ring.
+/// The ring's capacity, as in the project's own benchmark of its ring.
 const CAPACITY: usize = 1024;
 /// Slots sent between two reads of the clock.
 const STRIDE: u64 = 1 << 14;

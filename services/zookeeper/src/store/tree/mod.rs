@@ -31,13 +31,13 @@ pub(crate) struct Change<'a> {
     pub(crate) zxid: i64,
     /// In milliseconds since 1970.
     pub(crate) time: i64,
-    /// Who asks for it.
+    /// The session that asks for the change.
     pub(crate) session: i64,
     pub(crate) ids: Ids<'a>,
     pub(crate) policy: Policy,
 }
 
-/// What has happened to a node, for those who watch it.
+/// The kind of change to a node, for its watchers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Happened {
     Created,
@@ -234,7 +234,7 @@ impl Tree {
         }
     }
 
-    /// What happens to a node that exists.
+    /// Builds the event for a node that exists.
     fn event(&self, happened: Happened, path: &str) -> Event {
         let acl = |path: &str| {
             self.get(path)

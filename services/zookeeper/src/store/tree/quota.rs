@@ -10,7 +10,7 @@ const DIR: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";
 const USED: &str = "zookeeper_stats";
 
-/// What a change adds.
+/// The nodes and bytes that a change adds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Usage {
     pub(super) nodes: i64,
