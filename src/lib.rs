@@ -82,7 +82,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! ringraft = { version = "0.1", features = ["sim"] }
+//! ringraft = { git = "…", features = ["sim"] }
 //!
 //! [profile.dev.package."*"]
 //! opt-level = 3 # Simulated clusters take about a tenth of the time.

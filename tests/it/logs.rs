@@ -129,7 +129,9 @@ fn log_lines_name_the_node_the_group_and_the_peer_alike() {
 /// The beginning of each warning and error, up to the first colon or value, is in the document, which says what to do.
 #[test]
 fn warnings_and_errors_are_in_the_document_for_operators() {
-    let document = fs::read_to_string(root().join("docs/operating.md")).expect("the document");
+    let document = ["docs/operating.md", "docs/zookeeper/monitoring.md"]
+        .map(|page| fs::read_to_string(root().join(page)).expect("the document"))
+        .concat();
     let lines = log_lines().into_iter();
     let serious = lines.filter(|line| ["error", "warn"].contains(&line.level.as_str()));
     let missing: Vec<String> = serious
@@ -146,7 +148,7 @@ fn warnings_and_errors_are_in_the_document_for_operators() {
         .collect();
     assert!(
         missing.is_empty(),
-        "not in docs/operating.md:\n{}",
+        "not in docs/operating.md or docs/zookeeper/monitoring.md:\n{}",
         missing.join("\n")
     );
 }

@@ -253,10 +253,11 @@ fn paths_in_documents_exist() {
     assert!(seen > 0, "found no path in any document");
 }
 
-/// The tests and scripts that `docs/scenarios.md` names.
+/// The tests and scripts that the last section of `docs/testing.md` names.
 #[test]
 fn tests_in_the_table_of_scenarios_exist() {
-    let text = fs::read_to_string(root().join("docs/scenarios.md")).expect("the document");
+    let text = fs::read_to_string(root().join("docs/testing.md")).expect("the document");
+    let (_, text) = text.split_once("\n## Scenarios\n").expect("the section");
     let is_in = |path: &str, name: &str| {
         let source = fs::read_to_string(root().join(path)).unwrap_or_default();
         source.contains(&format!("fn {name}("))
@@ -276,7 +277,7 @@ fn tests_in_the_table_of_scenarios_exist() {
         };
         assert!(
             exists,
-            "docs/scenarios.md names {quoted}, which does not exist"
+            "docs/testing.md names {quoted}, which does not exist"
         );
         seen += 1;
     }

@@ -368,7 +368,7 @@ mod tests {
         assert!(error_of(&many).contains("unexpected end of file in the length"));
     }
 
-    /// `cargo test --release --example counter -- --ignored --nocapture a_million`
+    /// `cargo test --release -p ringraft-counter --lib -- --ignored --nocapture a_million`
     #[test]
     #[ignore = "a benchmark"]
     fn a_million_counters() {

@@ -81,7 +81,7 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
     if !config.has_node() && migration::has_data(&config.data_dir) {
         return Err(format!(
             "{} has data of ZooKeeper's own server, and this server would begin without it. Import it first \
-             (docs/migrating-from-zookeeper.md), or name another dataDir",
+             (docs/zookeeper/migrating.md), or name another dataDir",
             config.data_dir.display()
         ));
     }

@@ -1,6 +1,6 @@
 //! The interface between the servers of old Nacos versions (`RaftCore`), below `/nacos/v1/ns/raft`. What others may ask or write is
 //! answered from the log: data by key, and the real state of the servers. Votes, heartbeats and commits of that protocol are refused,
-//! because ringraft decides on them. `docs/nacos.md` compares the two.
+//! because ringraft decides on them. `docs/nacos/design.md` compares the two.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 """Services and instances. Clients of HTTP register `web` (ephemeral) and `db` (persistent), and clients of gRPC register `café`.
 
-A round avoids the sequences after which the states differ on purpose (docs/nacos-naming.md), because every later read would differ too:
+A round avoids the sequences after which the states differ on purpose (docs/nacos/naming.md), because every later read would differ too:
 a new process takes a new port, a service has one kind of instance, and an operator's first change of an instance is a full update.
 """
 

@@ -1,4 +1,4 @@
-//! The faults of Nacos's `RaftCore`, which are gone. `docs/nacos.md` lists them.
+//! The faults of Nacos's `RaftCore`, which are gone. `docs/nacos/design.md` lists them.
 
 use std::fs;
 

@@ -57,7 +57,7 @@ pub(super) fn check(found: &Found, setup: &mut Setup) -> Result<(), String> {
         } else if protects(setting) && !is_dormant(name, found, setup) {
             return Err(format!(
                 "{source}: {name} is about login, rights or TLS, and this server would run without it. Remove it, or set an option of \
-                 docs/zookeeper-security.md in its place: in the configuration file, or as -Dzookeeper.OPTION on the command line"
+                 docs/zookeeper/security.md in its place: in the configuration file, or as -Dzookeeper.OPTION on the command line"
             ));
         } else if !setup.config.ignored.contains(name) {
             setup.config.ignored.push(name.clone());

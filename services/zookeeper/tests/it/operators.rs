@@ -94,7 +94,7 @@ fn mntr_and_prometheus_have_the_names_of_zookeeper() {
     ] {
         assert!(mntr.contains(line), "{line}: {mntr}");
     }
-    let documented = include_str!("../../../../docs/zookeeper-monitoring.md");
+    let documented = include_str!("../../../../docs/zookeeper/monitoring.md");
     for (name, _) in mntr
         .lines()
         .filter_map(|line| line.strip_prefix("zk_")?.split_once('\t'))

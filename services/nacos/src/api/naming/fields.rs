@@ -36,7 +36,7 @@ impl<'a> Fields<'a> {
         self.text(name).eq_ignore_ascii_case("true")
     }
 
-    /// v1 keeps some answers of Nacos 1.4. `docs/nacos-naming.md` lists them.
+    /// v1 keeps some answers of Nacos 1.4. `docs/nacos/naming.md` lists them.
     pub(super) fn is_v1(self) -> bool {
         self.0.interface == Interface::V1
     }
