@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use common::budget::{Budget, Charge, Exhausted};
 use memchr::memchr2;
 
-use super::turns;
+use super::turns::{self, Queue};
 use crate::error::Refusal;
 
 /// The memory of all requests and answers in flight, and of those of one connection.
@@ -63,7 +63,8 @@ impl From<Exhausted> for Refusal {
 struct Meter {
     budget: Budget,
     charge: RefCell<Charge>,
-    is_apart: Cell<bool>,
+    /// `None` until the request goes apart.
+    queue: Cell<Option<Queue>>,
 }
 
 tokio::task_local! {
@@ -78,23 +79,30 @@ pub(crate) fn meter<F: Future>(
     let meter = Meter {
         charge: RefCell::new(budget.empty_charge()),
         budget,
-        is_apart: Cell::new(false),
+        queue: Cell::new(None),
     };
     METER.scope(meter, async move {
+        let queue = || METER.with(|it| it.queue.get());
         let quick = poll_fn(|context| match request.as_mut().poll(context) {
-            Poll::Pending if METER.with(|it| it.is_apart.get()) => Poll::Ready(None),
+            Poll::Pending if queue().is_some() => Poll::Ready(None),
             polled => polled.map(Some),
         });
         match quick.await {
             Some(answer) => answer,
-            None => Box::pin(turns::run(request)).await,
+            None => Box::pin(turns::run(request, || queue().unwrap_or(Queue::Slow))).await,
         }
     })
 }
 
 /// Moves the rest of the request off the threads that serve connections (`turns.rs`).
 pub(crate) async fn go_apart() {
-    if METER.try_with(|it| it.is_apart.replace(true)) == Ok(false) {
+    enter(Queue::Slow).await;
+}
+
+/// Moves the request to a queue, unless it is in a slower one.
+async fn enter(queue: Queue) {
+    let moves = |it: &Meter| it.queue.replace(it.queue.get().max(Some(queue))) < Some(queue);
+    if METER.try_with(moves) == Ok(true) {
         tokio::task::yield_now().await;
     }
 }
@@ -102,7 +110,7 @@ pub(crate) async fn go_apart() {
 /// Prepares for work that takes this much memory: charges it, and goes apart if it is much.
 pub(crate) async fn prepare(bytes: usize) -> Result<(), Refusal> {
     if bytes > SLOW_BYTES {
-        go_apart().await;
+        enter(Queue::Large).await;
     }
     charge(bytes)
 }
@@ -195,6 +203,7 @@ fn node_bytes(byte: u8) -> usize {
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
 
@@ -223,25 +232,29 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn slow_work_leaves_the_thread_to_other_requests_and_takes_turns() {
-        let (stop, stopped) = std::sync::mpsc::channel();
-        let (begin, begun) = tokio::sync::oneshot::channel();
-        let endless = async move {
-            go_apart().await;
-            begin.send(()).expect("the other request waits");
-            let deadline = turns::Deadline::after(60, "the wait");
-            while stopped.try_recv().is_err() {
-                deadline.check().expect("the other request runs");
-            }
+    async fn slow_jobs_take_turns_and_a_large_answer_waits_for_the_end_of_none() {
+        static IS_ANSWERED: AtomicBool = AtomicBool::new(false);
+        let mut jobs = tokio::task::JoinSet::new();
+        for _ in 0..turns::MAX_THREADS {
+            let (begin, begun) = tokio::sync::oneshot::channel();
+            let endless = async move {
+                prepare(2 * SLOW_BYTES).await.expect("room for its body");
+                go_apart().await;
+                begin.send(()).expect("the test waits");
+                let deadline = turns::Deadline::after(120, "the wait");
+                while !IS_ANSWERED.load(Ordering::Relaxed) {
+                    deadline.check().expect("the other requests run");
+                }
+            };
+            jobs.spawn(async { meter(Budgets::default().requests, pin!(endless)).await });
+            begun.await.expect("each job runs beside the earlier ones");
+        }
+        let large = async {
+            prepare(2 * SLOW_BYTES).await.expect("room for its answer");
+            IS_ANSWERED.store(true, Ordering::Relaxed);
         };
-        let other = async move {
-            begun.await.expect("the first request runs");
-            go_apart().await;
-            stop.send(()).expect("the first request still runs");
-        };
-        tokio::spawn(async { meter(Budget::new(0), pin!(other)).await });
-        let endless = tokio::spawn(async { meter(Budget::new(0), pin!(endless)).await });
-        endless.await.expect("no panic");
+        jobs.spawn(async { meter(Budgets::default().requests, pin!(large)).await });
+        jobs.join_all().await;
     }
 
     #[test]

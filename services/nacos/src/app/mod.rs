@@ -69,8 +69,7 @@ impl Local {
 }
 
 impl App {
-    /// Prepares a request for the list of a service. Its first instance stands for all: a list may be cached, and then takes less
-    /// time than a look at each.
+    /// Prepares a request for the list of a service.
     pub(crate) async fn prepare_list(&self, service: &ServiceKey) -> Result<(), Refusal> {
         let bytes = self
             .shared
@@ -78,16 +77,8 @@ impl App {
             .naming
             .services
             .get(service)
-            .map_or(0, |service| {
-                let first = service
-                    .instances
-                    .values()
-                    .take(1)
-                    .flat_map(|it| it.metadata.iter());
-                let metadata: usize = first.map(|(key, value)| key.len() + value.len()).sum();
-                service.instances.len() * (1_000 + 3 * metadata)
-            });
-        cost::prepare(bytes).await
+            .map(|it| it.list_bytes());
+        cost::prepare(bytes.unwrap_or(0)).await
     }
 
     /// The clients to which this server pushes a service, by UDP and by gRPC.

@@ -18,13 +18,13 @@ use tokio::task::block_in_place;
 
 use crate::error::Refusal;
 
-/// The most requests that take turns, each on a thread. Further ones wait without a thread.
-const MAX_THREADS: usize = 32;
+/// The most requests of one [`Queue`] that take turns, each on a thread. Further ones wait without a thread.
+pub(super) const MAX_THREADS: usize = 32;
 /// A turn lasts as long as its request has waited for it, within these bounds.
 const MIN_TURN: Duration = Duration::from_micros(100);
 const MAX_TURN: Duration = Duration::from_millis(5);
 
-static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
+static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(MAX_THREADS) }; 2];
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     Semaphore::new((cores / 2).max(1))
@@ -33,6 +33,15 @@ static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
 thread_local! {
     /// The turn of this thread, and its end.
     static TURN: RefCell<Option<(SemaphorePermit<'static>, Instant)>> = const { RefCell::new(None) };
+}
+
+/// Each queue has its own threads, so that a client never waits for the end of a search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Queue {
+    /// Work in proportion to a large request or answer.
+    Large,
+    /// Work that may last until a deadline.
+    Slow,
 }
 
 /// Ends the thread's turn, also after a panic.
@@ -44,10 +53,13 @@ impl Drop for EndsTurn {
     }
 }
 
-/// Awaits `request`, with a turn for each poll.
-pub(super) async fn run<F: Future>(mut request: Pin<&mut F>) -> F::Output {
+/// Awaits `request`, with a turn for each poll. The request may change its `queue` between two polls.
+pub(super) async fn run<F: Future>(
+    mut request: Pin<&mut F>,
+    queue: impl Fn() -> Queue,
+) -> F::Output {
     loop {
-        let thread = THREADS.acquire().await;
+        let thread = THREADS[queue() as usize].acquire().await;
         let polled = poll_fn(|context| {
             Poll::Ready(block_in_place(|| {
                 let _ends = EndsTurn;

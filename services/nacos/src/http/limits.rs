@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::Method;
 
+use super::path::VERSIONS;
 use crate::app::cost::tree_bytes;
 use crate::error::Refusal;
 
@@ -57,10 +58,10 @@ pub(super) fn check(values: &[(String, String)]) -> Result<usize, Refusal> {
     Ok(bytes)
 }
 
-/// Whether a request may go through much of the state, however short it is. That holds for every read but the probes and those of
-/// clients, whose handlers decide by themselves.
+/// Whether a request may go through much of the state, however short it is. That holds for every read but the probes, the
+/// console's files, the lists of servers, and the reads of clients, whose handlers decide by themselves.
 pub(super) fn is_slow(method: &Method, path: &str) -> bool {
-    const QUICK_READS: [&str; 11] = [
+    const QUICK_READS: &[&str] = &[
         "/cs/configs",
         "/cs/config",
         "/ns/instance/list",
@@ -72,11 +73,51 @@ pub(super) fn is_slow(method: &Method, path: &str) -> bool {
         "/health/server",
         "/metrics",
         "/state",
+        "/raft/leader",
+        "/raft/peer",
+        // The lists of servers share a lock (`app/liveness.rs`), so none may wait for a turn.
+        "/servers",
+        "/nodes",
+        "/node/list",
+        "/self",
     ];
+    /// These lists for operators end like those for clients.
+    const SLOW_READS: &[&str] = &["/admin/ns/instance/list", "/admin/ns/service/list"];
     /// These routes take any method, or change many instances.
-    const SLOW_OTHERS: [&str; 4] = ["/statuses", "/names", "/instances", "/batch"];
-    match *method {
-        Method::GET | Method::HEAD => !QUICK_READS.iter().any(|end| path.ends_with(end)),
-        _ => SLOW_OTHERS.iter().any(|end| path.ends_with(end)),
+    const SLOW_OTHERS: &[&str] = &["/statuses", "/names", "/instances", "/batch"];
+    let is_among = |ends: &[&str]| ends.iter().any(|end| path.ends_with(end));
+    if !matches!(*method, Method::GET | Method::HEAD) {
+        is_among(SLOW_OTHERS)
+    } else if path.contains("/prometheus") {
+        // The path of targets may end with any name.
+        !path.ends_with("/actuator/prometheus")
+    } else if is_among(QUICK_READS) {
+        is_among(SLOW_READS)
+    } else {
+        VERSIONS.iter().any(|version| path.contains(version))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scans_take_turns_and_monitors_do_not() {
+        for (path, expected) in [
+            ("/nacos/v3/admin/ns/service/list", true),
+            ("/nacos/v3/admin/ns/instance/list", true),
+            ("/nacos/v1/cs/history/configs", true),
+            ("/nacos/prometheus", true),
+            ("/nacos/prometheus/namespaceId/metrics", true),
+            ("/nacos/v3/client/ns/instance/list", false),
+            ("/nacos/v1/ns/operator/servers", false),
+            ("/nacos/v1/ns/raft/leader", false),
+            ("/nacos/v2/core/cluster/node/list", false),
+            ("/nacos/actuator/prometheus", false),
+            ("/nacos/", false),
+        ] {
+            assert_eq!(is_slow(&Method::GET, path), expected, "{path}");
+        }
     }
 }

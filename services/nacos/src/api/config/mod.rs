@@ -148,7 +148,7 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
 }
 
 async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Response, Refusal> {
-    if ["search", "show", "beta", "export", "exportV2"]
+    if ["search", "export", "exportV2"]
         .iter()
         .any(|it| parameters.first(it).is_some())
     {
@@ -160,10 +160,10 @@ async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Res
         _ => {}
     }
     if parameters.is("show", "all") {
-        return search::detail(&app, &parameters);
+        return search::detail(&app, &parameters).await;
     }
     if parameters.is("beta", "true") {
-        return search::beta(&app, &parameters);
+        return search::beta(&app, &parameters).await;
     }
     if parameters.is("export", "true") || parameters.is("exportV2", "true") {
         return archive::export(&app, &parameters);

@@ -411,12 +411,13 @@ impl<'a> Advanced<'a> {
 }
 
 /// As in Nacos, nothing at all if there is no such configuration.
-pub(super) fn detail(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
+pub(super) async fn detail(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
     let key = checks::key(parameters, Action::Read)?;
     let (configs, data_keys) = copy_state(app);
     let Some(config) = configs.config(&key) else {
         return Ok(().into_response());
     };
+    cost::prepare(4 * config.content.text.len()).await?;
     app.json(&Detail {
         item: Item::new(&key, config, &data_keys),
         advanced: Advanced::new(config),
@@ -444,7 +445,7 @@ pub(super) async fn catalog(
 }
 
 /// The content that some clients get first.
-pub(super) fn beta(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
+pub(super) async fn beta(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
     struct Shown {
@@ -456,6 +457,7 @@ pub(super) fn beta(app: &App, parameters: &Parameters) -> Result<Response, Refus
     let key = checks::key(parameters, Action::Read)?;
     let (configs, data_keys) = copy_state(app);
     let beta = configs.get(&key).and_then(|it| it.beta.as_ref());
+    cost::prepare(beta.map_or(0, |it| 4 * it.variant.content.text.len())).await?;
     let shown = beta.map(|beta| Shown {
         item: Item {
             id: "0".into(),

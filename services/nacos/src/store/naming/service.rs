@@ -227,6 +227,23 @@ impl Service {
         healthy.filter(|instance| instance.is_healthy).count()
     }
 
+    /// Estimates the memory to make the list of instances. A first instance of the usual size stands for all: the list may be cached,
+    /// and then takes less time than a look at each.
+    pub(crate) fn list_bytes(&self) -> usize {
+        const USUAL_BYTES: usize = 8 << 10;
+        let mut sizes = self.instances.values().map(|instance| {
+            let texts = instance
+                .metadata
+                .iter()
+                .map(|(key, value)| key.len() + value.len());
+            1_000 + 3 * texts.sum::<usize>()
+        });
+        match sizes.next().unwrap_or(0) {
+            first @ ..=USUAL_BYTES => first * self.instances.len(),
+            first => first + sizes.sum::<usize>(),
+        }
+    }
+
     /// So few instances are healthy that clients get all. A service without a threshold is never protected.
     pub(crate) fn is_protected(&self, healthy: usize, all: usize) -> bool {
         self.protect_threshold > 0.0 && healthy as f32 / all as f32 <= self.protect_threshold

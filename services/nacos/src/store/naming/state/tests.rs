@@ -377,3 +377,17 @@ fn an_edit_during_an_upgrade_outlasts_the_upgrade() {
         (false, 4.0, 1)
     );
 }
+
+#[test]
+fn one_instance_with_long_metadata_does_not_make_a_list_costly() {
+    let mut state = State::default();
+    for port in 0..100 {
+        let mut change = register(port, true);
+        if let (0, Change::Register { description, .. }) = (port, &mut change) {
+            description.metadata.insert("b".into(), "b".repeat(60_000));
+        }
+        state.apply(change, 7);
+    }
+    let bytes = state.service("public", "g@@s").unwrap().list_bytes();
+    assert!((60_000..600_000).contains(&bytes), "{bytes}");
+}
