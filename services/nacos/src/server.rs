@@ -198,7 +198,7 @@ fn run(
         .map_err(|error| format!("{listen}: {error}"))?;
     let grpc_port = setup.grpc_port;
     let bound = runtime.block_on(listen_for_grpc(http, grpc_port));
-    let run = getrandom::u64().map_err(|error| format!("no random number: {error}"))?;
+    let incarnation = getrandom::u64().map_err(|error| format!("no random number: {error}"))?;
     let shared = Arc::new(Shared::default());
     let mut config = node_config(&options, listening)?;
     let mut start = (StartOptions::new().renumber(true)).follow_list(setup.follows_list);
@@ -229,7 +229,7 @@ fn run(
         operators_log_in: setup.operators_log_in,
         naming: Local::new(&budgets),
         budgets,
-        connections: Connections::new(run),
+        connections: Connections::new(incarnation),
         liveness: Default::default(),
         passwords: Default::default(),
         readiness: Default::default(),

@@ -2,9 +2,9 @@
 
 mod addresses;
 pub(crate) mod beats;
+pub(crate) mod connection_registrations;
 pub(crate) mod connections;
 pub(crate) mod cost;
-pub(crate) mod holds;
 mod liveness;
 mod logins;
 mod many;

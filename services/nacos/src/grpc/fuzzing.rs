@@ -8,7 +8,7 @@ use super::framing::Decoder;
 use super::requests::{Request, route};
 use super::{naming, stream, watch};
 use crate::store::machine::State;
-use crate::store::naming::holds::{Hold, Holder};
+use crate::store::naming::connection_registrations::{ConnectionId, ConnectionRegistration};
 use crate::store::naming::hosts::Query;
 use crate::store::naming::state::Change;
 
@@ -57,18 +57,20 @@ fn check(message: &Message) {
     };
     let mut state = State::default();
     match parse(message) {
-        Ok(Request::Naming(naming::Request::Hold(service, claims, _))) => {
-            let holder = Holder {
-                run: 1,
+        Ok(Request::Naming(naming::Request::RegisterByConnection(service, claims, _))) => {
+            let owner = ConnectionId {
+                incarnation: 1,
                 connection: 1,
             };
-            let hold = Hold {
-                holder,
+            let registration = ConnectionRegistration {
+                owner,
                 sequence: 1,
                 service: service.clone(),
                 claims: claims.clone(),
             };
-            state.naming.apply(Change::Hold(hold), 0);
+            state
+                .naming
+                .apply(Change::RegisterByConnection(registration), 0);
             state.naming.check().expect("a consistent state");
             let query = Query {
                 service: &service,
@@ -81,7 +83,7 @@ fn check(message: &Message) {
                 list["hosts"].as_array().map(Vec::len),
                 Some(enabled.count())
             );
-            state.naming.apply(Change::Release(vec![holder]), 0);
+            state.naming.apply(Change::Release(vec![owner]), 0);
             assert!(state.naming.ephemeral.is_empty());
         }
         Ok(Request::Naming(naming::Request::Subscribe((service, clusters)))) => {

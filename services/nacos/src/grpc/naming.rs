@@ -34,7 +34,7 @@ const BATCH_REGISTER: &str = "batchRegisterInstance";
 #[derive(Debug)]
 pub(super) enum Request {
     /// Replaces all that the connection has in a service. The text is the operation, which the answer repeats.
-    Hold(ServiceKey, Claims, &'static str),
+    RegisterByConnection(ServiceKey, Claims, &'static str),
     /// A persistent instance, with a description if it is registered.
     Persistent(ServiceKey, InstanceKey, Option<Description>),
     Query {
@@ -189,10 +189,10 @@ impl Request {
         }
         let claims = instances.into_iter().map(|it| it.check(true, message));
         let claims: Claims = claims.collect::<Result<_, _>>()?;
-        // Checked here, because a hold that the log refuses would be proposed again and again.
+        // Checked here, because a registration that the log refuses would be proposed again and again.
         let bytes = postcard::experimental::serialized_size(&claims).unwrap_or(usize::MAX);
         limit("instances", bytes, MAX_BATCH_BYTES)?;
-        Ok(Self::Hold(service, claims, operation))
+        Ok(Self::RegisterByConnection(service, claims, operation))
     }
 
     pub(super) fn persistent(message: &Message) -> Result<Self, Failure> {
@@ -243,9 +243,9 @@ impl Request {
     pub(super) async fn answer(self, call: &Call<'_>) -> Result<Object, Failure> {
         let connections = &call.app.connections;
         match self {
-            Self::Hold(service, claims, operation) => {
+            Self::RegisterByConnection(service, claims, operation) => {
                 authorize(call, Action::Write, &service)?;
-                hold(call, service, claims).await?;
+                register_by_connection(call, service, claims).await?;
                 Ok(Object::success().with("type", operation))
             }
             Self::Persistent(service, instance, description) => {
@@ -309,7 +309,11 @@ fn authorize(call: &Call<'_>, action: Action, key: &ServiceKey) -> Result<(), Fa
     })
 }
 
-async fn hold(call: &Call<'_>, service: ServiceKey, claims: Claims) -> Result<(), Failure> {
+async fn register_by_connection(
+    call: &Call<'_>,
+    service: ServiceKey,
+    claims: Claims,
+) -> Result<(), Failure> {
     {
         let services = &mut call.connection.wanted().services;
         if claims.is_empty() {
@@ -322,7 +326,10 @@ async fn hold(call: &Call<'_>, service: ServiceKey, claims: Claims) -> Result<()
             )));
         }
     }
-    Ok(call.app.hold(call.connection, &service).await?)
+    Ok(call
+        .app
+        .register_by_connection(call.connection, &service)
+        .await?)
 }
 
 fn service_info(call: &Call<'_>, subscribed: &Subscribed, healthy_only: bool) -> Object {

@@ -19,7 +19,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::leases::decide;
 use crate::app::App;
 use crate::store::naming::service::{Cluster, HealthChecker, InstanceKey};
-use crate::store::naming::state::{Change, Place, State};
+use crate::store::naming::state::{Change, InstanceAddress, State};
 use crate::store::naming::switches::HealthParameters;
 
 /// Instances whose time has come are looked for so often.
@@ -34,7 +34,7 @@ const MAX_CHECKS: usize = 256;
 struct Checks {
     checks: HashMap<u64, Check>,
     /// The instances that `checks` has.
-    known: OrdMap<u64, Place>,
+    known: OrdMap<u64, InstanceAddress>,
     running: usize,
 }
 
@@ -88,8 +88,8 @@ impl Checks {
                 continue;
             }
             check.due = now + check.interval;
-            let place = state.persistent.get(registration);
-            due.extend(place.and_then(|place| job(state, *registration, place)));
+            let address = state.persistent.get(registration);
+            due.extend(address.and_then(|address| job(state, *registration, address)));
         }
         self.running += due.len();
         due
@@ -161,7 +161,7 @@ fn next_interval(
 }
 
 /// `None` if the servers do not check this instance.
-fn job(state: &State, registration: u64, (service, key): &Place) -> Option<Job> {
+fn job(state: &State, registration: u64, (service, key): &InstanceAddress) -> Option<Job> {
     let clusters = &state.services.get(service)?.clusters;
     let cluster: &Cluster = clusters.get(&key.cluster)?;
     let InstanceKey { ip, port, .. } = key;
@@ -324,8 +324,8 @@ mod tests {
             let changed = self.checks.finish(&self.state, &job, outcome, took);
             self.state
                 .apply(Change::SetHealth(Vec::from_iter(changed)), 0);
-            let place = self.state.persistent.values().next().unwrap();
-            self.state.instance(place).unwrap().is_healthy
+            let address = self.state.persistent.values().next().unwrap();
+            self.state.instance(address).unwrap().is_healthy
         }
     }
 
@@ -374,8 +374,8 @@ mod tests {
                 cluster,
             };
             leader.state.apply(change, 0);
-            let (registration, place) = leader.state.persistent.iter().next().unwrap();
-            job(&leader.state, *registration, place)
+            let (registration, address) = leader.state.persistent.iter().next().unwrap();
+            job(&leader.state, *registration, address)
         };
         assert_eq!(put(HealthChecker::None), None);
         assert_eq!(put(HealthChecker::Tcp).unwrap().port, 81);

@@ -14,14 +14,14 @@ use imbl::ordmap::DiffItem;
 use ringraft::{Node, Role};
 use tokio::time::{sleep, timeout};
 
-use super::runs::Runs;
+use super::incarnations::Incarnations;
 use crate::app::App;
 use crate::app::beats::{MAX_LEASES, decode};
-use crate::app::holds::reported_run;
+use crate::app::connection_registrations::reported_incarnation;
 use crate::app::running_clock::RunningClock;
 use crate::options::LIMIT;
 use crate::store::command;
-use crate::store::naming::state::{Change, Place, State};
+use crate::store::naming::state::{Change, InstanceAddress, State};
 
 /// Beats are reported, and leases checked, so often.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -34,7 +34,7 @@ const MAX_ALONE: Duration = Duration::from_secs(3);
 struct Leases {
     leases: HashMap<u64, Lease>,
     /// The instances that `leases` has.
-    known: OrdMap<u64, Place>,
+    known: OrdMap<u64, InstanceAddress>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,10 +90,10 @@ impl Leases {
         // Passes over the parts that both maps share.
         for change in self.known.diff(&state.ephemeral) {
             match change {
-                // The lease of its server's run covers it. The first hold gives an instance another registration.
-                DiffItem::Add(_, place) if state.holds.is_held(place) => {}
-                DiffItem::Add(registration, place) => {
-                    let lease = state.instance(place).map(|instance| Lease {
+                // The lease of its server's incarnation covers it. The first connection gives an instance another registration.
+                DiffItem::Add(_, address) if state.connection_registrations.contains(address) => {}
+                DiffItem::Add(registration, address) => {
+                    let lease = state.instance(address).map(|instance| Lease {
                         heard: now,
                         beat_timeout: instance.beat_timeout(),
                         delete_timeout: instance.delete_timeout(),
@@ -110,12 +110,12 @@ impl Leases {
     }
 }
 
-/// The leases of instances and of runs, during one term as the leader.
+/// The leases of instances and of incarnations, during one term as the leader.
 #[derive(Debug)]
 struct Expiry {
     term: u64,
     leases: Leases,
-    runs: Runs,
+    incarnations: Incarnations,
     clock: RunningClock,
     checked: Instant,
 }
@@ -125,7 +125,7 @@ impl Expiry {
         Self {
             term,
             leases: Leases::default(),
-            runs: Runs::default(),
+            incarnations: Incarnations::default(),
             clock: RunningClock::new(now, PERIOD * 3 / 2),
             checked: now,
         }
@@ -140,9 +140,12 @@ impl Expiry {
         self.checked = now;
         let now = self.clock.read(now);
         let beats: Vec<u64> = messages.iter().flat_map(|it| decode(it)).collect();
-        let reported: Vec<_> = messages.iter().filter_map(|it| reported_run(it)).collect();
+        let reported: Vec<_> = messages
+            .iter()
+            .filter_map(|it| reported_incarnation(it))
+            .collect();
         let mut changes = self.leases.check(state, &beats, now);
-        changes.extend(self.runs.check(state, &reported, now));
+        changes.extend(self.incarnations.check(state, &reported, now));
         changes
     }
 }
@@ -234,18 +237,22 @@ mod tests {
         /// Checks the leases at a second, with beats of the instances at these ports, and applies what has changed. Returns the ports of
         /// the healthy instances and those of the others.
         fn check(&mut self, second: u64, beats: &[i32]) -> (Vec<i32>, Vec<i32>) {
-            let places = self.state.ephemeral.iter();
-            let beats = places.filter(|(_, (_, key))| beats.contains(&key.port));
+            let addresses = self.state.ephemeral.iter();
+            let beats = addresses.filter(|(_, (_, key))| beats.contains(&key.port));
             let beats: Vec<u64> = beats.map(|(registration, _)| *registration).collect();
             let now = self.begin + Duration::from_secs(second);
             for change in self.leases.check(&self.state, &beats, now) {
                 self.state.apply(change, 0);
             }
             let ports = |is_healthy| {
-                let places = self.state.ephemeral.values();
-                let is_wanted =
-                    |place: &&Place| self.state.instance(place).unwrap().is_healthy == is_healthy;
-                let mut ports: Vec<_> = places.filter(is_wanted).map(|(_, key)| key.port).collect();
+                let addresses = self.state.ephemeral.values();
+                let is_wanted = |address: &&InstanceAddress| {
+                    self.state.instance(address).unwrap().is_healthy == is_healthy
+                };
+                let mut ports: Vec<_> = addresses
+                    .filter(is_wanted)
+                    .map(|(_, key)| key.port)
+                    .collect();
                 ports.sort_unstable();
                 ports
             };

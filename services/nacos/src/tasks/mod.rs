@@ -1,14 +1,14 @@
 //! The background tasks of a server.
 
 mod announce;
+mod connection_registrations;
 mod dispatch;
 mod empty_services;
 mod health;
-mod holds;
+mod incarnations;
 mod leases;
 mod push;
 pub(crate) mod readiness;
-mod runs;
 pub(crate) mod settings;
 mod upgrade;
 
@@ -20,7 +20,7 @@ use crate::app::App;
 pub(crate) async fn run(app: Arc<App>) {
     tokio::spawn(upgrade::run(app.clone()));
     tokio::spawn(dispatch::run(app.clone()));
-    tokio::spawn(holds::keep(app.clone()));
+    tokio::spawn(connection_registrations::keep(app.clone()));
     tokio::spawn(push::run(app.clone()));
     tokio::spawn(health::keep(app.clone()));
     tokio::spawn(empty_services::keep(app.clone()));

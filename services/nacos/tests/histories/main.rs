@@ -6,14 +6,14 @@
 //!
 //! The changes of each configuration and each instance have one order, which contains all that were acknowledged and none that was
 //! refused. No server shows an earlier state than before (`order.rs`), and none loses the instance of a living client of gRPC
-//! (`holder.rs`).
+//! (`provider.rs`).
 //!
 //! The servers are processes in network namespaces of their own, as in `tests/chaos` of the repository.
 
 mod grpc_client;
-mod holder;
 mod order;
 mod player;
+mod provider;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -42,11 +42,12 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
     let grpc_addresses = (1..=SERVERS).map(|id| format!("{}:{}", addr(id), CLIENT_PORT + 1_000));
     let grpc_addresses: Vec<String> = grpc_addresses.collect();
     let lists = AtomicU64::new(0);
-    let (faults, operations, held) = thread::scope(|scope| {
+    let (faults, operations, registered) = thread::scope(|scope| {
         let players = (0..options.clients).map(|number| Player::new(&game, seed, number));
         let players = players.map(|player| scope.spawn(|| player.play()));
         let players: Vec<_> = players.collect();
-        let holder = scope.spawn(|| holder::hold(&grpc_addresses, &game.is_over, &lists));
+        let provider =
+            scope.spawn(|| provider::stay_registered(&grpc_addresses, &game.is_over, &lists));
         let has_ended = || players.iter().any(|one| one.is_finished());
         let faults = options.inject(seed, &mut servers, &mut network, has_ended);
         game.is_over.store(true, Ordering::Relaxed);
@@ -54,19 +55,23 @@ fn run(options: &Options, seed: u64) -> Fallible<String> {
             let ended = player.join();
             ended.unwrap_or_else(|_| Err("a client has panicked".into()))
         });
-        let held = holder
+        let registered = provider
             .join()
-            .unwrap_or_else(|_| Err("the holder has panicked".into()));
-        (faults, played.collect::<Result<Vec<_>, String>>(), held)
+            .unwrap_or_else(|_| Err("the provider has panicked".into()));
+        (
+            faults,
+            played.collect::<Result<Vec<_>, String>>(),
+            registered,
+        )
     });
     let (faults, operations) = (faults?, operations.map_err(Error::Violation)?);
-    held.map_err(Error::Violation)?;
+    registered.map_err(Error::Violation)?;
     let lists = lists.into_inner();
     servers.check()?;
     let operations: Vec<Operation> = operations.into_iter().flatten().collect();
     let known = operations.iter().filter(|it| it.end != u64::MAX).count();
     let summary = format!(
-        "{faults} faults, {known} of {} operations with an answer, {} changes acknowledged, {lists} lists with a held instance",
+        "{faults} faults, {known} of {} operations with an answer, {} changes acknowledged, {lists} lists with a registered instance",
         operations.len(),
         game.acknowledged()
     );

@@ -7,9 +7,9 @@ use std::thread;
 use rustix::process::Signal;
 
 use crate::grpc;
-use crate::holder::hold;
 use crate::order::{Change, Operation, What, check};
 use crate::player::{Game, Player, judge};
+use crate::provider::stay_registered;
 use crate::servers::Servers;
 
 const CLIENTS: usize = 6;
@@ -27,7 +27,7 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
         let players = (0..CLIENTS).map(|number| Player::new(&game, 0, number));
         let players = players.map(|player| scope.spawn(|| player.play()));
         let players: Vec<_> = players.collect();
-        let holder = scope.spawn(|| hold(&grpc_addresses, &game.is_over, &lists));
+        let provider = scope.spawn(|| stay_registered(&grpc_addresses, &game.is_over, &lists));
         let go_on = |servers: &Servers| {
             let until = game.acknowledged() + CHANGES;
             servers.until("clients can work", || {
@@ -35,8 +35,8 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
                 (has_failed || game.acknowledged() >= until).then_some(())
             });
         };
-        servers.until("the holder has checked a list", || {
-            (holder.is_finished() || lists.load(Ordering::Relaxed) > 0).then_some(())
+        servers.until("the provider has checked a list", || {
+            (provider.is_finished() || lists.load(Ordering::Relaxed) > 0).then_some(())
         });
         go_on(&servers);
         let leader = servers.leader();
@@ -53,7 +53,7 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
         (0..3).for_each(|at| servers.restart(at));
         go_on(&servers);
         game.is_over.store(true, Ordering::Relaxed);
-        assert_eq!(holder.join().expect("no panic"), Ok(()));
+        assert_eq!(provider.join().expect("no panic"), Ok(()));
         let played = players
             .into_iter()
             .map(|player| player.join().expect("no panic"));

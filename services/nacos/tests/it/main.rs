@@ -14,8 +14,6 @@ mod grpc_client;
 mod grpc_frames;
 mod grpc_input;
 mod histories;
-#[path = "../histories/holder.rs"]
-mod holder;
 mod input;
 mod limits;
 mod list;
@@ -29,6 +27,8 @@ mod order;
 mod pages;
 #[path = "../histories/player.rs"]
 mod player;
+#[path = "../histories/provider.rs"]
+mod provider;
 mod raftcore;
 mod revocation;
 mod rights;

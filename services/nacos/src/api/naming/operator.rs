@@ -78,7 +78,7 @@ pub(super) async fn metrics(
     })
 }
 
-/// The connections and subscriptions of this server, and the instances of the cluster that no connection holds.
+/// The connections and subscriptions of this server, and the instances of the cluster that no connection has registered.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Clients {
@@ -96,7 +96,7 @@ impl Clients {
         let ephemeral = state
             .ephemeral
             .len()
-            .saturating_sub(state.holds.instance_count());
+            .saturating_sub(state.connection_registrations.instance_count());
         let by_address = ephemeral + state.persistent.len();
         Self {
             subscribe_count: subscriptions + app.naming.subscribers.count(),

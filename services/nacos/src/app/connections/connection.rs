@@ -1,4 +1,4 @@
-//! A TCP connection of a gRPC client: who the client is, what it is interested in, and which instances it wants to hold.
+//! A TCP connection of a gRPC client: who the client is, what it is interested in, and which instances it wants registered.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::store::naming::service::ServiceKey;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Unique within the run of this server.
+    /// Unique within the incarnation of this server.
     pub(crate) number: u64,
     pub(crate) peer: SocketAddr,
     pub(crate) budgets: Budgets,
@@ -49,7 +49,7 @@ impl Setup {
     }
 }
 
-/// The instances that the client has registered. The state follows (`app/holds.rs`).
+/// The instances that the client has registered. The state follows (`app/connection_registrations.rs`).
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     /// No list is empty.

@@ -26,7 +26,7 @@ use crate::store::config::key::Key;
 use crate::store::config::listeners::{Client, Known};
 use crate::store::feed::Changed;
 use crate::store::machine::Shared;
-use crate::store::naming::holds::Run;
+use crate::store::naming::connection_registrations::Incarnation;
 use crate::store::naming::hosts::HostsCache;
 use crate::store::naming::service::ServiceKey;
 
@@ -37,10 +37,10 @@ const MAX_WATCHES: (usize, usize) = (20, 5_000);
 
 #[derive(Debug)]
 pub(crate) struct Connections {
-    pub(crate) run: Run,
+    pub(crate) incarnation: Incarnation,
     registry: Mutex<Registry>,
     /// A connection that has registered instances has ended.
-    pub(crate) holder_ended: Notify,
+    pub(crate) owner_ended: Notify,
     /// Held during the search for a pattern.
     pub(crate) search_turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -58,7 +58,7 @@ struct Registry {
     proposed: HashSet<u64>,
 }
 
-/// Why the holds of a connection may differ from what it wants (`tasks/holds.rs`).
+/// Why the registrations of a connection may differ from what it wants (`tasks/connection_registrations.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
     Ended(Ending),
@@ -70,11 +70,11 @@ pub(crate) enum Notice {
 pub(crate) struct Full;
 
 impl Connections {
-    pub(crate) fn new(run: Run) -> Self {
+    pub(crate) fn new(incarnation: Incarnation) -> Self {
         Self {
-            run,
+            incarnation,
             registry: Mutex::default(),
-            holder_ended: Notify::new(),
+            owner_ended: Notify::new(),
             search_turn: Arc::default(),
         }
     }
@@ -108,7 +108,7 @@ impl Connections {
         registry.watch_count -= interests.watches.len();
         if connection.wanted().sequence > 0 {
             registry.ended.insert(number, ending);
-            self.holder_ended.notify_one();
+            self.owner_ended.notify_one();
         }
     }
 

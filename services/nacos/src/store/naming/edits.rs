@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::claims::Claim;
 use super::names::{MAX_METADATA, Rejection};
 use super::overrides::{Edit, Merge, Override, Registered};
-use super::service::{Description, Instance, InstanceKey, Place, ServiceKey};
+use super::service::{Description, Instance, InstanceAddress, InstanceKey, ServiceKey};
 use super::state::{Answer, Change, IfMissing, Selection, State};
 
 /// Limits the memory that one edit adds to all its instances. Results depend on both numbers: another value needs another command.
@@ -45,7 +45,7 @@ impl State {
         service: &ServiceKey,
         of: &Selection,
         edit: &Edit,
-    ) -> Result<Vec<(Place, Override, Instance)>, Rejection> {
+    ) -> Result<Vec<(InstanceAddress, Override, Instance)>, Rejection> {
         let keys = self.select(service, of);
         let entries = edit.metadata.iter().flat_map(|(_, entries)| entries);
         let bytes: usize = entries
@@ -58,33 +58,36 @@ impl State {
             )));
         }
         let results = keys.into_iter().map(|key| {
-            let place = (service.clone(), key);
-            let mut instance = self.instance(&place).expect("selected instances exist").renewed();
-            let old = self.overrides.get(&place).cloned();
-            let mut new = old.unwrap_or_else(|| Override::between(self.registered(&place, &instance), &instance));
+            let address = (service.clone(), key);
+            let mut instance = self.instance(&address).expect("selected instances exist").renewed();
+            let old = self.overrides.get(&address).cloned();
+            let mut new = old.unwrap_or_else(|| Override::between(self.registered(&address, &instance), &instance));
             let limit = new.metadata_bytes().max(MAX_METADATA);
             new.edit(edit);
             if new.metadata_bytes() > limit {
                 return Err(Rejection::invalid(format_args!(
                     "the metadata of {}:{} would exceed {MAX_METADATA} bytes: remove some keys first",
-                    place.1.ip, place.1.port
+                    address.1.ip, address.1.port
                 )));
             }
             new.apply_to(&mut instance);
             if let Some(app) = &edit.app {
                 instance.app = app.as_str().into();
             }
-            Ok((place, new, instance))
+            Ok((address, new, instance))
         });
         results.collect()
     }
 
     /// The client's values of an instance without an override.
-    fn registered(&self, place: &Place, instance: &Instance) -> Registered {
+    fn registered(&self, address: &InstanceAddress, instance: &Instance) -> Registered {
         let is_shown = |claim: &&Claim| {
             Registered::of_claim(claim) == Registered::of_instance(instance, claim.id.as_deref())
         };
-        let claim = self.holds.claims(place).max_by_key(is_shown);
+        let claim = self
+            .connection_registrations
+            .claims(address)
+            .max_by_key(is_shown);
         claim.map_or_else(
             || Registered::of_instance(instance, None),
             Registered::of_claim,
@@ -99,36 +102,36 @@ impl State {
         edit: &Edit,
     ) -> Result<Vec<InstanceKey>, Rejection> {
         let results = self.edited(service, of, edit)?.into_iter();
-        let keys = results.map(|(place, new, instance)| {
-            self.overrides.insert(&place, new);
-            self.put(place.0, place.1.clone(), instance);
-            place.1
+        let keys = results.map(|(address, new, instance)| {
+            self.overrides.insert(&address, new);
+            self.put(address.0, address.1.clone(), instance);
+            address.1
         });
         Ok(keys.collect())
     }
 
     pub(super) fn update_instance(
         &mut self,
-        place: Place,
+        address: InstanceAddress,
         description: Description,
         if_missing: IfMissing,
         time_ms: u64,
     ) -> Result<Answer, Rejection> {
         let (of, edit) = (
-            Selection::EitherKind(place.1.clone()),
+            Selection::EitherKind(address.1.clone()),
             replacement(&description),
         );
-        if self.edit_instances(&place.0, &of, &edit)?.is_empty() {
+        if self.edit_instances(&address.0, &of, &edit)?.is_empty() {
             match if_missing {
                 IfMissing::Register => {
-                    self.overrides.remove(&place);
-                    self.register(place, description, None, time_ms);
+                    self.overrides.remove(&address);
+                    self.register(address, description, None, time_ms);
                 }
                 // The client may be between two connections.
-                IfMissing::Ignore if self.services.contains_key(&place.0) => {
-                    self.overrides.update(&place, |it| it.edit(&edit))
+                IfMissing::Ignore if self.services.contains_key(&address.0) => {
+                    self.overrides.update(&address, |it| it.edit(&edit))
                 }
-                _ => self.check_exists(&place.0, &place.1)?,
+                _ => self.check_exists(&address.0, &address.1)?,
             }
         }
         Ok(Answer::Done)
@@ -178,7 +181,7 @@ impl State {
             Change::Edit { service, of, edit } => {
                 let results = self.edited(&service, &of, &edit)?.into_iter();
                 let (merge, metadata) = edit.metadata.unwrap_or((Merge::Add, Default::default()));
-                let of = Selection::These(results.map(|(place, ..)| place.1).collect());
+                let of = Selection::These(results.map(|(address, ..)| address.1).collect());
                 Change::SetMetadata {
                     service,
                     of,

@@ -85,8 +85,11 @@ impl Query<'_> {
         let healthy = all.iter().filter(|(_, it)| it.is_healthy).count();
         let is_protected = service.is_protected(healthy, all.len());
         let hosts = all.into_iter().map(|(key, instance)| {
-            let place = (self.service.clone(), key.clone());
-            let own_id = state.holds.claims(&place).find_map(|it| it.id.clone());
+            let address = (self.service.clone(), key.clone());
+            let own_id = state
+                .connection_registrations
+                .claims(&address)
+                .find_map(|it| it.id.clone());
             Host {
                 instance_id: own_id
                     .unwrap_or_else(|| instance_id(&self.service.name, key, instance)),

@@ -2,9 +2,9 @@
 
 pub(crate) mod claims;
 pub(crate) mod clock;
+pub(crate) mod connection_registrations;
 mod counts;
 mod edits;
-pub(crate) mod holds;
 pub(crate) mod hosts;
 pub(crate) mod names;
 pub(crate) mod overrides;

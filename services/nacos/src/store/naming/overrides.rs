@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::claims::Claim;
 use super::names::usable_weight;
-use super::service::{Instance, Metadata, Place};
+use super::service::{Instance, InstanceAddress, Metadata};
 use crate::digest::Sum;
 
 /// How long an override outlasts its instance, in log time. Nacos has the same default.
@@ -85,7 +85,7 @@ pub(super) struct Override {
     is_enabled: Option<bool>,
     /// `None` hides the client's entry.
     metadata: BTreeMap<String, Option<String>>,
-    /// The client has deregistered, while an earlier connection at a dead server may still hold the instance.
+    /// The client has deregistered, while an earlier connection at a dead server may still have the instance registered.
     pub(super) is_deregistered: bool,
     /// The log time at which the instance expired or lost its last connection.
     pub(super) lost_at: Option<u64>,
@@ -171,22 +171,22 @@ impl Override {
     }
 }
 
-type ByPlace = OrdMap<Place, Arc<Override>>;
+type ByAddress = OrdMap<InstanceAddress, Arc<Override>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "ByPlace", into = "ByPlace")]
+#[serde(from = "ByAddress", into = "ByAddress")]
 pub(super) struct Overrides {
-    pub(super) all: ByPlace,
+    pub(super) all: ByAddress,
     /// The overrides without an instance, by `lost_at`.
-    lost: OrdSet<(u64, Place)>,
+    lost: OrdSet<(u64, InstanceAddress)>,
     pub(super) sum: Sum,
 }
 
-impl From<ByPlace> for Overrides {
-    fn from(all: ByPlace) -> Self {
+impl From<ByAddress> for Overrides {
+    fn from(all: ByAddress) -> Self {
         let lost = all
             .iter()
-            .filter_map(|(place, it)| Some((it.lost_at?, place.clone())));
+            .filter_map(|(address, it)| Some((it.lost_at?, address.clone())));
         Self {
             lost: lost.collect(),
             sum: Sum::of(all.iter()),
@@ -195,60 +195,66 @@ impl From<ByPlace> for Overrides {
     }
 }
 
-impl From<Overrides> for ByPlace {
+impl From<Overrides> for ByAddress {
     fn from(overrides: Overrides) -> Self {
         overrides.all
     }
 }
 
 impl Overrides {
-    pub(super) fn get(&self, place: &Place) -> Option<&Override> {
-        self.all.get(place).map(|it| &**it)
+    pub(super) fn get(&self, address: &InstanceAddress) -> Option<&Override> {
+        self.all.get(address).map(|it| &**it)
     }
 
-    pub(super) fn insert(&mut self, place: &Place, new: Override) {
-        self.remove(place);
-        self.sum.add(&(place, &new));
-        self.lost.extend(new.lost_at.map(|at| (at, place.clone())));
-        self.all.insert(place.clone(), Arc::new(new));
+    pub(super) fn insert(&mut self, address: &InstanceAddress, new: Override) {
+        self.remove(address);
+        self.sum.add(&(address, &new));
+        self.lost
+            .extend(new.lost_at.map(|at| (at, address.clone())));
+        self.all.insert(address.clone(), Arc::new(new));
     }
 
-    pub(super) fn remove(&mut self, place: &Place) -> Option<Override> {
+    pub(super) fn remove(&mut self, address: &InstanceAddress) -> Option<Override> {
         // A removal would copy shared nodes even if it finds nothing.
-        self.get(place)?;
-        let old = self.all.remove(place)?;
-        self.sum.remove(&(place, &old));
+        self.get(address)?;
+        let old = self.all.remove(address)?;
+        self.sum.remove(&(address, &old));
         if let Some(at) = old.lost_at {
-            self.lost.remove(&(at, place.clone()));
+            self.lost.remove(&(at, address.clone()));
         }
         Some(Arc::unwrap_or_clone(old))
     }
 
-    /// Changes the override of a place, if there is one.
-    pub(super) fn update(&mut self, place: &Place, change: impl FnOnce(&mut Override)) {
-        if let Some(mut old) = self.remove(place) {
+    /// Changes the override at an address, if there is one.
+    pub(super) fn update(&mut self, address: &InstanceAddress, change: impl FnOnce(&mut Override)) {
+        if let Some(mut old) = self.remove(address) {
             change(&mut old);
-            self.insert(place, old);
+            self.insert(address, old);
         }
     }
 
     /// Applies the override to an instance that its process has registered again. Drops the override of another process.
-    pub(super) fn resume(&mut self, place: &Place, instance: &mut Instance, id: Option<&str>) {
-        if let Some(mut old) = self.remove(place)
+    pub(super) fn resume(
+        &mut self,
+        address: &InstanceAddress,
+        instance: &mut Instance,
+        id: Option<&str>,
+    ) {
+        if let Some(mut old) = self.remove(address)
             && old.belongs_to(&Registered::of_instance(instance, id))
         {
             old.lost_at = None;
             old.apply_to(instance);
-            self.insert(place, old);
+            self.insert(address, old);
         }
     }
 
     /// Drops the overrides whose instance has been missing for too long.
     pub(super) fn expire(&mut self, time_ms: u64) {
-        while let Some((at, place)) = self.lost.get_min()
+        while let Some((at, address)) = self.lost.get_min()
             && time_ms.saturating_sub(*at) > RETENTION_MS
         {
-            self.remove(&place.clone());
+            self.remove(&address.clone());
         }
     }
 }

@@ -42,8 +42,8 @@ pub(crate) struct InstanceKey {
     pub(crate) is_ephemeral: bool,
 }
 
-/// Where an instance is.
-pub(crate) type Place = (ServiceKey, InstanceKey);
+/// Identifies an instance among those of all services.
+pub(crate) type InstanceAddress = (ServiceKey, InstanceKey);
 
 /// What is known of an instance before it is registered.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    /// A copy that gets a registration of its own when it is put in its place.
+    /// A copy that gets a registration of its own when it is put at its address.
     pub(super) fn renewed(&self) -> Self {
         let registration = 0;
         Self {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ringraft::sim::Rng;
 
 use super::claims::Claim;
-use super::holds::{Hold, Holder};
+use super::connection_registrations::{ConnectionId, ConnectionRegistration};
 use super::overrides::{Edit, Merge};
 use super::service::{Cluster, InstanceKey, ServiceKey};
 use super::state::{Change, Description, IfMissing, Selection, Settings};
@@ -25,8 +25,8 @@ pub(crate) fn change(random: &mut Rng) -> Change {
     let metadata: BTreeMap<_, _> = [(pick(random, &["a", "b"]).to_owned(), "1".to_owned())].into();
     // As many as there are soon, and then those that are gone.
     let registrations = vec![random.below(100), random.below(100)];
-    let holder = Holder {
-        run: random.below(2),
+    let owner = ConnectionId {
+        incarnation: random.below(2),
         connection: random.below(2),
     };
     match random.below(36) {
@@ -73,15 +73,15 @@ pub(crate) fn change(random: &mut Rng) -> Change {
                 let (description, id) = (description(metadata.clone()), None);
                 (key, Claim { description, id })
             });
-            Change::Hold(Hold {
-                holder,
+            Change::RegisterByConnection(ConnectionRegistration {
+                owner,
                 claims: claims.collect(),
                 sequence: random.below(100),
                 service,
             })
         }
-        26 => Change::Release(vec![holder]),
-        27 => Change::ExpireRun(holder.run),
+        26 => Change::Release(vec![owner]),
+        27 => Change::ExpireIncarnation(owner.incarnation),
         0 => Change::Deregister { service, instance },
         1 => Change::Patch {
             service,

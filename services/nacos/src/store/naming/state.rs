@@ -1,7 +1,7 @@
 //! The replicated services with their instances, and what a change does to them.
 //!
-//! Invariant: `ephemeral` and `persistent` name exactly the instances of `services`, by their registration. Each instance that a
-//! connection holds exists, and only the end of its last hold removes it.
+//! Invariant: `ephemeral` and `persistent` name exactly the instances of `services`, by their registration. Each instance with a
+//! connection registration exists, and only the end of the last one removes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +10,14 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::claims::Claim;
+use super::connection_registrations::{
+    ConnectionId, ConnectionRegistration, ConnectionRegistrations, Incarnation, Order,
+};
 use super::counts::Counts;
-use super::holds::{Hold, Holder, Holds, Order, Run};
 use super::names::{Rejection, SEPARATOR, usable_weight};
 use super::overrides::{Edit, Overrides, Registered};
 use super::service::{Cluster, Instance, InstanceKey, Metadata, Service, ServiceKey};
-pub(crate) use super::service::{Description, Place};
+pub(crate) use super::service::{Description, InstanceAddress};
 use super::switches::Switches;
 use crate::digest::{Sum, hash};
 use crate::store::indexed_map::Named;
@@ -106,11 +108,11 @@ pub(crate) enum Change {
         entry: String,
         value: String,
     },
-    Hold(Hold),
+    RegisterByConnection(ConnectionRegistration),
     /// These connections have closed.
-    Release(Vec<Holder>),
-    /// A server has not reported its run for too long: all its connections count as closed.
-    ExpireRun(Run),
+    Release(Vec<ConnectionId>),
+    /// A server has not reported its incarnation for too long: all its connections count as closed.
+    ExpireIncarnation(Incarnation),
     /// Replaces all values of an operator.
     Update {
         service: ServiceKey,
@@ -149,7 +151,9 @@ impl Change {
     /// The version that the cluster must have before this change is proposed.
     pub(crate) fn version(&self) -> Version {
         match self {
-            Self::Hold(_) | Self::Release(_) | Self::ExpireRun(_) => Version::GRPC,
+            Self::RegisterByConnection(_) | Self::Release(_) | Self::ExpireIncarnation(_) => {
+                Version::GRPC
+            }
             Self::Update { .. }
             | Self::Edit { .. }
             | Self::Replace { .. }
@@ -169,7 +173,7 @@ pub(crate) enum Answer {
     /// How many of the named instances were there.
     Found(u32),
     Rejected(Rejection),
-    /// The `Hold` had no effect, and has to be proposed with a higher sequence number.
+    /// The `ConnectionRegistration` had no effect, and has to be proposed with a higher sequence number.
     Overtaken,
 }
 
@@ -181,7 +185,7 @@ pub(crate) struct State {
     pub(crate) switches: Arc<Switches>,
     /// The last registration or revision that was given out.
     last: u64,
-    pub(crate) holds: Holds,
+    pub(crate) connection_registrations: ConnectionRegistrations,
     /// The instances in `services` already show these values. Stored in [`Version3`], like the next field.
     #[serde(skip)]
     pub(super) overrides: Overrides,
@@ -189,9 +193,9 @@ pub(crate) struct State {
     #[serde(skip)]
     created_ephemeral: OrdSet<ServiceKey>,
     #[serde(skip)]
-    pub(crate) ephemeral: OrdMap<u64, Place>,
+    pub(crate) ephemeral: OrdMap<u64, InstanceAddress>,
     #[serde(skip)]
-    pub(crate) persistent: OrdMap<u64, Place>,
+    pub(crate) persistent: OrdMap<u64, InstanceAddress>,
     #[serde(skip)]
     pub(super) counts: Counts,
     /// Covers the heads of all services, all instances, and `created_ephemeral`.
@@ -204,7 +208,7 @@ pub(crate) struct State {
 
 /// What a snapshot has of the state.
 #[derive(Deserialize)]
-struct Stored(Version1, Holds);
+struct Stored(Version1, ConnectionRegistrations);
 
 /// What a snapshot of version 1 has of it.
 #[derive(Deserialize)]
@@ -220,24 +224,24 @@ pub(crate) struct Version3(Overrides, OrdSet<ServiceKey>);
 
 impl From<Version1> for State {
     fn from(stored: Version1) -> Self {
-        Stored(stored, Holds::default()).into()
+        Stored(stored, ConnectionRegistrations::default()).into()
     }
 }
 
 impl From<Stored> for State {
-    fn from(Stored(stored, holds): Stored) -> Self {
+    fn from(Stored(stored, connection_registrations): Stored) -> Self {
         let (mut ephemeral, mut persistent) = (OrdMap::new(), OrdMap::new());
         let mut sum = Sum::default();
         for (service, of_service) in stored.services.iter() {
             sum.add(&(service, of_service.head()));
             for (key, instance) in &of_service.instances {
                 sum.add(&(service, key, instance));
-                let places = if key.is_ephemeral {
+                let addresses = if key.is_ephemeral {
                     &mut ephemeral
                 } else {
                     &mut persistent
                 };
-                places.insert(instance.registration, (service.clone(), key.clone()));
+                addresses.insert(instance.registration, (service.clone(), key.clone()));
             }
         }
         Self {
@@ -248,7 +252,7 @@ impl From<Stored> for State {
             ephemeral,
             persistent,
             sum,
-            holds,
+            connection_registrations,
             overrides: Overrides::default(),
             created_ephemeral: OrdSet::new(),
             changed: Vec::new(),
@@ -291,13 +295,18 @@ impl State {
         (self.services.keys_from(first).take(count), count)
     }
 
-    pub(crate) fn instance(&self, (service, instance): &Place) -> Option<&Arc<Instance>> {
+    pub(crate) fn instance(&self, (service, instance): &InstanceAddress) -> Option<&Arc<Instance>> {
         self.services.get(service)?.instances.get(instance)
     }
 
     /// Differs if the state does.
     pub(crate) fn digest(&self) -> u64 {
-        let digest = hash(&(self.sum, &self.switches, self.last, self.holds.sum));
+        let digest = hash(&(
+            self.sum,
+            &self.switches,
+            self.last,
+            self.connection_registrations.sum,
+        ));
         match self.overrides.all.is_empty() {
             // Servers without overrides have the same digest.
             true => digest,
@@ -342,15 +351,17 @@ impl State {
                 description,
                 moves,
             } => {
-                let (place, is_healthy) = ((service, instance), description.is_healthy);
+                let (address, is_healthy) = ((service, instance), description.is_healthy);
                 if moves {
-                    self.deregister_elsewhere(&place, time_ms);
+                    self.deregister_elsewhere(&address, time_ms);
                 }
-                let mut instance = self.described(&place, description, None, time_ms);
-                if instance.is_healthy != is_healthy && !self.holds.is_held(&place) {
+                let mut instance = self.described(&address, description, None, time_ms);
+                if instance.is_healthy != is_healthy
+                    && !self.connection_registrations.contains(&address)
+                {
                     instance.is_healthy = is_healthy;
                 }
-                self.put(place.0, place.1, instance);
+                self.put(address.0, address.1, instance);
             }
             Change::Update {
                 service,
@@ -397,11 +408,11 @@ impl State {
                 self.deregister(&(service, instance), time_ms)
             }
             Change::DeregisterAddress { service, instance } => {
-                let place = (service, instance);
-                if self.instance(&place).is_none() {
-                    self.deregister_elsewhere(&place, time_ms);
+                let address = (service, instance);
+                if self.instance(&address).is_none() {
+                    self.deregister_elsewhere(&address, time_ms);
                 }
-                self.deregister(&place, time_ms);
+                self.deregister(&address, time_ms);
             }
             Change::SetMetadata {
                 service,
@@ -411,13 +422,15 @@ impl State {
             } => return self.set_metadata(service, of, &metadata, removes),
             Change::SetHealth(health) => return Ok(Answer::Found(self.set_health(&health))),
             Change::Expire(registrations) => {
-                let places = registrations.iter();
-                let places: Vec<_> = places
+                let addresses = registrations.iter();
+                let addresses: Vec<_> = addresses
                     .filter_map(|id| self.ephemeral.get(id))
                     .cloned()
                     .collect();
-                places.iter().for_each(|place| self.remove(place, time_ms));
-                return Ok(Answer::Found(places.len() as u32));
+                addresses
+                    .iter()
+                    .for_each(|address| self.remove(address, time_ms));
+                return Ok(Answer::Found(addresses.len() as u32));
             }
             Change::CreateService { service, settings } => {
                 if self.services.contains_key(&service) {
@@ -457,7 +470,10 @@ impl State {
                     .get(&service)
                     .into_iter()
                     .flat_map(|of| of.instances.keys());
-                if keys.any(|key| self.holds.is_held(&(service.clone(), key.clone()))) {
+                if keys.any(|key| {
+                    self.connection_registrations
+                        .contains(&(service.clone(), key.clone()))
+                }) {
                     self.check_empty(&service)?;
                 }
                 drop(keys);
@@ -490,117 +506,155 @@ impl State {
                 switches.set(&entry, &value)?;
                 self.switches = Arc::new(switches);
             }
-            Change::Hold(hold) => match self.holds.order(&hold) {
-                Order::Latest => self.hold(hold, time_ms),
-                Order::Superseded => {}
-                Order::Unknown => return Ok(Answer::Overtaken),
-            },
-            Change::Release(holders) => holders
+            Change::RegisterByConnection(registration) => {
+                match self.connection_registrations.order(&registration) {
+                    Order::Latest => self.register_by_connection(registration, time_ms),
+                    Order::Superseded => {}
+                    Order::Unknown => return Ok(Answer::Overtaken),
+                }
+            }
+            Change::Release(owners) => owners
                 .into_iter()
-                .for_each(|holder| self.release(holder, time_ms)),
-            Change::ExpireRun(run) => {
-                let connections = self.holds.runs.get(&run).cloned().unwrap_or_default();
+                .for_each(|owner| self.release(owner, time_ms)),
+            Change::ExpireIncarnation(incarnation) => {
+                let connections = self
+                    .connection_registrations
+                    .incarnations
+                    .get(&incarnation)
+                    .cloned()
+                    .unwrap_or_default();
                 for &connection in connections.keys() {
-                    self.release(Holder { run, connection }, time_ms);
+                    self.release(
+                        ConnectionId {
+                            incarnation,
+                            connection,
+                        },
+                        time_ms,
+                    );
                 }
             }
         }
         Ok(Answer::Done)
     }
 
-    fn hold(&mut self, hold: Hold, time_ms: u64) {
-        let service = hold.service.clone();
-        for (key, claim) in hold.claims.iter() {
-            let place = (service.clone(), key.clone());
-            if !self.holds.is_held(&place) {
+    fn register_by_connection(&mut self, registration: ConnectionRegistration, time_ms: u64) {
+        let service = registration.service.clone();
+        for (key, claim) in registration.claims.iter() {
+            let address = (service.clone(), key.clone());
+            if !self.connection_registrations.contains(&address) {
                 // It may be there by HTTP, and unhealthy.
-                self.remove(&place, time_ms);
+                self.remove(&address, time_ms);
                 self.register(
-                    place,
+                    address,
                     claim.description.clone(),
                     claim.id.as_deref(),
                     time_ms,
                 );
                 continue;
             }
-            let own = self.holds.claim(hold.holder, &place);
-            if let Some(old) = self.overrides.get(&place) {
+            let own = self
+                .connection_registrations
+                .claim(registration.owner, &address);
+            if let Some(old) = self.overrides.get(&address) {
                 let is_same_process = old.belongs_to(&Registered::of_claim(own.unwrap_or(claim)));
-                let is_known = self.holds.claims(&place).any(|other| other == claim);
+                let is_known = self
+                    .connection_registrations
+                    .claims(&address)
+                    .any(|other| other == claim);
                 let is_move = own.is_none() && is_same_process && is_known;
                 if own != Some(claim) && !is_move {
-                    self.show_claim(place, claim, is_same_process);
+                    self.show_claim(address, claim, is_same_process);
                 }
                 continue;
             }
             // A client that moves repeats its claim, also if an earlier process has left another one at its address.
-            let same = || self.holds.claims(&place).find(|other| *other == claim);
+            let same = || {
+                self.connection_registrations
+                    .claims(&address)
+                    .find(|other| *other == claim)
+            };
             let before = own
                 .or_else(same)
-                .or_else(|| self.holds.claims(&place).next());
+                .or_else(|| self.connection_registrations.claims(&address).next());
             let changed = before.filter(|before| *before != claim);
-            if let Some((before, old)) = changed.zip(self.instance(&place)) {
+            if let Some((before, old)) = changed.zip(self.instance(&address)) {
                 let instance = updated(old, before, claim);
-                self.put(place.0, place.1, instance);
+                self.put(address.0, address.1, instance);
             }
         }
-        let claims = hold.claims.clone();
-        for (key, claim) in self.holds.replace(hold).iter() {
+        let claims = registration.claims.clone();
+        for (key, claim) in self.connection_registrations.replace(registration).iter() {
             if claims.get(key).is_none() {
-                let place = (service.clone(), key.clone());
-                self.overrides.update(&place, |it| {
+                let address = (service.clone(), key.clone());
+                self.overrides.update(&address, |it| {
                     it.is_deregistered |= it.client == Registered::of_claim(claim)
                 });
-                self.withdraw(place, claim, time_ms);
+                self.withdraw(address, claim, time_ms);
             }
         }
     }
 
     /// Gives an instance with an override the values of a claim. The override stays only for the same process.
-    fn show_claim(&mut self, place: Place, claim: &Claim, is_same_process: bool) {
+    fn show_claim(&mut self, address: InstanceAddress, claim: &Claim, is_same_process: bool) {
         match is_same_process {
             true => self
                 .overrides
-                .update(&place, |it| it.client = Registered::of_claim(claim)),
-            false => drop(self.overrides.remove(&place)),
+                .update(&address, |it| it.client = Registered::of_claim(claim)),
+            false => drop(self.overrides.remove(&address)),
         }
-        let since = self.instance(&place).map_or(0, |old| old.registered_at);
+        let since = self.instance(&address).map_or(0, |old| old.registered_at);
         let mut instance = self.described(
-            &place,
+            &address,
             claim.description.clone(),
             claim.id.as_deref(),
             since,
         );
         instance.is_healthy = claim.description.is_healthy;
-        self.put(place.0, place.1, instance);
+        self.put(address.0, address.1, instance);
     }
 
-    fn release(&mut self, holder: Holder, time_ms: u64) {
-        let held = self.holds.release(holder).unwrap_or_default();
-        for (service, (_, claims)) in &held.services {
+    fn release(&mut self, owner: ConnectionId, time_ms: u64) {
+        let registered = self
+            .connection_registrations
+            .release(owner)
+            .unwrap_or_default();
+        for (service, (_, claims)) in &registered.services {
             for (key, claim) in claims.iter() {
                 self.withdraw((service.clone(), key.clone()), claim, time_ms);
             }
         }
     }
 
-    /// After the end of a hold, the instance is as a remaining holder describes it, or goes.
-    fn withdraw(&mut self, place: Place, claim: &Claim, time_ms: u64) {
-        if self.holds.claims(&place).any(|other| other == claim) {
+    /// After the end of a connection registration, the instance is as a remaining connection describes it, or goes.
+    fn withdraw(&mut self, address: InstanceAddress, claim: &Claim, time_ms: u64) {
+        if self
+            .connection_registrations
+            .claims(&address)
+            .any(|other| other == claim)
+        {
             return;
         }
-        if let Some(old) = self.overrides.get(&place) {
+        if let Some(old) = self.overrides.get(&address) {
             let is_owner = |other: &&Claim| old.client == Registered::of_claim(other);
-            return match self.holds.claims(&place).max_by_key(is_owner).cloned() {
+            return match self
+                .connection_registrations
+                .claims(&address)
+                .max_by_key(is_owner)
+                .cloned()
+            {
                 Some(other) if is_owner(&&other) => {}
-                Some(other) => self.show_claim(place, &other, false),
-                None => self.remove(&place, time_ms),
+                Some(other) => self.show_claim(address, &other, false),
+                None => self.remove(&address, time_ms),
             };
         }
-        let remaining = self.holds.claims(&place).next().zip(self.instance(&place));
+        let remaining = self
+            .connection_registrations
+            .claims(&address)
+            .next()
+            .zip(self.instance(&address));
         match remaining.map(|(other, old)| updated(old, claim, other)) {
-            Some(instance) => self.put(place.0, place.1, instance),
-            None => self.remove(&place, time_ms),
+            Some(instance) => self.put(address.0, address.1, instance),
+            None => self.remove(&address, time_ms),
         }
     }
 
@@ -637,25 +691,25 @@ impl State {
     /// Adds an instance, or replaces it. The health of a known one stays: beats and checks know it better than the client.
     pub(super) fn register(
         &mut self,
-        place: Place,
+        address: InstanceAddress,
         description: Description,
         id: Option<&str>,
         time_ms: u64,
     ) {
-        let instance = self.described(&place, description, id, time_ms);
-        self.put(place.0, place.1, instance);
+        let instance = self.described(&address, description, id, time_ms);
+        self.put(address.0, address.1, instance);
     }
 
     /// Makes the instance of a registration, and resumes or drops its override. `id` is the client's own id of the instance.
     fn described(
         &mut self,
-        place: &Place,
+        address: &InstanceAddress,
         description: Description,
         id: Option<&str>,
         time_ms: u64,
     ) -> Instance {
-        let of_service = self.services.get(&place.0);
-        let old = of_service.and_then(|of| of.instances.get(&place.1));
+        let of_service = self.services.get(&address.0);
+        let old = of_service.and_then(|of| of.instances.get(&address.1));
         let asks_for_number = description
             .metadata
             .get("preserved.instance.id.generator")
@@ -675,7 +729,7 @@ impl State {
             number,
             registered_at: time_ms,
         };
-        self.overrides.resume(place, &mut instance, id);
+        self.overrides.resume(address, &mut instance, id);
         instance
     }
 
@@ -720,9 +774,9 @@ impl State {
     fn set_health(&mut self, health: &[(u64, bool)]) -> u32 {
         let mut found = 0;
         for (registration, is_healthy) in health {
-            let place = self.ephemeral.get(registration);
-            let place = place.or_else(|| self.persistent.get(registration));
-            let Some((service, key)) = place.cloned() else {
+            let address = self.ephemeral.get(registration);
+            let address = address.or_else(|| self.persistent.get(registration));
+            let Some((service, key)) = address.cloned() else {
                 continue;
             };
             found += 1;
@@ -743,15 +797,15 @@ impl State {
         found
     }
 
-    /// Puts an instance in its place.
+    /// Puts an instance at its address.
     pub(super) fn put(&mut self, service: ServiceKey, key: InstanceKey, mut instance: Instance) {
         if instance.registration == 0 {
             self.last += 1;
             instance.registration = self.last;
         }
         let registration = instance.registration;
-        let place = (service.clone(), key.clone());
-        self.places(&key).insert(registration, place);
+        let address = (service.clone(), key.clone());
+        self.addresses(&key).insert(registration, address);
         let cluster = key.cluster.clone();
         self.sum.add(&(&service, &key, &instance));
         let mut old = None;
@@ -765,24 +819,24 @@ impl State {
             self.sum.remove(&(&service, &key, old));
         }
         if let Some(old) = old.filter(|old| old.registration != registration) {
-            self.places(&key).remove(&old.registration);
+            self.addresses(&key).remove(&old.registration);
         }
     }
 
-    /// Removes an instance with its override, unless a connection holds it.
-    fn deregister(&mut self, place: &Place, time_ms: u64) {
-        self.remove(place, time_ms);
+    /// Removes an instance with its override, unless a connection has registered it.
+    fn deregister(&mut self, address: &InstanceAddress, time_ms: u64) {
+        self.remove(address, time_ms);
         if self
             .overrides
-            .get(place)
+            .get(address)
             .is_some_and(|it| it.lost_at.is_some())
         {
-            self.overrides.remove(place);
+            self.overrides.remove(address);
         }
     }
 
     /// Deregisters the address of an instance in the other clusters.
-    fn deregister_elsewhere(&mut self, (service, key): &Place, time_ms: u64) {
+    fn deregister_elsewhere(&mut self, (service, key): &InstanceAddress, time_ms: u64) {
         let clusters = self.services.get(service).map(|it| it.clusters.clone());
         for cluster in clusters
             .iter()
@@ -797,18 +851,18 @@ impl State {
         }
     }
 
-    /// Removes an instance, unless a connection holds it.
-    fn remove(&mut self, place @ (service, key): &Place, time_ms: u64) {
-        if self.instance(place).is_none() || self.holds.is_held(place) {
+    /// Removes an instance, unless a connection has registered it.
+    fn remove(&mut self, address @ (service, key): &InstanceAddress, time_ms: u64) {
+        if self.instance(address).is_none() || self.connection_registrations.contains(address) {
             return;
         }
         self.overrides
-            .update(place, |it| it.lost_at = Some(time_ms));
+            .update(address, |it| it.lost_at = Some(time_ms));
         let mut old = None;
         self.edit(service.clone(), |of| old = of.instances.remove(key));
         if let Some(old) = old {
             self.sum.remove(&(service, key, &old));
-            self.places(key).remove(&old.registration);
+            self.addresses(key).remove(&old.registration);
         }
     }
 
@@ -825,7 +879,7 @@ impl State {
         for (key, instance) in &removed.instances {
             self.overrides.remove(&(service.clone(), key.clone()));
             self.sum.remove(&(service, key, instance));
-            self.places(key).remove(&instance.registration);
+            self.addresses(key).remove(&instance.registration);
         }
     }
 
@@ -848,7 +902,7 @@ impl State {
         }
     }
 
-    fn places(&mut self, key: &InstanceKey) -> &mut OrdMap<u64, Place> {
+    fn addresses(&mut self, key: &InstanceKey) -> &mut OrdMap<u64, InstanceAddress> {
         match key.is_ephemeral {
             true => &mut self.ephemeral,
             false => &mut self.persistent,
@@ -863,20 +917,27 @@ impl State {
             switches: self.switches.clone(),
             last: self.last,
         };
-        let mut rebuilt = Self::from(Stored(rebuilt, self.holds.runs.clone().into()));
+        let mut rebuilt = Self::from(Stored(
+            rebuilt,
+            self.connection_registrations.incarnations.clone().into(),
+        ));
         rebuilt.restore_version3(Version3(
             self.overrides.all.clone().into(),
             self.created_ephemeral.clone(),
         ));
-        for (place, it) in &self.overrides.all {
-            if it.lost_at.is_some() == self.instance(place).is_some() {
+        for (address, it) in &self.overrides.all {
+            if it.lost_at.is_some() == self.instance(address).is_some() {
                 return Err(format!(
-                    "the override of {place:?} is wrong about its instance: {it:?}"
+                    "the override of {address:?} is wrong about its instance: {it:?}"
                 ));
             }
         }
-        if let Some(place) = self.holds.places().find(|it| self.instance(it).is_none()) {
-            return Err(format!("{place:?} is held, and missing"));
+        if let Some(address) = self
+            .connection_registrations
+            .addresses()
+            .find(|it| self.instance(it).is_none())
+        {
+            return Err(format!("{address:?} has a connection, and is missing"));
         }
         if rebuilt != *self {
             return Err(format!("an index differs from the services: {self:?}"));

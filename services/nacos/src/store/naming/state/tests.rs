@@ -40,8 +40,8 @@ fn apply(state: &mut State, change: Change) -> Answer {
 }
 
 fn registration(state: &State, port: i32) -> u64 {
-    let place = (service("g@@s"), key(port, true));
-    state.instance(&place).unwrap().registration
+    let address = (service("g@@s"), key(port, true));
+    state.instance(&address).unwrap().registration
 }
 
 #[test]
@@ -136,11 +136,14 @@ fn an_empty_service_is_removed_only_if_nobody_has_changed_it() {
     assert_eq!(state.services.len(), 0);
 }
 
-fn holder(run: Run) -> Holder {
-    Holder { run, connection: 1 }
+fn owner(incarnation: Incarnation) -> ConnectionId {
+    ConnectionId {
+        incarnation,
+        connection: 1,
+    }
 }
 
-fn hold(run: Run, sequence: u64, ports: &[i32], weight: f64) -> Change {
+fn by_connection(incarnation: Incarnation, sequence: u64, ports: &[i32], weight: f64) -> Change {
     let Change::Register { description, .. } = register(0, true) else {
         unreachable!()
     };
@@ -152,8 +155,8 @@ fn hold(run: Run, sequence: u64, ports: &[i32], weight: f64) -> Change {
         id: None,
     };
     let claims = ports.iter().map(|port| (key(*port, true), claim.clone()));
-    Change::Hold(Hold {
-        holder: holder(run),
+    Change::RegisterByConnection(ConnectionRegistration {
+        owner: owner(incarnation),
         sequence,
         service: service("g@@s"),
         claims: claims.collect(),
@@ -168,60 +171,69 @@ fn ports(state: &State) -> Vec<i32> {
 #[test]
 fn a_client_that_moves_changes_nothing_for_subscribers() {
     let mut state = State::default();
-    apply(&mut state, hold(1, 1, &[1, 2], 1.0));
+    apply(&mut state, by_connection(1, 1, &[1, 2], 1.0));
     let before = state.services.clone();
-    apply(&mut state, hold(2, 1, &[1, 2], 1.0));
-    apply(&mut state, Change::ExpireRun(1));
+    apply(&mut state, by_connection(2, 1, &[1, 2], 1.0));
+    apply(&mut state, Change::ExpireIncarnation(1));
     assert_eq!(state.services, before);
-    apply(&mut state, hold(2, 2, &[2, 3], 1.0));
+    apply(&mut state, by_connection(2, 2, &[2, 3], 1.0));
     assert_eq!(ports(&state), [2, 3]);
-    apply(&mut state, Change::Release(vec![holder(2)]));
+    apply(&mut state, Change::Release(vec![owner(2)]));
     assert!(ports(&state).is_empty());
-    assert_eq!(state.holds, Holds::default());
+    assert_eq!(
+        state.connection_registrations,
+        ConnectionRegistrations::default()
+    );
 }
 
 #[test]
-fn an_instance_is_as_its_remaining_holder_describes_it() {
+fn an_instance_is_as_its_remaining_connection_describes_it() {
     let mut state = State::default();
-    let place = (service("g@@s"), key(1, true));
-    apply(&mut state, hold(1, 1, &[1], 1.0));
-    apply(&mut state, hold(2, 1, &[1], 2.0));
-    assert_eq!(state.instance(&place).unwrap().weight, 2.0);
-    apply(&mut state, Change::Release(vec![holder(2)]));
-    assert_eq!(state.instance(&place).unwrap().weight, 1.0);
+    let address = (service("g@@s"), key(1, true));
+    apply(&mut state, by_connection(1, 1, &[1], 1.0));
+    apply(&mut state, by_connection(2, 1, &[1], 2.0));
+    assert_eq!(state.instance(&address).unwrap().weight, 2.0);
+    apply(&mut state, Change::Release(vec![owner(2)]));
+    assert_eq!(state.instance(&address).unwrap().weight, 1.0);
 }
 
 #[test]
-fn a_late_hold_does_not_undo_a_later_one() {
+fn a_late_registration_does_not_undo_a_later_one() {
     let mut state = State::default();
-    apply(&mut state, hold(1, 2, &[1], 1.0));
-    assert_eq!(apply(&mut state, hold(1, 1, &[], 1.0)), Answer::Done);
+    apply(&mut state, by_connection(1, 2, &[1], 1.0));
+    assert_eq!(
+        apply(&mut state, by_connection(1, 1, &[], 1.0)),
+        Answer::Done
+    );
     assert_eq!(ports(&state), [1]);
-    apply(&mut state, hold(1, 4, &[], 1.0));
-    assert_eq!(apply(&mut state, hold(1, 3, &[1], 1.0)), Answer::Overtaken);
+    apply(&mut state, by_connection(1, 4, &[], 1.0));
+    assert_eq!(
+        apply(&mut state, by_connection(1, 3, &[1], 1.0)),
+        Answer::Overtaken
+    );
     assert!(ports(&state).is_empty());
 }
 
 #[test]
 fn an_instance_that_an_operator_has_disabled_stays_disabled() {
     let mut state = State::default();
-    apply(&mut state, hold(1, 1, &[1], 1.0));
+    apply(&mut state, by_connection(1, 1, &[1], 1.0));
     let mut update = register(1, true);
     let Change::Register { description, .. } = &mut update else {
         unreachable!()
     };
     description.is_enabled = false;
     apply(&mut state, update);
-    apply(&mut state, hold(2, 1, &[1], 1.0));
-    apply(&mut state, hold(2, 2, &[1], 3.0));
+    apply(&mut state, by_connection(2, 1, &[1], 1.0));
+    apply(&mut state, by_connection(2, 2, &[1], 3.0));
     let instance = state.instance(&(service("g@@s"), key(1, true))).unwrap();
     assert_eq!((instance.is_enabled, instance.weight), (false, 3.0));
 }
 
 #[test]
-fn only_its_connection_removes_a_held_instance() {
+fn only_its_connection_removes_an_instance_of_grpc() {
     let mut state = State::default();
-    apply(&mut state, hold(1, 1, &[1], 1.0));
+    apply(&mut state, by_connection(1, 1, &[1], 1.0));
     let (service, instance) = (service("g@@s"), key(1, true));
     let refused = apply(&mut state, Change::RemoveService(service.clone()));
     assert!(matches!(refused, Answer::Rejected(_)));
@@ -234,7 +246,7 @@ fn only_its_connection_removes_a_held_instance() {
 #[test]
 fn a_snapshot_has_the_whole_state() {
     let mut state = State::default();
-    apply(&mut state, hold(1, 1, &[7], 1.0));
+    apply(&mut state, by_connection(1, 1, &[7], 1.0));
     for port in 0..3 {
         apply(&mut state, register(port, port != 1));
     }
@@ -271,14 +283,16 @@ fn shown(state: &State) -> &Instance {
 
 #[test]
 fn an_override_stays_with_its_process() {
-    let (close, first) = (Change::ExpireRun, |run, weight| hold(run, 1, &[1], weight));
-    let leave = |run| hold(run, 2, &[], 1.0);
+    let (close, first) = (Change::ExpireIncarnation, |incarnation, weight| {
+        by_connection(incarnation, 1, &[1], weight)
+    });
+    let leave = |incarnation| by_connection(incarnation, 2, &[], 1.0);
     for (story, changes, expected) in [
         ("reconnects", vec![close(1), first(2, 1.0)], (false, 1.0)),
         ("moves", vec![first(2, 1.0), close(1)], (false, 1.0)),
         (
             "changes its weight",
-            vec![hold(1, 2, &[1], 3.0), close(1), first(2, 3.0)],
+            vec![by_connection(1, 2, &[1], 3.0), close(1), first(2, 3.0)],
             (false, 3.0),
         ),
         ("deregisters", vec![leave(1), first(2, 1.0)], (true, 1.0)),
@@ -357,14 +371,19 @@ fn added_metadata_has_limits() {
 #[test]
 fn an_edit_during_an_upgrade_outlasts_the_upgrade() {
     let mut state = State::default();
-    apply(&mut state, hold(1, 1, &[1], 1.0));
+    apply(&mut state, by_connection(1, 1, &[1], 1.0));
     let old = state.downgrade(disable()).unwrap();
     assert_eq!(old.version(), Version::BASE);
     let weight = edit(Edit {
         weight: Some(4.0),
         ..Edit::default()
     });
-    for change in [old, weight, Change::ExpireRun(1), hold(2, 1, &[1], 1.0)] {
+    for change in [
+        old,
+        weight,
+        Change::ExpireIncarnation(1),
+        by_connection(2, 1, &[1], 1.0),
+    ] {
         apply(&mut state, change);
     }
     let instance = shown(&state);

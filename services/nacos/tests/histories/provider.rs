@@ -10,10 +10,10 @@ use crate::grpc_client::Client;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The servers may remove the instance of a client that none of them has confirmed for longer.
 const MAX_ABSENCE: Duration = Duration::from_secs(20);
-const SERVICE: &str = "held";
+const SERVICE: &str = "registered";
 
 /// Works until `is_over`, with the servers' addresses for gRPC. Counts the lists that it has `checked`.
-pub(crate) fn hold(
+pub(crate) fn stay_registered(
     servers: &[String],
     is_over: &AtomicBool,
     checked: &AtomicU64,

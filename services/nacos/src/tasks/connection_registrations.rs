@@ -1,5 +1,5 @@
-//! Compares what this server's connections want with what the state says they hold, and proposes the difference until there is none.
-//! That releases closed connections, and repairs a proposal that has failed or came late, and a run that has expired wrongly.
+//! Compares what this server's connections want with their registrations in the state, and proposes the difference until there is none.
+//! That releases closed connections, and repairs a proposal that has failed or came late, and an incarnation that has expired wrongly.
 //!
 //! A connection that the server has ended, or that has closed while the server was stalled or cut off, is released only after
 //! [`GRACE`]: its client is probably on its way to another server.
@@ -13,19 +13,19 @@ use imbl::ordmap::DiffItem;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::runs::GRACE;
+use super::incarnations::GRACE;
 use crate::app::App;
 use crate::app::connections::Notice;
 use crate::app::connections::connection::{Connection, Ending, Wanted};
-use crate::store::naming::holds::{Connections, Held};
+use crate::store::naming::connection_registrations::{Connections, RegisteredServices};
 use crate::store::naming::service::ServiceKey;
 use crate::store::naming::state::Change;
 
-/// The run is reported, and the holds are compared, so often.
+/// The incarnation is reported, and the registrations are compared, so often.
 const PERIOD: Duration = Duration::from_millis(500);
 /// Clients may give up a server that has not run, or had no leader, for this time.
 const STALL: Duration = Duration::from_secs(3);
-/// After this time without a leader, connections with instances are closed, so that they move before the run expires.
+/// After this time without a leader, connections with instances are closed, so that they move before the incarnation expires.
 const MAX_ALONE: Duration = Duration::from_secs(10);
 /// Most connections in one release, and most repairs in flight.
 const MAX_BATCH: usize = 4096;
@@ -33,7 +33,7 @@ const MAX_BATCH: usize = 4096;
 /// Decides which connections have to be compared.
 #[derive(Debug)]
 struct Suspects {
-    /// The holds of this run at the last look.
+    /// The registrations of this incarnation at the last look.
     known: Connections,
     numbers: HashSet<u64>,
     /// Closed connections, and when they are released.
@@ -56,10 +56,10 @@ impl Suspects {
         }
     }
 
-    /// Adds the connections with a notice, with changed holds, or whose grace is over.
+    /// Adds the connections with a notice, with changed registrations, or whose grace is over.
     fn look(
         &mut self,
-        held: Connections,
+        registered: Connections,
         notices: &[(u64, Notice)],
         has_leader: bool,
         now: Instant,
@@ -67,7 +67,8 @@ impl Suspects {
         if self.looked.min(self.had_leader) + STALL < now {
             self.unsettled_until = now + STALL;
             // Without a majority nobody can register again, so nothing expires.
-            self.graces.retain(|number, _| held.contains_key(number));
+            self.graces
+                .retain(|number, _| registered.contains_key(number));
             self.graces.values_mut().for_each(|end| *end = now + GRACE);
         }
         // A server that was paused has its full time to find the leader.
@@ -83,12 +84,12 @@ impl Suspects {
                 self.graces.insert(number, now + GRACE);
             }
         }
-        let changed = self.known.diff(&held).map(|item| match item {
+        let changed = self.known.diff(&registered).map(|item| match item {
             DiffItem::Add(number, _) | DiffItem::Remove(number, _) => *number,
             DiffItem::Update { new, .. } => *new.0,
         });
         self.numbers.extend(changed);
-        self.known = held;
+        self.known = registered;
         let over = self.graces.extract_if(|_, end| *end <= now);
         self.numbers.extend(over.map(|(number, _)| number));
     }
@@ -113,27 +114,27 @@ pub(crate) async fn keep(app: Arc<App>) {
     let is_heard = Arc::new(AtomicBool::new(true));
     tokio::spawn(probe(app.clone(), is_heard.clone()));
     loop {
-        let _ = timeout(PERIOD, connections.holder_ended.notified()).await;
+        let _ = timeout(PERIOD, connections.owner_ended.notified()).await;
         // The clock is read last, so that a pause before a notice is seen with it.
         let notices = connections.take_notices();
         let now = Instant::now();
         let has_leader = watch.state().leader.is_some() && is_heard.load(Ordering::Relaxed);
-        let held = app
+        let registered = app
             .shared
             .state()
             .naming
-            .holds
-            .runs
-            .get(&connections.run)
+            .connection_registrations
+            .incarnations
+            .get(&connections.incarnation)
             .cloned();
-        suspects.look(held.unwrap_or_default(), &notices, has_leader, now);
+        suspects.look(registered.unwrap_or_default(), &notices, has_leader, now);
         if !suspects.known.is_empty() && reported + PERIOD / 2 <= now {
-            app.report_run();
+            app.report_incarnation();
             reported = now;
         }
         if !has_leader {
             if suspects.is_cut_off() {
-                send_holders_away(&app, now);
+                send_owners_away(&app, now);
             }
             continue;
         }
@@ -144,20 +145,20 @@ pub(crate) async fn keep(app: Arc<App>) {
         }
         let mut closed = Vec::new();
         for number in suspects.take() {
-            let held = suspects.known.get(&number);
+            let registered = suspects.known.get(&number);
             let Some(connection) = connections.get(number) else {
                 // If it has closed just now, its notice may ask for a grace.
                 match connections.has_just_ended(number) {
                     true => _ = suspects.numbers.insert(number),
-                    false => closed.extend(held.map(|_| number)),
+                    false => closed.extend(registered.map(|_| number)),
                 }
                 continue;
             };
-            if is_catching_up(&connection.wanted(), held) {
+            if is_catching_up(&connection.wanted(), registered) {
                 suspects.numbers.insert(number);
                 continue;
             }
-            let services = differences(&connection, held);
+            let services = differences(&connection, registered);
             if services.is_empty() {
                 continue;
             }
@@ -173,17 +174,24 @@ pub(crate) async fn keep(app: Arc<App>) {
     }
 }
 
-/// Finds out whether the leader hears this server, while that has holds. A server may know a leader that gets none of its reports.
+/// Finds out whether the leader hears this server, while that has registrations. A server may know a leader that gets none of its reports.
 async fn probe(app: Arc<App>, is_heard: Arc<AtomicBool>) {
     loop {
         sleep(PERIOD).await;
-        let has_holds = (app.shared.state().naming.holds.runs).contains_key(&app.connections.run);
-        let is_well = !has_holds || matches!(timeout(STALL, app.read_barrier()).await, Ok(Ok(())));
+        let has_registrations = (app
+            .shared
+            .state()
+            .naming
+            .connection_registrations
+            .incarnations)
+            .contains_key(&app.connections.incarnation);
+        let is_well =
+            !has_registrations || matches!(timeout(STALL, app.read_barrier()).await, Ok(Ok(())));
         is_heard.store(is_well, Ordering::Relaxed);
     }
 }
 
-fn send_holders_away(app: &App, now: Instant) {
+fn send_owners_away(app: &App, now: Instant) {
     for connection in app.connections.all() {
         if connection.opened + MAX_ALONE < now && !connection.wanted().services.is_empty() {
             common::clients::cut_off(
@@ -196,24 +204,31 @@ fn send_holders_away(app: &App, now: Instant) {
 }
 
 /// Whether proposals in flight explain the difference in the number of services. A comparison would only propose them a second time.
-fn is_catching_up(wanted: &Wanted, held: Option<&Held>) -> bool {
-    let held = held.map_or(0, |it| it.services.len());
-    wanted.in_flight > 0 && wanted.services.len().abs_diff(held) <= wanted.in_flight
+fn is_catching_up(wanted: &Wanted, registered: Option<&RegisteredServices>) -> bool {
+    let registered = registered.map_or(0, |it| it.services.len());
+    wanted.in_flight > 0 && wanted.services.len().abs_diff(registered) <= wanted.in_flight
 }
 
-/// The services in which a connection holds other instances than it wants.
-fn differences(connection: &Connection, held: Option<&Held>) -> Vec<ServiceKey> {
-    let held = held.cloned().unwrap_or_default().services;
+/// The services in which a connection has registered other instances than it wants.
+fn differences(
+    connection: &Connection,
+    registered: Option<&RegisteredServices>,
+) -> Vec<ServiceKey> {
+    let registered = registered.cloned().unwrap_or_default().services;
     let wanted = &connection.wanted().services;
-    let wrong =
-        (wanted.iter()).filter(|(key, claims)| held.get(*key).map(|it| &it.1) != Some(claims));
-    let surplus = held.keys().filter(|key| !wanted.contains_key(key));
+    let wrong = (wanted.iter())
+        .filter(|(key, claims)| registered.get(*key).map(|it| &it.1) != Some(claims));
+    let surplus = registered.keys().filter(|key| !wanted.contains_key(key));
     wrong.map(|(key, _)| key).chain(surplus).cloned().collect()
 }
 
 async fn repair(app: Arc<App>, connection: Arc<Connection>, services: Vec<ServiceKey>) -> u64 {
     for service in services {
-        if app.hold(&connection, &service).await.is_err() {
+        if app
+            .register_by_connection(&connection, &service)
+            .await
+            .is_err()
+        {
             break; // It has left a notice.
         }
     }
@@ -221,8 +236,8 @@ async fn repair(app: Arc<App>, connection: Arc<Connection>, services: Vec<Servic
 }
 
 async fn release(app: Arc<App>, numbers: Vec<u64>) {
-    let holders = numbers.iter().map(|number| app.holder(*number)).collect();
-    if app.propose(Change::Release(holders)).await.is_err() {
+    let owners = numbers.iter().map(|number| app.owner(*number)).collect();
+    if app.propose(Change::Release(owners)).await.is_err() {
         (numbers.into_iter()).for_each(|number| app.connections.report_proposal(number));
     }
 }
@@ -231,14 +246,18 @@ async fn release(app: Arc<App>, numbers: Vec<u64>) {
 mod tests {
     use super::*;
 
-    /// A server whose connection 1 holds something.
+    /// A server whose connection 1 has a registration.
     struct Server(Suspects, u64, Instant);
 
     impl Server {
         fn new() -> Self {
             let now = Instant::now();
             let mut server = Self(Suspects::new(now), 0, now);
-            assert_eq!(server.second(None, true), [1], "its holds have changed");
+            assert_eq!(
+                server.second(None, true),
+                [1],
+                "its registrations have changed"
+            );
             server
         }
 
@@ -246,11 +265,11 @@ mod tests {
         fn second(&mut self, ending: Option<Ending>, has_leader: bool) -> Vec<u64> {
             self.1 += 1;
             let notices = ending.map(|ending| (1, Notice::Ended(ending)));
-            let (held, now) = (
-                Connections::unit(1, Held::default()),
+            let (registered, now) = (
+                Connections::unit(1, RegisteredServices::default()),
                 self.2 + Duration::from_secs(self.1),
             );
-            self.0.look(held, notices.as_slice(), has_leader, now);
+            self.0.look(registered, notices.as_slice(), has_leader, now);
             self.0.take()
         }
 

@@ -1,0 +1,87 @@
+//! Brings the instances that a connection wants into the log (`store/naming/connection_registrations.rs`), and reports this server's
+//! incarnation to the leader.
+
+use super::App;
+use super::connections::connection::Connection;
+use crate::error::Refusal;
+use crate::store::naming::connection_registrations::{
+    ConnectionId, ConnectionRegistration, Incarnation,
+};
+use crate::store::naming::service::ServiceKey;
+use crate::store::naming::state::{Answer, Change};
+
+/// The first byte of a message with an incarnation. That of beats is 1 (`app/beats.rs`).
+const INCARNATION: u8 = 2;
+/// Most proposals for one request. Each further one needs a concurrent deregistration on the same connection.
+const MAX_TRIES: usize = 16;
+
+impl App {
+    pub(crate) fn owner(&self, connection: u64) -> ConnectionId {
+        let incarnation = self.connections.incarnation;
+        ConnectionId {
+            incarnation,
+            connection,
+        }
+    }
+
+    /// Proposes what a connection wants in a service now.
+    ///
+    /// # Errors
+    /// As [`propose`](Self::propose). `tasks/connection_registrations.rs` then tries again, for as long as the connection is open.
+    pub(crate) async fn register_by_connection(
+        &self,
+        connection: &Connection,
+        service: &ServiceKey,
+    ) -> Result<(), Refusal> {
+        connection.wanted().in_flight += 1;
+        let _in_flight = InFlight(self, connection);
+        for _ in 0..MAX_TRIES {
+            // Both under one lock, so that the highest number has the latest wish.
+            let registration = {
+                let mut wanted = connection.wanted();
+                wanted.sequence += 1;
+                ConnectionRegistration {
+                    owner: self.owner(connection.number),
+                    sequence: wanted.sequence,
+                    service: service.clone(),
+                    claims: wanted.services.get(service).cloned().unwrap_or_default(),
+                }
+            };
+            if self
+                .propose(Change::RegisterByConnection(registration))
+                .await?
+                != Answer::Overtaken
+            {
+                return Ok(());
+            }
+        }
+        Err(Refusal::down())
+    }
+
+    /// Renews the lease of this server's incarnation (`tasks/incarnations.rs`). If the message is lost, the next one comes soon.
+    pub(crate) fn report_incarnation(&self) {
+        let message = [
+            &[INCARNATION][..],
+            &self.connections.incarnation.to_le_bytes(),
+        ]
+        .concat();
+        let _ = self.node.message_leader(&message);
+    }
+}
+
+/// Counts a proposal as in flight. On drop it asks `tasks/connection_registrations.rs` to check the connection: the proposal may
+/// have failed or been cancelled, and a successful one may have expired since.
+struct InFlight<'a>(&'a App, &'a Connection);
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.1.wanted().in_flight -= 1;
+        self.0.connections.report_proposal(self.1.number);
+    }
+}
+
+/// The incarnation in a message; none if it is of another kind.
+pub(crate) fn reported_incarnation(message: &[u8]) -> Option<Incarnation> {
+    let bytes = message.strip_prefix(&[INCARNATION])?;
+    Some(Incarnation::from_le_bytes(bytes.try_into().ok()?))
+}
