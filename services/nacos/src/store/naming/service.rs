@@ -42,8 +42,8 @@ pub(crate) struct InstanceKey {
     pub(crate) is_ephemeral: bool,
 }
 
-/// Where an instance is.
-pub(crate) type Place = (ServiceKey, InstanceKey);
+/// Identifies an instance among those of all services.
+pub(crate) type InstanceAddress = (ServiceKey, InstanceKey);
 
 /// What is known of an instance before it is registered.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    /// A copy that gets a registration of its own when it is put in its place.
+    /// A copy that gets a registration of its own when it is put at its address.
     pub(super) fn renewed(&self) -> Self {
         let registration = 0;
         Self {
@@ -225,6 +225,23 @@ impl Service {
     pub(crate) fn healthy(&self) -> usize {
         let healthy = self.instances.values();
         healthy.filter(|instance| instance.is_healthy).count()
+    }
+
+    /// Estimates the memory to make the list of instances. A first instance of the usual size stands for all: the list may be cached,
+    /// and then takes less time than a look at each.
+    pub(crate) fn list_bytes(&self) -> usize {
+        const USUAL_BYTES: usize = 8 << 10;
+        let mut sizes = self.instances.values().map(|instance| {
+            let texts = instance
+                .metadata
+                .iter()
+                .map(|(key, value)| key.len() + value.len());
+            1_000 + 3 * texts.sum::<usize>()
+        });
+        match sizes.next().unwrap_or(0) {
+            first @ ..=USUAL_BYTES => first * self.instances.len(),
+            first => first + sizes.sum::<usize>(),
+        }
     }
 
     /// So few instances are healthy that clients get all. A service without a threshold is never protected.
