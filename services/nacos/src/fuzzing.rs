@@ -1,4 +1,5 @@
-//! What clients send, whatever bytes it has: a form, a beat, the list of a listener, an archive, a content in the editor, or a message of gRPC.
+//! The fuzz target for client input. It reads arbitrary bytes as a form, a beat, the list of a listener, an archive, a content in the
+//! editor, or a message of gRPC.
 //!
 //! Checked: nothing panics, what was accepted has one meaning wherever it is read again, and the state stays consistent. `fuzz/run nacos`
 //! makes the inputs, and a test replays those of `fuzz/corpus/nacos`.
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
     use test_support::replay::replay;
 
-    /// What clients send, to begin with.
+    /// Returns the fuzzer's seeds: examples of client input.
     fn seeds() -> Vec<Vec<u8>> {
         let text = |kind: char, text: &str| format!("{kind}{text}").into_bytes();
         let archive = |is_v2| [b"a".to_vec(), config::fuzzing::packed(is_v2)].concat();

@@ -28,7 +28,7 @@ pub(crate) const GROUP: u32 = 0;
 /// An id, and the address for the other servers.
 type Line = (u32, String);
 
-/// What a server says, or its directory.
+/// The evidence about ids from one server's answer, or from its directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Witness {
     own: Line,

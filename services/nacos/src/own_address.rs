@@ -1,4 +1,4 @@
-//! Which line of the list is this server, and where it listens. Its line is the first of these that has its port for clients:
+//! Finds this server's line in the list, and the address on which it listens. The line is the first of these that has its port for clients:
 //!
 //! 1. the one with the host that the operator names, as Nacos's `nacos.server.ip` does
 //! 2. the one with the host on which it listens

@@ -46,7 +46,7 @@ const MAX_CONNECTIONS: usize = 50_000;
 const GRPC_PORT_OFFSET: u16 = 1_000;
 /// A port for gRPC that is taken is tried again so often.
 const BIND_RETRY: Duration = Duration::from_secs(1);
-/// How long requests under way may take when the server ends.
+/// The timeout for requests in flight when the server shuts down.
 const END_LIMIT: Duration = Duration::from_secs(5);
 /// A server that has guessed the ids asks the others for theirs so often.
 const SURVEY: Duration = Duration::from_secs(1);

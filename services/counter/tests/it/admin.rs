@@ -1,4 +1,4 @@
-//! `ringraft admin` on running servers.
+//! Tests of `ringraft admin` on running servers.
 
 use std::fs;
 use std::path::PathBuf;

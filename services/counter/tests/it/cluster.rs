@@ -413,7 +413,7 @@ fn command(id: usize, data: &Path, cluster: &[String], more: &[String]) -> Comma
     command
 }
 
-/// The same command under its own limit of open files.
+/// Wraps `command` in a shell that limits its open files.
 fn limited(command: &Command, open_files: u64) -> Command {
     let mut shell = Command::new("sh");
     shell.args([

@@ -1,4 +1,4 @@
-//! One flipped byte in each kind of file of a stopped node. The tool reports the place, the others keep serving, and
+//! Tests of corruption: one flipped byte in each kind of file of a stopped node. The tool reports the place, the others keep serving, and
 //! the node starts, reports the damage and recovers everything.
 
 use std::fs::{self, File, OpenOptions};

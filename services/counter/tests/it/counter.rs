@@ -1,4 +1,4 @@
-//! The counter server in normal operation: commands, transactions, sessions, restarts, and limits for clients.
+//! Tests of the counter server in normal operation: commands, transactions, sessions, restarts, and limits for clients.
 
 use std::fs::File;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! The counter under faults: killed and paused processes, full disks, lost quorums and directories.
+//! Tests of the counter under faults: killed and paused processes, full disks, lost quorums and directories.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -1,5 +1,5 @@
-//! The commands that Redis clients send when they connect, and those of tools. Each reply is byte for byte that of Redis 7,
-//! unless its comment says otherwise. `tests/clients` runs the clients themselves.
+//! Tests of the commands that Redis clients send when they connect, and those of tools. Each reply is byte for byte that of Redis 7, unless
+//! its comment says otherwise. `tests/clients` runs the clients themselves.
 
 use crate::cluster::Cluster;
 use crate::counter::raw;

@@ -1,5 +1,5 @@
-//! Garbage on the ports, a second process on a data directory, a changed member list, a node of another cluster, and
-//! wiped nodes.
+//! Tests of a cluster's defences against garbage on the ports, a second process on a data directory, a changed member list, a node of
+//! another cluster, and wiped nodes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -1,4 +1,4 @@
-//! Servers that join and leave a running cluster, by `RAFT …` over the Redis protocol.
+//! Tests of servers that join and leave a running cluster, by `RAFT …` over the Redis protocol.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The endpoint for metrics and health of real servers, and the document about the metrics.
+//! Tests of the endpoint for metrics and health on real servers, and of the document about the metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -188,7 +188,7 @@ fn the_document_lists_exactly_the_metrics_that_servers_expose() {
             None => without_samples.push(name),
         }
     }
-    // There is no TLS, and no snapshot is on its way.
+    // There is no TLS, and no snapshot is in flight.
     let absent = [
         "ringraft_certificate_expiry_timestamp_seconds",
         "ringraft_snapshot_transfer_bytes",

@@ -1,4 +1,4 @@
-//! The read modes of the counter server, and leases across a pause of the process.
+//! Tests of the counter server's read modes, and of leases across a pause of the process.
 
 use redis::Value;
 

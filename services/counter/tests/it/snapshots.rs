@@ -1,5 +1,4 @@
-//! Snapshots and log compaction of the counter: followers that are behind the log, restarts from a snapshot, disk
-//! usage.
+//! Tests of snapshots and log compaction of the counter: followers that are behind the log, restarts from a snapshot, disk usage.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

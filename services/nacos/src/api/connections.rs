@@ -21,7 +21,7 @@ use crate::store::naming::service::ServiceKey;
 type Data = Result<Value, Refusal>;
 type Handler = fn(&App, &Parameters) -> Data;
 
-/// They are for administrators.
+/// Builds the routes about connections, which are for administrators.
 pub(super) fn routes(context_path: &str) -> Router<Arc<App>> {
     let handlers: [(&str, Handler); 7] = [
         ("core/loader/current", current),

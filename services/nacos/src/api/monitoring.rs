@@ -1,4 +1,4 @@
-//! The paths at which probes and Prometheus ask Nacos.
+//! Nacos's routes for health probes and Prometheus.
 //!
 //! Probes are open to everybody, and give no reason. If operators have to log in, metrics and targets are for administrators.
 

@@ -1,5 +1,5 @@
-//! The interface between the servers of old Nacos versions (`RaftCore`), below `/nacos/v1/ns/raft`. What others may ask or write is
-//! answered from the log: data by key, and the real state of the servers. Votes, heartbeats and commits of that protocol are refused,
+//! The interface between the servers of old Nacos versions (`RaftCore`), below `/nacos/v1/ns/raft`. The reads and writes of other programs
+//! are answered from the log: data by key, and the real state of the servers. Votes, heartbeats and commits of that protocol are refused,
 //! because ringraft decides on them. `docs/nacos/design.md` compares the two.
 
 use std::sync::Arc;
@@ -120,7 +120,7 @@ async fn refuse() -> Refusal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Peer {
-    /// Its address for clients.
+    /// The server's address for clients.
     ip: Arc<str>,
     /// The server that it follows.
     vote_for: Option<Arc<str>>,

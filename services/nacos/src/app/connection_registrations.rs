@@ -36,7 +36,7 @@ impl App {
         connection.wanted().in_flight += 1;
         let _in_flight = InFlight(self, connection);
         for _ in 0..MAX_TRIES {
-            // Both under one lock, so that the highest number has the latest wish.
+            // Take the number and the desired instances under one lock, so that the highest number has the latest instances.
             let registration = {
                 let mut wanted = connection.wanted();
                 wanted.sequence += 1;

@@ -1,4 +1,4 @@
-//! What the handlers of requests share.
+//! The state and the operations that the request handlers share.
 
 mod addresses;
 pub(crate) mod beats;
@@ -52,7 +52,7 @@ pub(crate) struct App {
     pub(crate) readiness: Readiness,
 }
 
-/// What only this server knows.
+/// The state that is local to this server, and not replicated.
 #[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) beats: Beats,

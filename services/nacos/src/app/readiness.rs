@@ -1,6 +1,8 @@
-//! A server that has just started has applied only a part of what it and others had acknowledged before. Until it has caught up it does
-//! not say what it knows: clients would take a configuration for removed, or forget the instances of a service. The same holds while
-//! it is no member: it waits to join, was removed, or is excluded.
+//! Readiness: whether this server may answer from its state.
+//!
+//! A server that has just started has applied only a part of the changes that it and others had acknowledged before. Until it has caught up
+//! it does not answer from its state: clients would take a configuration for removed, or forget the instances of a service. The same holds
+//! while it is not a member: it waits to join, was removed, or is excluded.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -39,7 +39,7 @@ const MAX_SUBSCRIPTIONS: usize = 100_000;
 /// The most different lists of one service that are pushed. The subscribers of others find out when they ask.
 const MAX_LISTS: usize = 64;
 
-/// Who is subscribed on this server, and what they know.
+/// The UDP subscribers of this server, and the state that each knows.
 #[derive(Debug)]
 pub(crate) struct Subscribers(Mutex<Subscriptions>, Budget);
 

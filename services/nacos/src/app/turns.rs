@@ -1,4 +1,5 @@
-//! Slow work of requests. It runs apart from the threads that serve connections and probes, on at most half of the cores.
+//! Runs the slow work of requests apart from the threads that serve connections and probes, on at most half of the cores. A turn is the
+//! permission to use one of those cores.
 //!
 //! A request computes only while it has a turn. It gives the turn up while it awaits something, and passes it on when it checks its
 //! [`Deadline`]. So a short job does not wait for the end of a long one.

@@ -17,7 +17,7 @@ use crate::store::config::content::Kind;
 /// The parser of XML copies the namespaces of all open elements for each new one.
 const MAX_XML_DEPTH: usize = 200;
 const MAX_NAMESPACES: usize = 200;
-/// It also copies the name of a namespace for each attribute.
+/// The parser of XML also copies the name of a namespace for each attribute.
 const MAX_NAMESPACE_BYTES: usize = 1_000;
 const MAX_ATTRIBUTES: usize = 1_000;
 /// The parser of YAML makes the ends of all open levels at once.

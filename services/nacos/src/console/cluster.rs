@@ -1,4 +1,4 @@
-//! The state of all servers. Each knows only its own exactly, so the one that is asked asks the others, in the way of `ringraft admin`.
+//! The console's view of all servers. Each server knows only its own state exactly, so this one asks the others, as `ringraft admin` does.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ struct Server {
     is_asked: bool,
     #[serde(flatten)]
     state: Option<ServerState>,
-    /// What an operator has to look at.
+    /// A problem that needs an operator's attention.
     problem: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What `fuzzing.rs` checks of the editor's contents.
+//! The fuzz checks for the editor's contents, which the crate's `fuzzing.rs` calls.
 
 use super::check::check;
 use super::highlight::highlight;

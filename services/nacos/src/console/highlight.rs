@@ -61,7 +61,7 @@ pub(super) fn highlight(kind: Kind, content: &str) -> Vec<Vec<Span>> {
     content.split('\n').map(spans).collect()
 }
 
-/// What the earlier lines have left open.
+/// The parser's state between lines, with the scopes that earlier lines have left open.
 struct Reader {
     parser: ParseState,
     scopes: ScopeStack,

@@ -83,7 +83,7 @@ pub(crate) fn pages(context_path: &str) -> Router<Arc<App>> {
     }
 }
 
-/// Its own requests, below `/v1`.
+/// Builds the console's own routes, below `/v1`.
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
         .route("/console/cluster", get(cluster::read))

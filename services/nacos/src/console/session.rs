@@ -1,4 +1,4 @@
-//! What the user of the console may see, so that it lands in a namespace of its own.
+//! Tells the console which namespaces its user may see, so that it opens one of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::store::pattern::is_like;
 
 #[derive(Serialize)]
 struct Session<'a> {
-    /// Those in which it may read something. `None` if no permissions limit it.
+    /// The namespaces in which the user may read something. `None` if no permissions limit the user.
     namespaces: Option<Vec<Permitted<'a>>>,
 }
 

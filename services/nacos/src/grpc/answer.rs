@@ -73,7 +73,7 @@ pub(super) fn abilities() -> Value {
 pub(super) struct Failure {
     pub(super) code: u32,
     pub(super) message: String,
-    /// It is sent as an `ErrorResponse`. Only for requests that had no effect: clients repeat them.
+    /// Whether the failure is sent as an `ErrorResponse`. Only for requests that had no effect: clients repeat them.
     pub(super) is_general: bool,
 }
 

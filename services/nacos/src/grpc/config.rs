@@ -1,4 +1,4 @@
-//! The requests about configurations.
+//! The handlers for gRPC requests about configurations.
 
 use std::sync::Arc;
 

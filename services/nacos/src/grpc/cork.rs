@@ -1,4 +1,4 @@
-//! Holds what a connection writes until its task has nothing more to do.
+//! A cork: a buffer that holds a connection's writes until its task has nothing more to do.
 //!
 //! `h2` flushes after a message of 256 B or more, and again after the trailers. With a cork, an answer leaves in one write.
 //!

@@ -1,4 +1,4 @@
-//! The requests about services and their instances.
+//! The handlers for gRPC requests about services and their instances.
 
 use serde::Deserialize;
 

@@ -29,7 +29,7 @@ pub(super) const MAX_MESSAGE: usize = 32 << 10;
 pub(super) const TRANSFER_LIMIT: Duration = Duration::from_secs(30);
 /// A client that was silent for this time is asked whether it is there, as in Nacos.
 const SILENCE: Duration = Duration::from_secs(20);
-/// It has this time to answer.
+/// The timeout for the answer of a silent client that was asked whether it is there.
 const DETECTION_LIMIT: Duration = Duration::from_secs(5);
 /// The stream looks for the answer each second. A longer time between two looks than this one is a pause of the server.
 const MAX_STEP: Duration = Duration::from_millis(1_500);

@@ -1,4 +1,4 @@
-//! Text from bytes that clients have sent. No byte ever becomes a replacement character.
+//! Decodes text from bytes that clients have sent. No byte ever becomes a replacement character.
 
 use axum::http::{HeaderMap, header};
 use encoding_rs::Encoding;
@@ -10,7 +10,7 @@ use crate::error::Refusal;
 pub(crate) struct Charset<'a>(pub(crate) Option<&'a str>);
 
 impl<'a> Charset<'a> {
-    /// That of the header `Content-Type`.
+    /// Returns the charset that the header `Content-Type` names.
     pub(crate) fn of(headers: &'a HeaderMap) -> Self {
         let content_type = headers.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|it| it.to_str().ok());

@@ -148,7 +148,7 @@ fn forbid_scripts(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, as_declared);
 }
 
-/// What of a client's requests was not read to its end.
+/// The parts of a client's requests that were not read to their end.
 #[derive(Debug, Default)]
 struct Unread {
     /// The body of the last request.

@@ -1,4 +1,4 @@
-//! What holds for all routes before a handler runs: the length and the memory of parameters, and which requests are slow.
+//! The limits that apply to all routes before a handler runs: the length and the memory of parameters, and which requests are slow.
 
 use std::collections::BTreeMap;
 
@@ -81,9 +81,9 @@ pub(super) fn is_slow(method: &Method, path: &str) -> bool {
         "/node/list",
         "/self",
     ];
-    /// These lists for operators end like those for clients.
+    /// The lists for operators whose paths end like those for clients.
     const SLOW_READS: &[&str] = &["/admin/ns/instance/list", "/admin/ns/service/list"];
-    /// These routes take any method, or change many instances.
+    /// The routes that take any method, or change many instances.
     const SLOW_OTHERS: &[&str] = &["/statuses", "/names", "/instances", "/batch"];
     let is_among = |ends: &[&str]| ends.iter().any(|end| path.ends_with(end));
     if !matches!(*method, Method::GET | Method::HEAD) {

@@ -55,9 +55,9 @@ pub(crate) struct Parameters {
     pub(crate) body: Vec<u8>,
     /// The client's address, as a proxy names it or as it is.
     pub(crate) client: String,
-    /// Who has logged in, if that is needed.
+    /// The user who has logged in, if a login is needed.
     pub(crate) user: Option<User>,
-    /// It came by a route that is only for operators, and is passed on to one that clients use too.
+    /// Whether the request came by a route that is only for operators, and is passed on to one that clients use too.
     pub(crate) is_of_operator: bool,
     /// All versions share a handler, which asks for the version where their meanings differ.
     pub(crate) interface: Interface,
@@ -68,7 +68,7 @@ pub(crate) struct Parameters {
 struct Known(Arc<Mutex<Option<Parameters>>>);
 
 impl Parameters {
-    /// Those of the head: the query string and the headers, which are taken out of it.
+    /// Reads the parameters of a request's head: the query string and the headers. The headers are moved out of `head`.
     pub(crate) fn of_head(head: &mut Parts) -> Result<Self, Refusal> {
         let mut parameters = Self {
             values: Vec::new(),
@@ -242,7 +242,7 @@ impl Parameters {
     }
 }
 
-/// What is before and behind the first of these bytes.
+/// Splits `bytes` at the first `by`. Without one, the second part is empty.
 fn split(bytes: &[u8], by: u8) -> (&[u8], &[u8]) {
     match memchr(by, bytes) {
         Some(at) => (&bytes[..at], &bytes[at + 1..]),
@@ -293,7 +293,7 @@ impl FromRequest<Arc<App>> for Parameters {
     }
 }
 
-/// Who sent the request, as Nacos finds it out.
+/// Finds the client's address as Nacos does: in a proxy's headers, or else from the socket.
 fn client(headers: &HeaderMap, peer: Option<&Peer>) -> String {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let forwarded = header("x-forwarded-for").and_then(|list| list.split(',').next());
@@ -345,7 +345,7 @@ pub(crate) async fn read_body(mut body: Body) -> Result<Vec<u8>, Refusal> {
         }
     }
     bytes.shrink_to_fit();
-    // Its parameters, and their copies on the way to the log.
+    // The memory for the body's parameters, and their copies on the way to the log.
     cost::prepare(4 * bytes.len()).await?;
     Ok(bytes)
 }

@@ -1,4 +1,4 @@
-//! Paths as Nacos's web server takes them: with doubled slashes, or one at the end. Scripts that join addresses send both.
+//! Normalizes paths: Nacos's web server accepts doubled slashes, and one at the end. Scripts that join addresses send both.
 
 use axum::http::Uri;
 

@@ -1,4 +1,4 @@
-//! Requests to one server, with its login.
+//! An HTTP client for one server, with its login.
 
 use std::fmt;
 use std::path::Path;
@@ -329,7 +329,7 @@ fn connector(ca: Option<&Path>) -> Result<TlsConnector, String> {
     Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into())
 }
 
-/// Its URL.
+/// Formats the server's URL.
 impl fmt::Display for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = self.tls.as_ref().map_or("http", |_| "https");

@@ -15,9 +15,9 @@ use crate::digest::hash;
 struct Sums {
     source: Option<u64>,
     target: Option<u64>,
-    /// What it counts for in the summary: 1 for a configuration, and its instances for a service.
+    /// The item's count in the summary: 1 for a configuration, and the number of instances for a service.
     count: usize,
-    /// Its instances that only the target has.
+    /// The number of a service's instances that only the target has.
     extra_count: usize,
     /// Replaces the checksums of a configuration that the source has decrypted.
     encrypted: Option<Encrypted>,
@@ -134,7 +134,7 @@ async fn service(servers: &Servers, namespace: &Namespace, name: &Name) -> Resul
     })
 }
 
-/// What only the target has is named, and is no part of a checksum.
+/// Reports the comparison of one kind of item. Items that only the target has are named, and left out of the checksums.
 fn summarize(title: &str, unit: &str, all: &[(Name, Sums)], report: &mut Report<'_>) {
     let (mut count, mut source, mut target) = (0, 0, 0);
     for (name, sums) in all {

@@ -1,4 +1,4 @@
-//! Writes to the target what it lacks, or has in another form.
+//! Copies the records that the target lacks, or has in another form.
 
 use std::sync::Arc;
 

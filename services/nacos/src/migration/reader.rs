@@ -1,4 +1,4 @@
-//! Reads what a server has, by the interface v1 of Nacos 1 and 2 or by the interface v3 of Nacos 3.
+//! Reads a server's data, by the interface v1 of Nacos 1 and 2 or by the interface v3 of Nacos 3.
 
 use std::collections::BTreeSet;
 use std::fmt;

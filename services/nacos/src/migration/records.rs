@@ -1,4 +1,4 @@
-//! What is copied, in one form for all versions of Nacos. Equal records need no copy.
+//! The records that are copied, in one form for all versions of Nacos. Equal records need no copy.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ pub(super) struct Configuration {
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(super) struct Service {
     pub(super) settings: Settings,
-    /// Those that have persistent instances.
+    /// The clusters that have persistent instances.
     pub(super) clusters: BTreeMap<String, Cluster>,
 }
 
@@ -104,7 +104,7 @@ impl Namespace {
         Self { id, listed_as }
     }
 
-    /// Its id for services, and for people.
+    /// Returns the namespace's id as services and people know it, where the default namespace has a name.
     pub(super) fn label(&self) -> &str {
         match &*self.id {
             "" => DEFAULT_NAMESPACE,

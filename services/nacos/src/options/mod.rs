@@ -36,7 +36,7 @@ pub struct Options {
     pub context_path: String,
     /// All servers; empty if there is only this one.
     pub servers: Vec<Server>,
-    /// This server's data is lost for good, and it begins again with an empty directory.
+    /// This server's data is permanently lost, and it begins again with an empty directory.
     pub rejoin: bool,
     /// Protects the connections between the servers.
     pub guard: Guard,
@@ -67,9 +67,9 @@ pub struct Server {
     /// The server for its whole life. Without `?id=` its place in the list, from 1; a start gives a server that has
     /// another id already that one.
     pub id: u32,
-    /// Its address for clients.
+    /// The server's address for clients.
     pub clients: Address,
-    /// Its port for the other servers: `?raft_port=`, or 1,000 less than that for clients.
+    /// The server's port for the other servers: `?raft_port=`, or 1,000 less than that for clients.
     pub raft_port: u16,
 }
 

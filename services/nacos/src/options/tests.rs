@@ -1,4 +1,4 @@
-//! Files and variables, and the options that they give.
+//! Tests of the options that files and variables give.
 
 use std::fs;
 

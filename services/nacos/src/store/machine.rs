@@ -1,4 +1,4 @@
-//! The state machine: applies the changes in the order of the log, and tells those who wait for them.
+//! The state machine: applies the changes in the order of the log, and notifies the clients that wait for them.
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -36,7 +36,7 @@ struct Version1 {
     servers: servers::State,
 }
 
-/// What a snapshot of version 3 has after the state of version 2.
+/// The data that a snapshot of version 3 has after the state of version 2.
 #[derive(Serialize, Deserialize)]
 struct Version3 {
     naming: naming::state::Version3,

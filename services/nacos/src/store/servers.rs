@@ -1,4 +1,5 @@
-//! Where clients and the other servers reach each server. Each says so itself after its start: the lists of the others may be older.
+//! The addresses at which clients and peers reach each server. A server announces its own after its start: the lists of the others may be
+//! older.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Which commands the servers may propose. A server skips a command that it cannot read, and would have another state from then on. So
-//! the leader raises the version only when all members have announced it (`tasks/upgrade.rs`), and no server proposes a command of a
-//! later version before that (`app/proposals.rs`).
+//! The cluster's version: the set of commands that the servers may propose. A server skips a command that it cannot read, and would have
+//! another state from then on. So the leader raises the version only when all members have announced it (`tasks/upgrade.rs`), and no server
+//! proposes a command of a later version before that (`app/proposals.rs`).
 
 use serde::{Deserialize, Serialize};
 
@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Version(pub(crate) u8);
 
 impl Version {
-    /// What every server applies.
+    /// The commands that every server applies.
     pub(crate) const BASE: Self = Self(0);
     /// Instances of connections, conditional publications and locks.
     pub(crate) const GRPC: Self = Self(1);
     /// An operator's overrides of instances, and snapshots of version 3.
     pub(crate) const OVERRIDES: Self = Self(2);
-    /// What this server applies.
+    /// The commands that this server applies.
     pub(crate) const OWN: Self = Self::OVERRIDES;
 }

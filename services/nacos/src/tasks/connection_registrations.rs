@@ -1,5 +1,6 @@
-//! Compares what this server's connections want with their registrations in the state, and proposes the difference until there is none.
-//! That releases closed connections, and repairs a proposal that has failed or came late, and an incarnation that has expired wrongly.
+//! Compares the instances that this server's connections want with their registrations in the state, and proposes the difference until
+//! there is none. That releases closed connections, and repairs a proposal that has failed or came late, and an incarnation that has
+//! expired wrongly.
 //!
 //! A connection that the server has ended, or that has closed while the server was stalled or cut off, is released only after
 //! [`GRACE`]: its client is probably on its way to another server.

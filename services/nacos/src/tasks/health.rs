@@ -26,7 +26,7 @@ use crate::store::naming::switches::HealthParameters;
 const PERIOD: Duration = Duration::from_millis(100);
 /// How long an instance may take for a connection, and for an answer.
 const LIMIT: Duration = Duration::from_millis(500);
-/// Checks under way. Others wait for them.
+/// The maximum number of checks in flight. Further checks wait.
 const MAX_CHECKS: usize = 256;
 
 /// When each persistent instance is checked next, and what was found.
@@ -43,7 +43,7 @@ struct Check {
     due: Instant,
     /// Grows with the time that checks take.
     interval: Duration,
-    /// So many results in a row were other than the instance's health.
+    /// The number of consecutive results that differed from the instance's health.
     others: u32,
 }
 

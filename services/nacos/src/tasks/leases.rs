@@ -1,8 +1,8 @@
-//! Ephemeral instances are leases that beats renew. Any server takes beats, and reports them to the leader beside the log. The leader
-//! decides by its own clock who was silent for too long, and puts only that into the log.
+//! Expires the leases of ephemeral instances, which beats renew. Any server takes beats, and reports them to the leader outside the log.
+//! The leader decides by its own clock which instances were silent for too long, and puts only that into the log.
 //!
 //! - A new leader grants every lease its full time, and so does one that was stalled. A shorter pause does not count as silence.
-//! - A decision names a registration. Whoever registers again, or recovers, has another one (`store/naming/state.rs`).
+//! - A decision names a registration. An instance that registers again, or recovers, has another one (`store/naming/state.rs`).
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::app::App;
 
 /// A new leader is known at once; this is for what nobody reports.
 const RETRY: Duration = Duration::from_secs(1);
-/// So often the server looks whether it is still a member.
+/// The interval at which the server checks whether it is still a member.
 const CHECK: Duration = Duration::from_millis(100);
 
 /// Lets the server answer each time that it is a member and has caught up. Runs as long as the node.

@@ -48,7 +48,7 @@ impl<S: Subscriber> Layer<S> for Log {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cost {
     pub(crate) peak: usize,
-    /// What stays after the answer: the state has grown.
+    /// The bytes that stay allocated after the answer: the state has grown.
     pub(crate) kept: usize,
     pub(crate) charged: usize,
 }

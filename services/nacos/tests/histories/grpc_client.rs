@@ -51,7 +51,7 @@ struct Any {
     value: Vec<u8>,
 }
 
-/// Its socket closes when it is dropped.
+/// A gRPC client with one connection. Dropping the client closes its socket.
 #[derive(Debug)]
 pub(crate) struct Client {
     http: SendRequest<Bytes>,

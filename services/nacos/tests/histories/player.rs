@@ -17,7 +17,7 @@ const CONFIGURATIONS: usize = 4;
 /// After the last fault, everything has to work again within this time.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// What the clients of a run have in common.
+/// The state that the clients of a run share.
 #[derive(Debug)]
 pub(crate) struct Game {
     /// The addresses of the servers for clients.

@@ -1,4 +1,4 @@
-//! Servers whose clients have to log in.
+//! Tests of servers whose clients have to log in.
 
 use crate::browser::Browser;
 use crate::servers::{Answer, Servers, form};

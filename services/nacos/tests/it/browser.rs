@@ -1,4 +1,4 @@
-//! Chromium without a window, which takes commands through a pipe (Chrome DevTools Protocol).
+//! A driver for headless Chromium, which takes commands through a pipe (Chrome DevTools Protocol).
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -32,7 +32,7 @@ impl Browser {
         Self::open_in("en-US", url)
     }
 
-    /// The same for a user with this language.
+    /// Opens a page for a user with this language. `None` where there is no Chromium.
     pub(crate) fn open_in(language: &str, url: &str) -> Option<Self> {
         let profile = tempfile::tempdir().expect("a directory");
         // It reads commands from the descriptor 3 and writes messages to 4.

@@ -1,4 +1,4 @@
-//! Three servers, of which any may be killed.
+//! Tests of three servers, of which any may be killed.
 
 use std::io::{Read, Write};
 use std::thread;

@@ -1,4 +1,4 @@
-//! Configurations on one server.
+//! Tests of configurations on one server.
 
 use std::thread;
 use std::time::{Duration, Instant};

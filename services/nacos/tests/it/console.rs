@@ -1,4 +1,4 @@
-//! The console in a browser.
+//! Tests of the console in a browser.
 
 use crate::browser::Browser;
 use crate::servers::Servers;

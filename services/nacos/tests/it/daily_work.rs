@@ -1,4 +1,4 @@
-//! The console's editor, archives, betas, weights and clients, in a browser.
+//! Tests of the console's editor, archives, betas, weights and clients, in a browser.
 
 use std::io::Write;
 

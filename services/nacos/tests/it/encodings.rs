@@ -1,4 +1,4 @@
-//! Requests as scripts and clients in other languages really send them.
+//! Tests of requests as scripts and clients in other languages really send them.
 
 use std::io::{Cursor, Write};
 

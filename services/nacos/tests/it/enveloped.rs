@@ -1,4 +1,4 @@
-//! The interfaces v2 and v3.
+//! Tests of the interfaces v2 and v3.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Clients of gRPC, beside those of HTTP.
+//! Tests of gRPC clients, beside HTTP clients.
 
 use std::net::TcpListener;
 

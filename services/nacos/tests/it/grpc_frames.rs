@@ -1,4 +1,4 @@
-//! The rules of HTTP/2 below gRPC, with frames that the test writes itself.
+//! Tests of the rules of HTTP/2 below gRPC, with frames that the test writes itself.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

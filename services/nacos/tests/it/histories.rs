@@ -1,4 +1,4 @@
-//! Clients at work while servers are killed and paused. `tests/histories` does the same for longer, and cuts connections.
+//! Tests of clients at work while servers are killed and paused. `tests/histories` does the same for longer, and cuts connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Operators edit the list of servers, and restart them in turn.
+//! Tests in which operators edit the list of servers, and restart the servers in turn.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Who has to log in, and the ways in which clients show who they are.
+//! Tests of logins: which clients need one, and the ways in which clients identify themselves.
 
 use crate::servers::Servers;
 

@@ -1,4 +1,4 @@
-//! Servers as processes, and requests as Nacos's clients send them.
+//! Integration tests, with servers as processes, and requests as Nacos's clients send them.
 
 mod access;
 mod browser;

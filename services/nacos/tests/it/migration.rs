@@ -1,4 +1,4 @@
-//! `ringraft-nacos import`, from one server to another.
+//! Tests of `ringraft-nacos import`, from one server to another.
 
 use std::io::{BufRead, BufReader, Read, Write, copy};
 use std::net::{TcpListener, TcpStream};

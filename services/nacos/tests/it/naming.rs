@@ -1,4 +1,4 @@
-//! Services and their instances.
+//! Tests of services and their instances.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, UdpSocket};

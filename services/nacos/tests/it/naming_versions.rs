@@ -1,4 +1,4 @@
-//! An operator's changes of instances, and the meaning of naming requests in each version of the interface.
+//! Tests of an operator's changes of instances, and the meaning of naming requests in each version of the interface.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Pages of lists and searches.
+//! Tests of paging in lists and searches.
 
 use crate::servers::Servers;
 

@@ -1,4 +1,4 @@
-//! The faults of Nacos's `RaftCore`, which are gone. `docs/nacos/design.md` lists them.
+//! Tests that the faults of Nacos's `RaftCore` are gone. `docs/nacos/design.md` lists them.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn put_acknowledged(servers: &Servers, at: usize, key: &str, value: Value) {
     assert_eq!((answer.status, &*answer.text), (200, "ok"));
 }
 
-/// What a server has under a key; `null` if nothing.
+/// Reads the value that a server has under a key; `null` if it has none.
 fn read(servers: &Servers, at: usize, key: &str) -> Value {
     servers.get(at, DATUM, &[("keys", key)]).json()[0]["value"].clone()
 }

@@ -1,4 +1,4 @@
-//! Users and permissions that come and go while clients have tokens and wait for changes.
+//! Tests of users and permissions that come and go while clients have tokens and wait for changes.
 
 use std::net::UdpSocket;
 

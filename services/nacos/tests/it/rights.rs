@@ -1,4 +1,4 @@
-//! Each request needs the permission for all that it reads and writes, however it names it.
+//! Tests that each request needs the permission for all that it reads and writes, however it names it.
 
 use std::io::{Cursor, Write};
 

@@ -1,4 +1,4 @@
-//! Servers as processes, and requests to them.
+//! The test harness: servers as processes, and requests to them.
 
 use std::net::TcpStream;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Servers whose clients use HTTPS, asked with `curl`, and protected connections between servers.
+//! Tests of servers whose clients use HTTPS, asked with `curl`, and protected connections between servers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ impl Files {
         self.0.path().join(name)
     }
 
-    /// What `curl` prints; `None` if it fails.
+    /// Runs `curl` and returns its output; `None` if it fails.
     fn curl(&self, url: &str, more: &[&str]) -> Option<String> {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--max-time", "30", "--cacert"]);

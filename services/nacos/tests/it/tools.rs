@@ -1,4 +1,4 @@
-//! The routes, filters and fields that tools for Nacos 2 and 3 use, apart from naming.
+//! Tests of the routes, filters and fields that tools for Nacos 2 and 3 use, apart from naming.
 
 use serde_json::json;
 use test_support::processes::DEADLINE;

@@ -1,4 +1,4 @@
-//! Looks at each request before its handler does, if operators or all have to log in.
+//! The middleware that checks each request before its handler runs, if operators or all clients have to log in.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -19,7 +19,7 @@ use crate::http::responses::json_date;
 use crate::http::user::User;
 use crate::store::access;
 
-/// Its body is no form, so the token has to be in the head.
+/// The body of this route is no form, so the token has to be in the head.
 const DATUM: &str = "/ns/raft/datum";
 
 /// Lets a request pass if its user may use its route, and tells the handler who the user is. Only there if somebody has to log in.

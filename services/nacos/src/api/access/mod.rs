@@ -1,4 +1,4 @@
-//! Users, what they may do, and the tokens by which the servers know them. Off unless an option says otherwise, as in Nacos.
+//! Access control: users, their permissions, and the tokens that identify them. Off unless an option turns it on, as in Nacos.
 
 mod lists;
 mod middleware;

@@ -1,4 +1,4 @@
-//! Who may do what. Requests that are not known here are for administrators.
+//! The rights that each request needs. Requests that are not known here are for administrators.
 //!
 //! A permission is checked on the key that a handler really uses, where that key is made: in `api/config/checks.rs`, and in
 //! `api/naming/fields.rs`. Nothing here reads the value of a parameter, so no second reading of a request can differ from the handler's.
@@ -82,7 +82,7 @@ pub(super) fn is_of_client(method: &Method, path: &str, parameters: &Parameters)
     }
 }
 
-/// What a request needs, of those that are not open.
+/// Returns the right that a request needs, given that the request is not open to everybody.
 pub(super) fn need(method: &Method, path: &str) -> Need {
     match path {
         "/cs/configs"

@@ -103,7 +103,7 @@ fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
     }))
 }
 
-/// What a console asks before anybody has logged in.
+/// Answers with the server's version and login settings, which a console reads before anybody has logged in.
 async fn state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
     let has_admin = app.shared.state().access.has_admin();
     app.json(&json!({

@@ -1,4 +1,4 @@
-//! Export, import, and copies from one namespace to another.
+//! The handlers that export and import configurations, and copy them from one namespace to another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

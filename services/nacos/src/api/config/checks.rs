@@ -1,4 +1,4 @@
-//! Which parameters Nacos accepts, and what it answers to others.
+//! Validates the parameters of configuration requests, with Nacos's rules and error messages.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What `fuzzing.rs` checks of configurations.
+//! The fuzz checks for configurations, which the crate's `fuzzing.rs` calls.
 
 use super::zip::{Item, pack, unpack};
 use super::{checks, listen};
@@ -40,7 +40,7 @@ pub(crate) fn names(parameters: &Parameters) {
     assert!(is_like("*", key.data_id()) && is_like(key.data_id(), key.data_id()));
 }
 
-/// What an archive contains can be written and read again.
+/// Checks that the contents of an archive can be packed and read again.
 pub(crate) fn archive(bytes: &[u8]) {
     let Ok(unpacked) = unpack(bytes, Charset::default()) else {
         return;

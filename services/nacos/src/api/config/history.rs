@@ -1,4 +1,4 @@
-//! What configurations were. To roll back, a client publishes an earlier content again, as Nacos's console does.
+//! The handlers for the history of configurations. To roll back, a client publishes an earlier content again, as Nacos's console does.
 
 use std::sync::Arc;
 

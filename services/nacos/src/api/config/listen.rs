@@ -1,4 +1,4 @@
-//! Long polling: a client says what it has, and is answered when something else is published.
+//! Long polling: a client sends the digests of its configurations, and is answered when a different content is published.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::store::config::listeners::{Client, Known};
 const SHORTEST: Duration = Duration::from_secs(10);
 /// A client that wants to wait longer asks again.
 const LONGEST: Duration = Duration::from_secs(600);
-/// So much before its own limit a client gets its answer.
+/// The margin by which a client gets its answer before its own timeout.
 const EARLIER: Duration = Duration::from_millis(500);
 /// The most configurations in one request, as in Nacos.
 const MAX_KNOWN: usize = 10_000;
@@ -163,7 +163,7 @@ pub(super) async fn wait(
     }
 }
 
-/// What Nacos calls its listeners, in this spelling.
+/// The status of listeners in Nacos's form. The misspelled field name is Nacos's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Status {

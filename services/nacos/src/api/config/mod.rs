@@ -72,7 +72,7 @@ impl App {
     }
 }
 
-/// Who makes a change.
+/// Returns the address and the user that a change comes from.
 fn source(parameters: &Parameters) -> Source {
     Source {
         ip: parameters.client.as_str().into(),
@@ -184,7 +184,7 @@ async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Res
     Ok((headers, modified, text(&selected.content().text)).into_response())
 }
 
-/// What a client gets: the content for the tag that it asks for, and no other; or else the one for its address, the tag in its header,
+/// Selects a client's content: the one for the tag that it asks for, and no other; or else the one for its address, the tag in its header,
 /// or everybody.
 fn select<'a>(
     published: &'a Published,

@@ -149,7 +149,7 @@ impl<'a> Brief<'a> {
     }
 }
 
-/// What a name or a content is compared with.
+/// A search term, which is compared with a name or a content.
 struct Term {
     text: String,
     /// The pattern, if the text has a `*` that stands for any text.
@@ -377,7 +377,7 @@ struct Detail<'a> {
     advanced: Advanced<'a>,
 }
 
-/// Who made a configuration, when, and what describes it.
+/// The details of a configuration: its author, its times of creation and change, and its description.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Advanced<'a> {

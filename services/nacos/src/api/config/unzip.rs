@@ -1,4 +1,4 @@
-//! The text files in a zip file, as the programs of macOS, Windows and Linux write it.
+//! Extracts the text files in a zip file, as the programs of macOS, Windows and Linux write it.
 
 use std::collections::BTreeSet;
 use std::io::{Cursor, Read};
@@ -12,7 +12,7 @@ use crate::app::turns::Deadline;
 use crate::error::Refusal;
 use crate::http::charset::Charset;
 
-/// What file managers put into folders.
+/// The names of the files and folders that file managers add.
 const OF_SYSTEM: [&str; 4] = ["__MACOSX", ".DS_Store", "Thumbs.db", "desktop.ini"];
 /// The memory of an entry in the list of contents, without its name.
 const ENTRY_BYTES: usize = 1 << 10;
@@ -21,18 +21,18 @@ const ENTRY_BYTES: usize = 1 << 10;
 pub(super) struct File {
     /// With `/` between its parts.
     pub(super) path: String,
-    /// Its text, or why it is skipped.
+    /// The file's text, or the reason why the file is skipped.
     pub(super) text: Result<String, &'static str>,
 }
 
 /// Why an archive is not taken.
 #[derive(Debug)]
 pub(crate) enum Damage {
-    /// It is no zip file.
+    /// The archive is not a zip file.
     Archive,
-    /// What describes the configurations is unreadable.
+    /// The metadata of the configurations is unreadable.
     Metadata,
-    /// It has too many files or bytes.
+    /// The archive has too many files or bytes.
     TooLarge,
     /// The server has no memory or time left for it.
     Refused(Refusal),

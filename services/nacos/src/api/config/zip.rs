@@ -1,4 +1,4 @@
-//! Configurations as a zip file, in both of Nacos's forms: a file `group/dataId` for each, and a file with what describes them.
+//! Packs and unpacks configurations as a zip file, in both of Nacos's forms: a file `group/dataId` for each, and a metadata file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Write};
@@ -18,9 +18,9 @@ use crate::http::charset::Charset;
 const METADATA: &str = ".meta.yml";
 /// YAML, since Nacos 1.4.2.
 const METADATA_V2: &str = ".metadata.yml";
-/// All files together, unpacked. A small archive can have very large ones.
+/// The maximum unpacked size of all files together. A small archive can have very large files.
 pub(crate) const MAX_BYTES: u64 = 64 << 20;
-/// Their number.
+/// The maximum number of files in an archive.
 pub(crate) const MAX_FILES: usize = 10_000;
 /// The most descriptions. They may also be of files that were taken out of the archive.
 const MAX_DESCRIBED: usize = 4 * MAX_FILES;
@@ -40,7 +40,7 @@ pub(crate) struct Item {
     pub(crate) tags: Option<String>,
 }
 
-/// What an archive contains.
+/// The contents of an archive.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unpacked {
     pub(crate) items: Vec<Item>,
@@ -50,7 +50,7 @@ pub(crate) struct Unpacked {
 /// A file that gives no configuration.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Unrecognized {
-    /// Its name, with what Nacos says about it.
+    /// The file's name, with Nacos's remark about the file.
     #[serde(rename = "itemName")]
     pub(crate) name: String,
     pub(crate) reason: String,

@@ -1,4 +1,4 @@
-//! How a request of v2 or v3 becomes one of v1.
+//! Translates a request of v2 or v3 into a request of v1.
 
 use axum::extract::Request;
 use axum::http::Method;

@@ -16,7 +16,7 @@ use crate::store::naming::names::{DEFAULT_NAMESPACE, SEPARATOR, group_name, shor
 pub(super) type Data = Result<Value, Failure>;
 pub(super) type Shape = fn(&Reply) -> Data;
 
-/// What answers repeat of their request.
+/// The paging parameters of a request, which its answer repeats.
 pub(super) struct Asked {
     page_number: u64,
     page_size: u64,

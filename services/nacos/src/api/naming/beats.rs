@@ -1,4 +1,4 @@
-//! Beats, by which ephemeral instances say that they are alive.
+//! The handler for beats: the heartbeats by which ephemeral instances say that they are alive.
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ use crate::store::naming::names::{
 use crate::store::naming::service::{InstanceKey, ServiceKey};
 use crate::store::naming::state::{Answer, Change, Description};
 
-/// The instance is known, and Nacos's code for that.
+/// Nacos's code for a known instance.
 const OK: u32 = 10_200;
-/// It is not, and the client has to register it.
+/// Nacos's code for an unknown instance, which the client has to register.
 const NOT_FOUND: u32 = 20_404;
 
 /// The description of an instance that clients send until they are told to leave it out.
@@ -48,10 +48,10 @@ struct Reply {
     light_beat_enabled: bool,
 }
 
-/// What this server knows of the instance that has sent a beat.
+/// The state, on this server, of the instance that has sent a beat.
 enum Known {
     No,
-    /// It has no lease.
+    /// The instance is persistent, so it has no lease.
     IsPersistent,
     Healthy(u64),
     Unhealthy(u64),

@@ -1,4 +1,4 @@
-//! Services and instances for those who look at them: consoles and operators.
+//! The catalog: views of services and instances for consoles and operators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What `fuzzing.rs` checks of services.
+//! The fuzz checks for services, which the crate's `fuzzing.rs` calls.
 
 use super::beats;
 use super::fields::Fields;

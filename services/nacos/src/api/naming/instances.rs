@@ -1,4 +1,4 @@
-//! Instances: those who register them, and those who look for them.
+//! The handlers that register, change and look up instances.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! JSON as clients in PHP, Go and scripts write it: numbers and switches as text, and `null` or `[]` for no metadata. Nacos's parser
+//! Reads JSON as clients in PHP, Go and scripts write it: numbers and switches as text, and `null` or `[]` for no metadata. Nacos's parser
 //! takes all of these.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What operators ask the naming service.
+//! The handlers for operators' requests to the naming service.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

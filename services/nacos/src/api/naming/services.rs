@@ -1,4 +1,4 @@
-//! Services with their settings and clusters.
+//! The handlers for services, with their settings and clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -275,7 +275,7 @@ pub(super) async fn names(
     })
 }
 
-/// Who hears from this server when a service changes.
+/// Lists the subscribers that this server notifies when a service changes.
 pub(super) async fn subscribers(
     State(app): State<Arc<App>>,
     parameters: Parameters,

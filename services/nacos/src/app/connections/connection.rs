@@ -35,7 +35,7 @@ pub(crate) struct Connection {
     has_ended: Notify,
 }
 
-/// What a client says about itself in its first message.
+/// A client's description of itself, from its first message.
 #[derive(Debug, Default)]
 pub(crate) struct Setup {
     pub(crate) client: Client,
@@ -87,7 +87,7 @@ impl Connection {
         }
     }
 
-    /// Its name for clients and operators, in Nacos's form.
+    /// Returns the connection's name for clients and operators, in Nacos's form.
     pub(crate) fn id(&self) -> String {
         format!("{}_{}_{}", self.opened_ms, self.peer.ip(), self.peer.port())
     }

@@ -1,5 +1,5 @@
-//! What a connection listens to, subscribes to and watches, and which push is due to it. A push is made from the state at the time when
-//! it is sent, so changes that follow each other share one. Nothing here reads a clock or a socket.
+//! The interests of a connection (its listeners, subscriptions and watches), and the pushes that are due to it. A push is made from the
+//! state at the time when it is sent, so changes that follow each other share one. Nothing here reads a clock or a socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub(crate) struct Interests {
 enum Topic {
     Config(Listened),
     Service(Subscribed),
-    /// What a new or repeated watch lacks.
+    /// The differences between a pattern's matches and the names that a new or repeated watch knows.
     Pattern(Pattern),
     /// The end of a watch's first list.
     Finish(Pattern),
@@ -65,7 +65,7 @@ enum Topic {
 
 #[derive(Debug)]
 pub(super) struct Listener {
-    /// Of the content that the client has stated or read last.
+    /// The MD5 digest of the content that the client has stated or read last.
     pub(super) md5: String,
     /// The listener has stated `md5`, and nothing else was pushed or read since. A read alone may bypass the listener.
     is_confirmed: bool,
@@ -137,7 +137,7 @@ fn current_md5(state: &State, client: &Client, key: &Key) -> String {
 }
 
 impl Interests {
-    /// Its listeners, and its subscriptions.
+    /// Returns the number of listeners and the number of subscriptions.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.listeners.len(), self.subscriptions.len())
     }
@@ -192,7 +192,7 @@ impl Interests {
         self.schedule.remove(&Topic::Config(listened));
     }
 
-    /// What the client listens to.
+    /// Returns the configurations that the client listens to.
     pub(crate) fn known(&self) -> Vec<Known> {
         let known = self
             .listeners

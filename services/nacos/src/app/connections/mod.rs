@@ -340,7 +340,7 @@ impl Connections {
         connections.filter_map(of_connection).collect()
     }
 
-    /// What the clients at an address listen to.
+    /// Returns the configurations that the clients at `ip` listen to.
     pub(crate) fn listened_by(&self, ip: &str) -> Vec<Known> {
         let mut all = self.all();
         all.retain(|it| it.setup().is_some_and(|setup| setup.client.ip == ip));

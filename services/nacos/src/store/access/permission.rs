@@ -1,4 +1,4 @@
-//! What a permission covers.
+//! The resources and actions that a permission covers.
 
 use crate::store::config::key::{Key, normal_tenant};
 use crate::store::naming::names::{group_name, short_name};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::permission::{Action, Resource, covers};
 
-/// Who has it may do anything.
+/// The administrators' role, whose users may do anything.
 pub(crate) const ADMIN: &str = "ROLE_ADMIN";
 /// The first user.
 pub(crate) const FIRST_USER: &str = "nacos";
@@ -23,7 +23,7 @@ impl<T> fmt::Debug for Secret<T> {
     }
 }
 
-/// What those with a role may do.
+/// A permission that all users with a role have.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Permission {
     pub(crate) role: Arc<str>,
@@ -65,7 +65,7 @@ pub(crate) enum Change {
         role: Arc<str>,
         user: Arc<str>,
     },
-    /// Of one user, or of all.
+    /// Removes a role from one user, or from all users.
     RemoveRole {
         role: Arc<str>,
         user: Option<Arc<str>>,

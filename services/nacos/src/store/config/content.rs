@@ -1,4 +1,4 @@
-//! What is published under a name: a text, its digest, and its type.
+//! The content of a configuration: a text, its digest, and its type.
 
 use std::fmt;
 use std::str;

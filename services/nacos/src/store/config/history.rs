@@ -1,4 +1,4 @@
-//! What configurations were before each change.
+//! The history of configurations: their state before each change.
 
 use std::iter;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(crate) struct History {
     bytes: u64,
 }
 
-/// What a snapshot has of it.
+/// The history as a snapshot stores it.
 #[derive(Deserialize)]
 struct Stored {
     records: Vector<Arc<Record>>,
@@ -108,7 +108,7 @@ impl History {
         self.last_of_removed.get(key).copied().unwrap_or(0)
     }
 
-    /// The same for a name that is published again.
+    /// Removes and returns the number of the last change of a name that is published again; 0 without one.
     pub(super) fn take_last_of_removed(&mut self, key: &Key) -> u64 {
         match self.last_of_removed.is_empty() {
             true => 0,

@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::key::Key;
 
-/// It follows from the state, and is no part of a snapshot. No tenant has an empty set.
+/// The keys of each tenant. The index follows from the state, and is not in a snapshot. No tenant has an empty set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index(OrdMap<Arc<str>, OrdSet<Key>>);
 

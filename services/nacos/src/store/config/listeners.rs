@@ -26,7 +26,7 @@ pub(crate) struct Known {
     pub(crate) md5: String,
 }
 
-/// Who waits.
+/// A client that waits for changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Client {
     pub(crate) ip: String,
@@ -50,7 +50,7 @@ struct Waiting {
 #[derive(Debug)]
 struct Entry {
     request: Arc<Request>,
-    /// Its place in the request.
+    /// The configuration's position in the request.
     at: u32,
 }
 
@@ -173,7 +173,7 @@ impl Listeners {
         self.waiting().by_key.keys().map(Key::to_string).collect()
     }
 
-    /// What a client waits for.
+    /// Returns the configurations for whose changes the clients at `ip` wait.
     pub(crate) fn of_client(&self, ip: &str) -> Vec<Known> {
         let waiting = self.waiting();
         let entries = waiting.by_key.values().flat_map(HashMap::values);

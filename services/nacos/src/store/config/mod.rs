@@ -1,4 +1,4 @@
-//! Configurations: published by anyone, read by clients, who are told when they change.
+//! The store of configurations: their contents, their history, and the clients that wait for changes.
 
 pub(crate) mod content;
 pub(crate) mod history;

@@ -1,4 +1,4 @@
-//! Random changes, and what holds after each.
+//! Random changes of configurations, and the invariants that hold after each.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the state and its history both store: the source of a change, and maps by key.
+//! The parts that the state and its history share: the source of a change, and maps by key.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::content::shared_text;
 use super::key::Key;
 
-/// Who makes a change.
+/// The address and the user that a change comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Source {
     #[serde(deserialize_with = "shared_text")]

@@ -14,7 +14,7 @@ use super::key::Key;
 use super::source::{Source, in_order};
 use crate::digest::{Sum, hash};
 
-/// What describes a configuration, beside its content. `None` leaves it as it is.
+/// The metadata of a configuration. A field that is `None` keeps its earlier value.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Description {
     pub(crate) app_name: Option<Arc<str>>,
@@ -216,7 +216,7 @@ pub(crate) enum Target {
     Beta(String),
 }
 
-/// What an import does with a configuration that exists.
+/// An import's policy for a configuration that exists already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Policy {
     Abort,
@@ -264,7 +264,7 @@ pub(crate) enum Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
     Done,
-    /// It exists already, or does not exist.
+    /// The target of the change exists already, or does not exist.
     Refused,
 }
 
@@ -286,12 +286,12 @@ pub(crate) struct State {
     ids: Ids,
     history: History,
     namespaces: OrdMap<Arc<str>, Namespace>,
-    /// Of `published`.
+    /// The sum of the hashes of `published`.
     #[serde(skip)]
     sum: Sum,
 }
 
-/// What a snapshot has of the state.
+/// The state as a snapshot stores it.
 #[derive(Deserialize)]
 struct Stored {
     published: HashMap<Key, Arc<Published>>,
@@ -320,7 +320,7 @@ impl From<Stored> for State {
 struct Ids {
     keys: OrdMap<u64, Key>,
     last: u64,
-    /// The same keys, for lists.
+    /// The values of `keys`, sorted by tenant and name for lists.
     #[serde(skip)]
     index: Index,
 }
@@ -349,7 +349,7 @@ impl State {
         self.ids.keys.len()
     }
 
-    /// Of all names that are published.
+    /// Returns the number of the last change of each published name.
     #[cfg(test)]
     pub(super) fn last_changes(&self) -> impl Iterator<Item = u64> {
         self.published.values().map(|it| it.last_change)

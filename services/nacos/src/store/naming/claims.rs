@@ -44,7 +44,7 @@ impl Claims {
     }
 }
 
-/// Of two claims for one instance, the later one counts.
+/// Sorts the claims by instance. If an instance has two claims, the later one counts.
 impl From<Vec<(InstanceKey, Claim)>> for Claims {
     fn from(list: Vec<(InstanceKey, Claim)>) -> Self {
         match list.is_sorted_by(|a, b| a.0 < b.0) {

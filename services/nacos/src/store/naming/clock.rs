@@ -1,4 +1,4 @@
-//! The time of answers.
+//! The wall clock, for timestamps.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

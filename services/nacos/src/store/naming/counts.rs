@@ -1,4 +1,4 @@
-//! How many services each group has, so that a page of a list does not count them.
+//! The number of services in each group, so that a page of a list does not count them.
 
 use imbl::OrdMap;
 
@@ -27,7 +27,7 @@ impl Counts {
         }
     }
 
-    /// Of one group, or of all.
+    /// Returns the number of services in one group, or in all groups of the namespace.
     pub(crate) fn get(&self, namespace: &str, group: Option<&str>) -> usize {
         let first = ServiceKey::new(namespace, group.unwrap_or_default());
         let groups = self.0.range(first..).take_while(|(key, _)| {

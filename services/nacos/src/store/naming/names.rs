@@ -1,4 +1,4 @@
-//! What Nacos accepts as the names and values of a service, with its own words where it refuses them.
+//! Validates the names and values of a service, with Nacos's rules and error messages.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -130,7 +130,7 @@ pub(crate) fn check_weight(weight: f64) -> Result<(), Rejection> {
     }
 }
 
-/// What Nacos makes of a weight that is no use: instances get at least 0.01, or nothing.
+/// Normalizes a weight as Nacos does: a positive weight becomes at least 0.01, and any other becomes 0.
 pub(crate) fn usable_weight(weight: f64) -> f64 {
     if weight > 0.0 { weight.max(0.01) } else { 0.0 }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Edit {
     pub(crate) metadata: Option<(Merge, BTreeMap<String, String>)>,
 }
 
-/// What an [`Edit`] does with its entries of metadata.
+/// The way in which an [`Edit`] applies its entries of metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Merge {
     /// Replaces the operator's entries.

@@ -45,7 +45,7 @@ pub(crate) struct InstanceKey {
 /// Identifies an instance among those of all services.
 pub(crate) type InstanceAddress = (ServiceKey, InstanceKey);
 
-/// What is known of an instance before it is registered.
+/// The description of an instance before it is registered.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Description {
     pub(crate) weight: f64,
@@ -244,7 +244,7 @@ impl Service {
         }
     }
 
-    /// So few instances are healthy that clients get all. A service without a threshold is never protected.
+    /// Whether so few instances are healthy that clients get all. A service without a threshold is never protected.
     pub(crate) fn is_protected(&self, healthy: usize, all: usize) -> bool {
         self.protect_threshold > 0.0 && healthy as f32 / all as f32 <= self.protect_threshold
     }

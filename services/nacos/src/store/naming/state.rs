@@ -44,7 +44,7 @@ pub(crate) enum Selection {
     EitherKind(InstanceKey),
 }
 
-/// What the update of a missing instance does.
+/// The policy for an update of a missing instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum IfMissing {
     Register,
@@ -59,7 +59,7 @@ pub(crate) enum Change {
         service: ServiceKey,
         instance: InstanceKey,
         description: Description,
-        /// It is an update of an instance that must exist.
+        /// Whether the change updates an instance that must exist.
         must_exist: bool,
     },
     /// Changes the fields that are given. `Edit` replaces this change and `SetMetadata` once the cluster has overrides.
@@ -109,7 +109,7 @@ pub(crate) enum Change {
         value: String,
     },
     RegisterByConnection(ConnectionRegistration),
-    /// These connections have closed.
+    /// Releases the registrations of connections that have closed.
     Release(Vec<ConnectionId>),
     /// A server has not reported its incarnation for too long: all its connections count as closed.
     ExpireIncarnation(Incarnation),
@@ -206,11 +206,11 @@ pub(crate) struct State {
     changed: Vec<ServiceKey>,
 }
 
-/// What a snapshot has of the state.
+/// The state as a snapshot stores it.
 #[derive(Deserialize)]
 struct Stored(Version1, ConnectionRegistrations);
 
-/// What a snapshot of version 1 has of it.
+/// The state as a snapshot of version 1 stores it.
 #[derive(Deserialize)]
 pub(crate) struct Version1 {
     services: Named<ServiceKey, Arc<Service>>,
@@ -218,7 +218,7 @@ pub(crate) struct Version1 {
     last: u64,
 }
 
-/// What a snapshot of version 3 adds.
+/// The data that a snapshot of version 3 adds.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Version3(Overrides, OrdSet<ServiceKey>);
 
@@ -909,7 +909,7 @@ impl State {
         }
     }
 
-    /// What is wrong with the state, if anything is.
+    /// Checks the invariants of the state. The error describes a violation.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn check(&self) -> Result<(), String> {
         let rebuilt = Version1 {

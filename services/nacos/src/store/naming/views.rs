@@ -10,7 +10,7 @@ use super::service::{Cluster, HealthChecker, Instance, InstanceKey, Metadata, Se
 use super::state::State;
 use super::switches::Switches;
 
-/// What a client wants to know of a service.
+/// A client's query for the instances of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ListRequest {
     pub(crate) namespace: String,

@@ -1,4 +1,4 @@
-//! Changes of services and instances.
+//! Tests of changes to services and instances.
 
 use super::super::names::DEFAULT_CLUSTER;
 use super::super::overrides::{Merge, RETENTION_MS};

@@ -1,4 +1,4 @@
-//! What both scripts need.
+//! The code that the programs `steps` and `naming` share.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! The naming half of the crate `nacos_rust_client` against three servers: `naming HOST:PORT …`, the leader first. `run` explains the steps.
+//! Runs the naming half of the crate `nacos_rust_client` against three servers: `naming HOST:PORT …`, the leader first. `run` explains the
+//! steps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
