@@ -100,7 +100,7 @@ impl Options {
                 options.ignore_or_refuse(setting, sources)?;
             }
         }
-        let given = |name| sources.variable(name);
+        let given = |name: &str| sources.variable(name);
         for (names, variable) in SETTINGS {
             let found = sources
                 .settings
