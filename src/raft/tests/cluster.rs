@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use self::invariants::History;
-pub use self::members::Members;
+pub(crate) use self::members::Members;
 use self::node::{Disk, Write};
-pub use self::node::{Entry, Log, Node};
+pub(crate) use self::node::{Entry, Log, Node};
 use crate::raft::{Core, CoreConfig, Membership, Message, Output, Proposed, Role, TransferRefused};
 
 #[derive(Clone, Debug)]
-pub struct Envelope {
+pub(crate) struct Envelope {
     pub from: u64,
     pub to: u64,
     pub message: Message,
@@ -24,7 +24,7 @@ pub struct Envelope {
 }
 
 #[derive(Debug)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub now_us: u64,
     pub nodes: BTreeMap<u64, Node>,
     /// The messages in flight, in the order they were sent.
@@ -50,7 +50,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the founders, and the `joining` nodes, which know no member.
-    pub fn new(founding: Membership, joining: &[u64], config: CoreConfig) -> Self {
+    pub(crate) fn new(founding: Membership, joining: &[u64], config: CoreConfig) -> Self {
         let ids = founding.members().chain(joining.iter().copied());
         let mut cluster = Self {
             now_us: 0,
@@ -72,24 +72,24 @@ impl Cluster {
         cluster
     }
 
-    pub fn node(&self, id: u64) -> &Node {
+    pub(crate) fn node(&self, id: u64) -> &Node {
         &self.nodes[&id]
     }
 
-    pub fn node_mut(&mut self, id: u64) -> &mut Node {
+    pub(crate) fn node_mut(&mut self, id: u64) -> &mut Node {
         self.nodes.get_mut(&id).expect("a node of the group")
     }
 
-    pub fn ids(&self) -> Vec<u64> {
+    pub(crate) fn ids(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
     }
 
-    pub fn is_up(&self, id: u64) -> bool {
+    pub(crate) fn is_up(&self, id: u64) -> bool {
         self.node(id).core.is_some()
     }
 
     /// The node that believes it leads, in the highest term.
-    pub fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         let cores = self.nodes.values().filter_map(|node| node.core.as_ref());
         cores
             .filter(|core| core.is_leader())
@@ -97,13 +97,13 @@ impl Cluster {
             .map(|core| core.id())
     }
 
-    pub fn log_line(&mut self, line: impl Display) {
+    pub(crate) fn log_line(&mut self, line: impl Display) {
         if self.is_traced {
             self.trace.push(line.to_string());
         }
     }
 
-    pub fn count(&mut self, event: &'static str, has_happened: bool) {
+    pub(crate) fn count(&mut self, event: &'static str, has_happened: bool) {
         if has_happened {
             *self.counts.entry(event).or_default() += 1;
         }
@@ -112,12 +112,12 @@ impl Cluster {
 
 /// Start and stop.
 impl Cluster {
-    pub fn start(&mut self, id: u64) {
+    pub(crate) fn start(&mut self, id: u64) {
         self.start_compacted(id, 0);
     }
 
     /// Starts a node from its durable state, with a log that is compacted up to `base`.
-    pub fn start_compacted(&mut self, id: u64, base: u64) {
+    pub(crate) fn start_compacted(&mut self, id: u64, base: u64) {
         let mut config = self.config.clone();
         (config.id, config.seed) = (id, config.seed.wrapping_mul(31).wrapping_add(id));
         let (is_founder, now_us) = (self.founding.has(id), self.now_us);
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     /// Stops a node, whose disk keeps the first `kept` pending writes.
-    pub fn crash(&mut self, id: u64, kept: usize) {
+    pub(crate) fn crash(&mut self, id: u64, kept: usize) {
         let node = self.node_mut(id);
         node.core = None;
         node.disk.crash(kept, kept, 0);
@@ -142,7 +142,7 @@ impl Cluster {
     }
 
     /// Replaces a node by one with the same id and an empty directory, which knows no member.
-    pub fn replace(&mut self, id: u64) {
+    pub(crate) fn replace(&mut self, id: u64) {
         self.crash(id, 0);
         let since = self.next_entry;
         let node = self.node_mut(id);
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     /// Restarts a node with another durable state.
-    pub fn restore(&mut self, id: u64, term: u64, vote: Option<u64>, terms: &[u64]) {
+    pub(crate) fn restore(&mut self, id: u64, term: u64, vote: Option<u64>, terms: &[u64]) {
         self.crash(id, 0);
         let mut log = Log::default();
         for (index, &term) in (1..).zip(terms) {
@@ -171,14 +171,14 @@ impl Cluster {
 /// Inputs for a node.
 impl Cluster {
     /// The core of a running node, the time on its clock, and its log.
-    pub fn input(&mut self, id: u64) -> (&mut Core, u64, &Log) {
+    pub(crate) fn input(&mut self, id: u64) -> (&mut Core, u64, &Log) {
         let node = self.nodes.get_mut(&id).expect("a node of the group");
         let core = node.core.as_mut().expect("the node is up");
         (core, self.now_us + node.clock_offset_us, &node.log)
     }
 
     /// Calls a node's core, unless the node is down, and carries out the outputs.
-    pub fn call(&mut self, id: u64, call: impl FnOnce(&mut Core, u64, &Log)) {
+    pub(crate) fn call(&mut self, id: u64, call: impl FnOnce(&mut Core, u64, &Log)) {
         if self.is_up(id) {
             let (core, now_us, log) = self.input(id);
             call(core, now_us, log);
@@ -186,18 +186,18 @@ impl Cluster {
         }
     }
 
-    pub fn tick(&mut self, id: u64) {
+    pub(crate) fn tick(&mut self, id: u64) {
         self.call(id, Core::tick);
     }
 
     /// The time until a node needs its next tick.
-    pub fn until_tick_us(&mut self, id: u64) -> u64 {
+    pub(crate) fn until_tick_us(&mut self, id: u64) -> u64 {
         let (core, now_us, _) = self.input(id);
         core.next_deadline().saturating_sub(now_us)
     }
 
     /// Lets the election timer expire. A leader has none.
-    pub fn campaign(&mut self, id: u64) {
+    pub(crate) fn campaign(&mut self, id: u64) {
         self.call(id, |core, now_us, log| {
             core.now_us = now_us;
             if !core.is_leader() {
@@ -206,27 +206,27 @@ impl Cluster {
         });
     }
 
-    pub fn peer_up(&mut self, id: u64, peer: u64) {
+    pub(crate) fn peer_up(&mut self, id: u64, peer: u64) {
         self.call(id, |core, now_us, log| core.peer_up(now_us, peer, log));
     }
 
-    pub fn peer_down(&mut self, id: u64, peer: u64) {
+    pub(crate) fn peer_down(&mut self, id: u64, peer: u64) {
         self.call(id, |core, now_us, _| core.peer_down(now_us, peer));
     }
 
     /// The host of `peer` has been silent for an election timeout.
-    pub fn peer_silent(&mut self, id: u64, peer: u64) {
+    pub(crate) fn peer_silent(&mut self, id: u64, peer: u64) {
         let silent_us = config().election_timeout_us;
         self.call(id, |core, now, _| core.peer_silent(now, peer, silent_us));
     }
 
-    pub fn transfer(&mut self, id: u64, to: Option<u64>) -> Result<(), TransferRefused> {
+    pub(crate) fn transfer(&mut self, id: u64, to: Option<u64>) -> Result<(), TransferRefused> {
         let mut begun = Err(TransferRefused::NotLeader);
         self.call(id, |core, now_us, _| begun = core.transfer(now_us, to));
         begun
     }
 
-    pub fn read(&mut self, id: u64, request_id: u64) {
+    pub(crate) fn read(&mut self, id: u64, request_id: u64) {
         let committed = self.committed.last();
         if self.is_up(id) {
             self.node_mut(id).reads.push((request_id, committed));
@@ -235,7 +235,7 @@ impl Cluster {
     }
 
     /// Proposes a batch of entries with these sizes on a leader.
-    pub fn propose(&mut self, id: u64, sizes: &[u64]) {
+    pub(crate) fn propose(&mut self, id: u64, sizes: &[u64]) {
         let (last, count) = (self.node(id).log.last(), sizes.len() as u64);
         let line = format!("entries {}..={}", last + 1, last + count);
         self.write_batch(id, sizes, line, |core, now_us, log| {
@@ -261,24 +261,24 @@ impl Cluster {
         self.carry_out(id, 0, &[]);
     }
 
-    pub fn pending_writes(&self, id: u64) -> usize {
+    pub(crate) fn pending_writes(&self, id: u64) -> usize {
         self.node(id).disk.pending.len()
     }
 
     /// The disk finishes the next `count` writes, and reports the last one.
-    pub fn persist(&mut self, id: u64, count: usize) {
+    pub(crate) fn persist(&mut self, id: u64, count: usize) {
         if self.pending_writes(id) > 0 {
             let upto = self.node_mut(id).disk.finish(count);
             self.report_persisted(id, upto);
         }
     }
 
-    pub fn report_persisted(&mut self, id: u64, upto: u64) {
+    pub(crate) fn report_persisted(&mut self, id: u64, upto: u64) {
         self.log_line(format_args!("{id} disk {upto}"));
         self.call(id, |core, now_us, log| core.persisted(now_us, upto, log));
     }
 
-    pub fn deliver(&mut self, envelope: &Envelope) {
+    pub(crate) fn deliver(&mut self, envelope: &Envelope) {
         let (from, to, mut message) = (envelope.from, envelope.to, envelope.message);
         if self.isolated.contains(&from) || self.isolated.contains(&to) {
             return;
@@ -297,7 +297,7 @@ impl Cluster {
     }
 
     /// Makes a snapshot durable on a running node.
-    pub fn deliver_snapshot(&mut self, to: u64, snapshot: Log) {
+    pub(crate) fn deliver_snapshot(&mut self, to: u64, snapshot: Log) {
         let (index, term) = (snapshot.last(), snapshot.term(snapshot.last()));
         self.log_line(format_args!("{to} <- snapshot up to {index}"));
         self.count("snapshots", true);
@@ -426,7 +426,7 @@ impl Cluster {
 }
 
 /// The configuration that most tests share: an election timeout of 100 ms, heartbeats every 20 ms.
-pub fn config() -> CoreConfig {
+pub(crate) fn config() -> CoreConfig {
     CoreConfig {
         id: 0,
         election_timeout_us: 100_000,

@@ -13,7 +13,7 @@ use crate::raft::{Append, Message, Outcome};
 
 /// The past events that the invariants refer to.
 #[derive(Debug, Default)]
-pub struct History {
+pub(crate) struct History {
     /// The leader of each term, and its log.
     leaders: BTreeMap<u64, (u64, Log)>,
     /// The vote that a node sent in a term: `(node, term)` → candidate.
@@ -26,7 +26,7 @@ pub struct History {
 
 impl Cluster {
     /// Election safety and leader completeness.
-    pub fn on_new_leader(&mut self, id: u64, term: u64) {
+    pub(crate) fn on_new_leader(&mut self, id: u64, term: u64) {
         let (node, last) = (&self.nodes[&id], self.committed.last());
         assert!(node.disk.lost.is_none(), "{id} leads despite a data loss");
         let leader = self.history.leaders.entry(term);
@@ -41,7 +41,7 @@ impl Cluster {
     }
 
     /// Records a batch that a node has created in `term`.
-    pub fn on_batch(&mut self, term: u64, batch: &[Entry]) {
+    pub(crate) fn on_batch(&mut self, term: u64, batch: &[Entry]) {
         let bytes = batch.iter().map(|entry| entry.bytes).sum();
         self.history.max_batch_bytes = self.history.max_batch_bytes.max(bytes);
         // Only the entry of a reset has no leader.
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Log matching: entries with the same index and term are the same, and so are all entries before them.
-    pub fn on_append(&mut self, id: u64, entry: Entry) {
+    pub(crate) fn on_append(&mut self, id: u64, entry: Entry) {
         let log = &self.nodes[&id].log;
         let (index, term) = (log.last() + 1, entry.term);
         let next = log.next(term, entry.id, entry.bytes);
@@ -62,7 +62,7 @@ impl Cluster {
         self.history.max_entry_bytes = self.history.max_entry_bytes.max(entry.bytes);
     }
 
-    pub fn on_truncate(&mut self, id: u64, first: u64) {
+    pub(crate) fn on_truncate(&mut self, id: u64, first: u64) {
         let Node { log, commit, .. } = self.node(id);
         assert!(*commit < first, "{id} truncates {first}, commit {commit}");
         assert!(first <= log.last(), "{id} truncates beyond its log");
@@ -71,7 +71,7 @@ impl Cluster {
         self.count("truncations", true);
     }
 
-    pub fn on_commit(&mut self, id: u64, index: u64) {
+    pub(crate) fn on_commit(&mut self, id: u64, index: u64) {
         let node @ Node { log, commit, .. } = &self.nodes[&id];
         let (term, known) = (node.core().term(), self.committed.last());
         assert!(*commit < index, "{id} commits {index} after {commit}");
@@ -96,7 +96,7 @@ impl Cluster {
     /// Committed entries are durable on a majority of the voters, also after any crash. During a change one of the two majorities is
     /// enough: that of the new voters if the final membership is in force on the leader, that of the others if it has taken the
     /// change back. No leader of a joint membership is elected without both.
-    pub fn check_committed_is_durable(&self) {
+    pub(crate) fn check_committed_is_durable(&self) {
         let last = self.committed.last();
         let (_, members) = self.membership_after(&self.committed);
         let has = |id: &&u64| self.node(**id).has_durable(&self.committed, last);
@@ -106,7 +106,7 @@ impl Cluster {
     }
 
     /// From now on only the entries that the node has may count, not those it once had.
-    pub fn on_healed(&mut self, id: u64) {
+    pub(crate) fn on_healed(&mut self, id: u64) {
         let node = self.node_mut(id);
         let (loss, had) = node.disk.lost.take().expect("a data loss");
         node.disk.lost = Some((loss, node.log.clone()));
@@ -115,7 +115,7 @@ impl Cluster {
         self.count("healed losses", true);
     }
 
-    pub fn on_read_ready(&mut self, id: u64, request_id: u64, index: u64) {
+    pub(crate) fn on_read_ready(&mut self, id: u64, request_id: u64, index: u64) {
         assert!(index <= self.committed.last(), "{index} is not committed");
         let reads = &mut self.node_mut(id).reads;
         let due: Vec<_> = reads.extract_if(.., |read| read.0 <= request_id).collect();
@@ -126,7 +126,7 @@ impl Cluster {
         }
     }
 
-    pub fn on_send(&mut self, from: u64, to: u64, message: &Message) {
+    pub(crate) fn on_send(&mut self, from: u64, to: u64, message: &Message) {
         let (node, term) = (self.node(from), message.term());
         let disk = &node.disk;
         // Pre-votes, reads and heal requests promise nothing.
@@ -207,7 +207,7 @@ impl Cluster {
         assert!(bytes <= limit || entries.len() == 1, "too long: {append:?}");
     }
 
-    pub fn check_leases(&mut self) {
+    pub(crate) fn check_leases(&mut self) {
         let (committed, mut is_any_valid) = (self.committed.last(), false);
         for (id, node) in &self.nodes {
             let now_us = self.now_us + node.clock_offset_us;
@@ -220,7 +220,7 @@ impl Cluster {
     }
 
     /// The status of a core agrees with its outputs.
-    pub fn check_status(&self, id: u64) {
+    pub(crate) fn check_status(&self, id: u64) {
         let node @ Node { log, .. } = self.node(id);
         let (core, history, config) = (node.core(), &self.history, &self.config);
         assert_eq!(core.last_index(), log.last(), "the last index of {id}");

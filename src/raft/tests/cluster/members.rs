@@ -9,7 +9,12 @@ use crate::raft::{ChangeRefused, Core, Membership, Proposed, ResetRefused};
 
 impl Cluster {
     /// The memberships in the entries after `prev`, each with its index, as node `id` reads them.
-    pub fn memberships_in(&self, id: u64, prev: u64, entries: &[Entry]) -> Vec<(u64, Membership)> {
+    pub(crate) fn memberships_in(
+        &self,
+        id: u64,
+        prev: u64,
+        entries: &[Entry],
+    ) -> Vec<(u64, Membership)> {
         let read = |(index, entry): (u64, &Entry)| {
             let membership = self.memberships.get(&(index, entry.id))?;
             if entry.id < self.node(id).since {
@@ -21,7 +26,7 @@ impl Cluster {
     }
 
     /// The membership at the end of a log, and its index.
-    pub fn membership_after(&self, log: &Log) -> (u64, &Membership) {
+    pub(crate) fn membership_after(&self, log: &Log) -> (u64, &Membership) {
         self.membership_at(log, log.last())
     }
 
@@ -32,7 +37,7 @@ impl Cluster {
     }
 
     /// The membership at entry `base` of a node's log, and all later ones.
-    pub fn memberships_since(&self, id: u64, base: u64) -> Vec<(u64, Membership)> {
+    pub(crate) fn memberships_since(&self, id: u64, base: u64) -> Vec<(u64, Membership)> {
         let log = &self.node(id).log;
         let mut all = match self.membership_at(log, base).0 {
             0 if self.node(id).knows_founders => vec![(0, self.founding.clone())],
@@ -44,13 +49,13 @@ impl Cluster {
     }
 
     /// The membership in force on a node, by its log.
-    pub fn membership_of(&self, id: u64) -> (u64, Membership) {
+    pub(crate) fn membership_of(&self, id: u64) -> (u64, Membership) {
         let last = self.node(id).log.last();
         self.memberships_since(id, last).remove(0)
     }
 
     /// Begins a change on a leader.
-    pub fn change(
+    pub(crate) fn change(
         &mut self,
         id: u64,
         target: &Membership,
@@ -66,7 +71,7 @@ impl Cluster {
     }
 
     /// Appends the membership that is due on a leader. Returns false if there is none.
-    pub fn append_due(&mut self, id: u64) -> bool {
+    pub(crate) fn append_due(&mut self, id: u64) -> bool {
         let core = self.node(id).core();
         let Some(next) = core.due_membership() else {
             return false;
@@ -79,14 +84,14 @@ impl Cluster {
     }
 
     /// Takes back the change that a leader has begun, by order of its operator.
-    pub fn take_back_change(&mut self, id: u64) -> Result<(), ChangeRefused> {
+    pub(crate) fn take_back_change(&mut self, id: u64) -> Result<(), ChangeRefused> {
         let next = self.node(id).core().take_back_change()?;
         self.append_membership(id, next);
         Ok(())
     }
 
     /// Makes a node the only member, by order of its operator.
-    pub fn reset_members(&mut self, id: u64) -> Result<(), ResetRefused> {
+    pub(crate) fn reset_members(&mut self, id: u64) -> Result<(), ResetRefused> {
         let (core, now_us, _) = self.input(id);
         core.check_reset(now_us)?;
         self.call(id, |core, now_us, _| core.begin_reset(now_us));
@@ -116,7 +121,7 @@ impl Cluster {
 }
 
 /// Prints a membership: `voters 1,2,3 after 1,2, learners 4`.
-pub struct Members<'a>(pub &'a Membership);
+pub(crate) struct Members<'a>(pub &'a Membership);
 
 impl fmt::Display for Members<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

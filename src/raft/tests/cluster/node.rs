@@ -11,7 +11,7 @@ use crate::raft::{Core, DataLoss, EntrySizes, InitialState, Membership};
 
 /// An entry, whose `chain` identifies all entries before it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub term: u64,
     /// Unique among all entries ever created.
     pub id: u64,
@@ -22,32 +22,32 @@ pub struct Entry {
 
 /// Entries from index 1 on.
 #[derive(Clone, Debug, Default)]
-pub struct Log(pub Vec<Entry>);
+pub(crate) struct Log(pub Vec<Entry>);
 
 impl Log {
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.0.len() as u64
     }
 
-    pub fn get(&self, index: u64) -> Option<&Entry> {
+    pub(crate) fn get(&self, index: u64) -> Option<&Entry> {
         self.0.get(index.checked_sub(1)? as usize)
     }
 
     /// The chain at `index`; 0 if there is no such entry.
-    pub fn chain(&self, index: u64) -> u64 {
+    pub(crate) fn chain(&self, index: u64) -> u64 {
         self.get(index).map_or(0, |entry| entry.chain)
     }
 
-    pub fn term(&self, index: u64) -> u64 {
+    pub(crate) fn term(&self, index: u64) -> u64 {
         self.get(index).map_or(0, |entry| entry.term)
     }
 
-    pub fn push(&mut self, entry: Entry) {
+    pub(crate) fn push(&mut self, entry: Entry) {
         self.0.push(entry);
     }
 
     /// Creates the entry that would follow this log.
-    pub fn next(&self, term: u64, id: u64, bytes: u64) -> Entry {
+    pub(crate) fn next(&self, term: u64, id: u64, bytes: u64) -> Entry {
         let before = self.chain(self.last());
         let chain = Rng::new(before ^ Rng::new(id ^ term << 40).next()).next() | 1;
         Entry {
@@ -58,21 +58,21 @@ impl Log {
         }
     }
 
-    pub fn truncate(&mut self, after: u64) {
+    pub(crate) fn truncate(&mut self, after: u64) {
         self.0.truncate(after as usize);
     }
 
     /// The entries up to and including `last`.
-    pub fn upto(&self, last: u64) -> Self {
+    pub(crate) fn upto(&self, last: u64) -> Self {
         Self(self.0[..last as usize].to_vec())
     }
 
     /// The entries after `prev`, up to and including `last`.
-    pub fn between(&self, prev: u64, last: u64) -> &[Entry] {
+    pub(crate) fn between(&self, prev: u64, last: u64) -> &[Entry] {
         &self.0[prev as usize..last as usize]
     }
 
-    pub fn bytes_after(&self, index: u64) -> u64 {
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         self.0
             .iter()
             .skip(index as usize)
@@ -106,7 +106,7 @@ impl EntrySizes for Log {
 }
 
 /// The terms of the entries after `prev`, as a receiver reads them from the records.
-pub fn runs_of(prev: u64, entries: &[Entry]) -> Option<Runs> {
+pub(crate) fn runs_of(prev: u64, entries: &[Entry]) -> Option<Runs> {
     let mut runs = Runs::default();
     for (entry, index) in entries.iter().zip(prev + 1..) {
         let same = runs
@@ -121,7 +121,7 @@ pub fn runs_of(prev: u64, entries: &[Entry]) -> Option<Runs> {
 }
 
 #[derive(Clone, Debug)]
-pub enum Write {
+pub(crate) enum Write {
     Vote {
         term: u64,
         vote: Option<u64>,
@@ -136,7 +136,7 @@ pub enum Write {
 }
 
 #[derive(Debug, Default)]
-pub struct Disk {
+pub(crate) struct Disk {
     // Durable state.
     pub term: u64,
     pub vote: Option<u64>,
@@ -152,14 +152,14 @@ pub struct Disk {
 }
 
 impl Disk {
-    pub fn push(&mut self, number: u64, write: Write) {
+    pub(crate) fn push(&mut self, number: u64, write: Write) {
         self.pending.push_back(write);
         let next = self.done + self.pending.len() as u64;
         assert_eq!(number, next, "writes are numbered without a gap");
     }
 
     /// Makes up to `count` writes durable. Returns the number of the last one.
-    pub fn finish(&mut self, count: usize) -> u64 {
+    pub(crate) fn finish(&mut self, count: usize) -> u64 {
         for _ in 0..count.min(self.pending.len()) {
             let write = self.pending.pop_front().expect("counted");
             self.done += 1;
@@ -184,7 +184,7 @@ impl Disk {
 
     /// A power failure. Of the pending writes, the votes among the first `votes` survive, the other writes among the first `writes`,
     /// and `torn` entries of the next one. The next start numbers its writes from 1 again.
-    pub fn crash(&mut self, votes: usize, writes: usize, torn: usize) {
+    pub(crate) fn crash(&mut self, votes: usize, writes: usize, torn: usize) {
         for (at, write) in std::mem::take(&mut self.pending).into_iter().enumerate() {
             match write {
                 Write::Vote { .. } if at < votes => self.apply(write, 0),
@@ -203,7 +203,7 @@ impl Disk {
     }
 
     /// Loses durable entries, and possibly term and vote.
-    pub fn lose(&mut self, after: u64, vote_lost: bool) {
+    pub(crate) fn lose(&mut self, after: u64, vote_lost: bool) {
         let loss = DataLoss {
             upto: self.log.last(),
             term: match vote_lost {
@@ -222,7 +222,7 @@ impl Disk {
     }
 
     /// Loses everything, snapshots too. The new directory records the loss.
-    pub fn lose_all(&mut self) {
+    pub(crate) fn lose_all(&mut self) {
         let had = std::mem::take(&mut self.log);
         let loss = DataLoss {
             upto: u64::MAX,
@@ -235,13 +235,13 @@ impl Disk {
     }
 
     /// The durable log, as it was before a loss.
-    pub fn had(&self) -> &Log {
+    pub(crate) fn had(&self) -> &Log {
         self.lost.as_ref().map_or(&self.log, |(_, log)| log)
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Node {
+pub(crate) struct Node {
     /// `None` while the node is down.
     pub core: Option<Core>,
     /// The log as the core knows it, durable or not.
@@ -261,7 +261,11 @@ pub struct Node {
 
 impl Node {
     /// The state for a start with a log that is compacted up to `base_index`.
-    pub fn initial(&self, base_index: u64, memberships: Vec<(u64, Membership)>) -> InitialState {
+    pub(crate) fn initial(
+        &self,
+        base_index: u64,
+        memberships: Vec<(u64, Membership)>,
+    ) -> InitialState {
         InitialState {
             term: self.disk.term,
             vote: self.disk.vote,
@@ -277,16 +281,16 @@ impl Node {
         }
     }
 
-    pub fn core(&self) -> &Core {
+    pub(crate) fn core(&self) -> &Core {
         self.core.as_ref().expect("the node is up")
     }
 
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.core.as_ref().is_some_and(Core::is_leader)
     }
 
     /// Whether the disk has `log` up to `index`, or had it before a loss.
-    pub fn has_durable(&self, log: &Log, index: u64) -> bool {
+    pub(crate) fn has_durable(&self, log: &Log, index: u64) -> bool {
         [self.disk.had().chain(index), self.disk.log.chain(index)].contains(&log.chain(index))
     }
 }

@@ -16,7 +16,7 @@ impl World {
         ids
     }
 
-    pub fn apply_load(&mut self) {
+    pub(crate) fn apply_load(&mut self) {
         if !self.has_faults {
             return;
         }
@@ -54,14 +54,14 @@ impl World {
         self.after(wait, 0, Kind::Other, Self::apply_load);
     }
 
-    pub fn propose(&mut self, id: u64) {
+    pub(crate) fn propose(&mut self, id: u64) {
         let mut sizes = vec![0; 1 + self.rng.below(self.max_batch_entries) as usize];
         sizes.fill_with(|| self.rng.below(self.max_entry_bytes + 1));
         self.cluster.log_line(format_args!("{id} proposes"));
         self.cluster.propose(id, &sizes);
     }
 
-    pub fn read(&mut self, id: u64) {
+    pub(crate) fn read(&mut self, id: u64) {
         // Request ids are never reused, not even after a restart.
         self.last_request_id += 1;
         self.cluster.log_line(format_args!("{id} reads"));
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Lets each leader finish its change, or take it back, and now and then begin another one.
-    pub fn change_members(&mut self) {
+    pub(crate) fn change_members(&mut self) {
         for leader in self.leaders() {
             if self.cluster.append_due(leader) || !self.has_faults || self.chance(850) {
                 continue;
@@ -101,7 +101,7 @@ impl World {
         self.after(wait, 0, Kind::Other, Self::change_members);
     }
 
-    pub fn inject_fault(&mut self) {
+    pub(crate) fn inject_fault(&mut self) {
         if !self.has_faults {
             return;
         }
@@ -145,7 +145,7 @@ impl World {
         self.after(wait, 0, Kind::Other, Self::inject_fault);
     }
 
-    pub fn start(&mut self, id: u64) {
+    pub(crate) fn start(&mut self, id: u64) {
         if self.cluster.is_up(id) {
             return;
         }
@@ -251,7 +251,7 @@ impl World {
         });
     }
 
-    pub fn stop_faults(&mut self) {
+    pub(crate) fn stop_faults(&mut self) {
         self.cluster.log_line("the faults stop");
         (self.has_faults, self.conditions) = (false, Conditions::good());
         self.cuts.clear();

@@ -10,7 +10,7 @@ use crate::raft::tests::cluster::{Cluster, Envelope, Log};
 const MAX_EVENTS: u64 = 500_000;
 
 /// The current faults of network and disks. Probabilities are in thousandths.
-pub struct Conditions {
+pub(crate) struct Conditions {
     lose: u64,
     double: u64,
     /// Messages that arrive long after they were sent.
@@ -25,7 +25,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    pub fn bad(rng: &mut Rng) -> Self {
+    pub(crate) fn bad(rng: &mut Rng) -> Self {
         Self {
             lose: [0, 0, 20, 100, 300][rng.below(5) as usize],
             double: [0, 50, 300][rng.below(3) as usize],
@@ -38,7 +38,7 @@ impl Conditions {
         }
     }
 
-    pub fn good() -> Self {
+    pub(crate) fn good() -> Self {
         Self {
             lose: 0,
             double: 0,
@@ -54,7 +54,7 @@ impl Conditions {
 
 /// The kind of an event, by which faults postpone or cancel it.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// A message from this node. It may arrive after a restart of its receiver.
     Message(u64),
     /// A snapshot, which may arrive after a restart too.
@@ -66,7 +66,7 @@ pub enum Kind {
     Other,
 }
 
-pub struct Event {
+pub(crate) struct Event {
     /// The node at which the event happens; 0 for load and faults.
     pub at: u64,
     pub kind: Kind,
@@ -75,7 +75,7 @@ pub struct Event {
 
 /// The scheduler's state of a node.
 #[derive(Default)]
-pub struct Process {
+pub(crate) struct Process {
     pub crashes: u64,
     pub is_flushing: bool,
     /// The deadline for which a tick is scheduled.
@@ -86,7 +86,7 @@ pub struct Process {
     pub disconnected: BTreeSet<u64>,
 }
 
-pub struct World {
+pub(crate) struct World {
     pub cluster: Cluster,
     pub rng: Rng,
     /// The future events, by time and number.
@@ -105,7 +105,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(cluster: Cluster, has_changes: bool, mut rng: Rng) -> Self {
+    pub(crate) fn new(cluster: Cluster, has_changes: bool, mut rng: Rng) -> Self {
         Self {
             cluster,
             events: BTreeMap::new(),
@@ -122,20 +122,20 @@ impl World {
         }
     }
 
-    pub fn process(&mut self, id: u64) -> &mut Process {
+    pub(crate) fn process(&mut self, id: u64) -> &mut Process {
         &mut self.processes[id as usize]
     }
 
-    pub fn chance(&mut self, thousandths: u64) -> bool {
+    pub(crate) fn chance(&mut self, thousandths: u64) -> bool {
         self.rng.below(1000) < thousandths
     }
 
-    pub fn any(&mut self) -> u64 {
+    pub(crate) fn any(&mut self) -> u64 {
         1 + self.rng.below(self.cluster.nodes.len() as u64)
     }
 
     /// Schedules an event at a node.
-    pub fn after(
+    pub(crate) fn after(
         &mut self,
         us: u64,
         at: u64,
@@ -148,12 +148,12 @@ impl World {
         self.events.insert(key, Event { at, kind, action });
     }
 
-    pub fn run_for(&mut self, us: u64) {
+    pub(crate) fn run_for(&mut self, us: u64) {
         self.run_until(us, |_| false);
     }
 
     /// Runs until a condition holds. Returns false if that takes longer than `us`.
-    pub fn run_until(&mut self, us: u64, holds: impl Fn(&Self) -> bool) -> bool {
+    pub(crate) fn run_until(&mut self, us: u64, holds: impl Fn(&Self) -> bool) -> bool {
         let deadline = self.cluster.now_us + us;
         self.schedule_outputs(0);
         while !holds(self) {
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    pub fn print_trace(&mut self) {
+    pub(crate) fn print_trace(&mut self) {
         for line in take(&mut self.cluster.trace) {
             eprintln!("{:>8} {line}", self.cluster.now_us);
         }
