@@ -121,6 +121,21 @@ const LAYERS: &[Layers] = &[
         exceptions: &[],
     },
     Layers {
+        sources: "services/counter/src",
+        order: &[
+            "access guard join limits reservations resp saves servers store",
+            "machine members reply table",
+            "demo own_node transaction",
+            "administration client",
+            "connection info",
+            "local",
+            "commands",
+            "server",
+            "main",
+        ],
+        exceptions: &[],
+    },
+    Layers {
         sources: "services/zookeeper/src",
         order: &[
             "protocol",

@@ -212,7 +212,7 @@ impl Options {
         if is_about_protection(key) && !turns_off && !self.is_harmless(&name, &value) {
             return Err(setting.error(format!(
                 "{key:?} is about login, rights or TLS, and this server cannot honour it. Correct or remove it. To protect the server, \
-                 use {LOGIN}=true, --client-tls-cert and --tls-cert"
+                 set {LOGIN}=true, --client-tls-cert and --tls-cert"
             )));
         }
         self.ignore(key, true);
