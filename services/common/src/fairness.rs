@@ -45,6 +45,14 @@ impl Pace {
         self.last_heavy = Some((now, light.count));
     }
 
+    /// Begins the pause anew, because the server was still working for the connection. The others were quiet only because they waited.
+    #[inline]
+    pub fn restart_pause(&mut self, now: Instant) {
+        if let Some((since, _)) = self.last_heavy.as_mut().filter(|_| self.is_paused) {
+            (*since, self.held_since) = (now, None);
+        }
+    }
+
     /// Whether the connection is heavy, and light requests have come since its last heavy one.
     pub fn competes(&self, light: &LightRequests, now: Instant) -> bool {
         self.is_heavy(now)
@@ -89,6 +97,9 @@ mod tests {
             assert_eq!(heavy.is_paused(light, now), pauses);
         }
         assert!(!{ heavy }.is_paused(light, now + QUIET));
+        let mut answered = heavy;
+        answered.restart_pause(now + MAX_PAUSE);
+        assert!(answered.is_paused(light, now + MAX_PAUSE));
         other.note_request(light, now + MAX_PAUSE);
         assert!({ heavy }.is_paused(light, now + MAX_PAUSE / 2));
         assert!(!{ heavy }.is_paused(light, now + MAX_PAUSE));

@@ -157,7 +157,11 @@ impl Service for Server {
             connection.socket.read(&mut turn.buffer)?;
         };
         let was_full = !connection.has_room();
+        let unsent = connection.socket.unsent();
         let all_written = connection.socket.write()?;
+        if !connection.is_idle() || connection.socket.unsent() < unsent {
+            connection.pace.restart_pause(turn.now);
+        }
         // No event reports input that was left in the socket or the buffer while there was no room.
         let socket = &connection.socket;
         let has_more = socket.is_readable() || socket.begin < socket.input.len();
