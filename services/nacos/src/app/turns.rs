@@ -4,7 +4,7 @@
 //! A request computes only while it has a turn. It gives the turn up while it awaits something, and passes it on when it checks its
 //! [`Deadline`]. So a short job does not wait for the end of a long one.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::LazyLock;
@@ -34,6 +34,8 @@ static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
 thread_local! {
     /// The turn of this thread, and its end.
     static TURN: RefCell<Option<(SemaphorePermit<'static>, Instant)>> = const { RefCell::new(None) };
+    /// The time at which this thread next offers its core to others. `None` outside of a turn.
+    static YIELD_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Each queue has its own threads, so that a client never waits for the end of a search.
@@ -51,6 +53,7 @@ struct EndsTurn;
 impl Drop for EndsTurn {
     fn drop(&mut self) {
         TURN.set(None);
+        YIELD_AT.set(None);
     }
 }
 
@@ -90,6 +93,16 @@ fn next_turn() {
     let turn = Handle::current().block_on(TURNS.acquire());
     let end = Instant::now() + asked.elapsed().clamp(MIN_TURN, MAX_TURN);
     TURN.set(turn.ok().map(|turn| (turn, end)));
+    YIELD_AT.set(Some(Instant::now() + MIN_TURN));
+}
+
+/// Offers the core to other threads now and then, and keeps the turn. Otherwise a thread that the kernel wakes on this core waits for a
+/// whole time slice, which lasts milliseconds.
+pub(crate) fn share_core() {
+    if YIELD_AT.get().is_some_and(|at| at <= Instant::now()) {
+        thread::yield_now();
+        YIELD_AT.set(Some(Instant::now() + MIN_TURN));
+    }
 }
 
 /// The time at which a job is given up.
@@ -120,6 +133,7 @@ impl Deadline {
         if TURN.with_borrow(|turn| turn.as_ref().is_some_and(|(_, end)| *end <= now)) {
             next_turn();
         }
+        share_core();
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::{checks, no_cache};
 use crate::app::App;
 use crate::app::cost::{self, WAITER_BYTES};
-use crate::app::turns::Deadline;
+use crate::app::turns::{Deadline, share_core};
 use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::body;
@@ -43,6 +43,7 @@ pub(super) fn parse(text: &str) -> Option<Vec<Known>> {
     let lines = lines.filter_map(|line| line.strip_suffix(LINE)); // Nacos ignores what follows the last one.
     let mut known = Vec::new();
     for line in lines {
+        share_core();
         let mut words = line.split(WORD);
         let (data_id, group, md5) = (words.next()?, words.next()?, words.next()?);
         let tenant = words.next().unwrap_or_default();
@@ -62,6 +63,7 @@ pub(super) fn parse(text: &str) -> Option<Vec<Known>> {
 pub(super) fn names<'a>(changed: impl IntoIterator<Item = &'a Known>) -> String {
     let mut names = String::new();
     for known in changed {
+        share_core();
         names.push_str(known.key.data_id());
         names.push(WORD);
         names.push_str(known.key.group());
