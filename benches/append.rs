@@ -1,7 +1,7 @@
 //! The cost of a durable append: the methods that the disk offers, and the log on top.
 //!
 //! `BENCH_DATA=/path cargo bench --bench append` puts the files on another disk. The results depend
-//! on the disk; `docs/performance.md` lists the conditions of the published ones.
+//! on the disk.
 
 use std::hint::black_box;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! A directory in a file system: names, locks, allocation of new files.
 //!
-//! A write goes to the page cache (about 4 µs, `disk_file.rs`). `flush.rs` and `uring.rs` make it durable.
+//! A write goes to the page cache (`disk_file.rs`). `flush.rs` and `uring.rs` make it durable.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};

@@ -1,0 +1,76 @@
+"""The parts of the page. A part is one command, and the table that is made of its output."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from harness.page import render
+from harness.page.render import figures
+
+
+class Part(NamedTuple):
+    command: str
+    render: render.Render
+    # Options that replace those of the command in a quick run, besides one round of one second.
+    quick: str = ""
+
+
+RUN = "benches/peers/run --max-stolen 100"
+AERON = f"{RUN} --only aeron --aeron packed-yield --seconds 2 --warm-up ringraft=3,aeron=1,aeron-jvm=12"
+QUICK_WARM_UP = "--warm-up 1,aeron-jvm=0"
+
+PARTS = {
+    "writes": Part(
+        f"{AERON} --rounds 5 --cases replicated-16-1,replicated-16-1-driven,replicated-16-16384,replicated-16-16384-single-calls,client-16-16384",
+        render.systems,
+        QUICK_WARM_UP,
+    ),
+    "rates": Part(
+        f"{AERON} --rounds 3 --cases rate-10000,rate-100000,rate-500000,rate-2000000",
+        render.systems,
+        f"{QUICK_WARM_UP} --seconds 4 --cases rate-300,rate-3000",
+    ),
+    "reads": Part("measure reads --rounds 3 --seconds 1", render.reads),
+    "failover": Part("measure failover --rounds 2 --kills 10", figures("from the kill .*"), "--kills 2"),
+    "slow": Part("measure slow --rounds 2 --seconds 2 --apply-us 100", figures(".* / healthy", "one follower .*: memory growth")),
+    "idle": Part("measure idle --rounds 3 --seconds 3", figures(".*")),
+    "embedding": Part("measure embedding --rounds 3 --seconds 1", figures(".*subscriber.*", ".*timer.*")),
+    "members": Part(
+        "measure members --rounds 3 --seconds 1 --cycles 1 --transfers 4 --removals 1",
+        figures("before: p99", ".*: p99 / before", ".*: longest wait( just before)?", "elections .*", ".*writes failed"),
+    ),
+    "guards": Part("measure guards --rounds 3 --seconds 1", figures(".* / no guard.*")),
+    "strangers": Part("measure strangers --rounds 3 --seconds 2 --silent 10000", figures("strangers .*", "p99 .*"), "--silent 100"),
+    "groups": Part("measure groups --rounds 3 --seconds 2", figures(".*")),
+    "idle-groups": Part(
+        "measure groups --groups 1000 --rounds 3 --seconds 2",
+        figures("all groups .*", "CPU", "threads", "memory .*", "disk .*", "scrape .*", "size .*"),
+        "--groups 10",
+    ),
+    "options": Part("measure limits --only threads --rounds 2 --seconds 1", figures(".*: commits/s", ".*: CPU per commit")),
+    "libraries": Part(
+        f"{RUN} --only jraft,etcd,dragonboat,hashicorp --seconds 2 --warm-up 1,jraft=10 --rounds 3 --cases replicated-16-1024",
+        render.systems,
+        QUICK_WARM_UP,
+    ),
+    "counter": Part(f"{RUN} --only redis,valkey --seconds 1 --rounds 3 --cases incr-64-1,incr-64-16", render.systems),
+    "log": Part(f"{RUN} --only raft-engine --seconds 1 --rounds 3", render.systems),
+    "ring": Part(f"{RUN} --only disruptor,crossbeam,rtrb --seconds 1 --rounds 3", render.systems),
+    "zookeeper": Part("benches/peers/zookeeper --only set-1,set,get --rounds 5 --seconds 2", render.servers("ringraft-zookeeper", "ZooKeeper")),
+    "nacos": Part(
+        "benches/peers/nacos --only grpc-publish,grpc-get,grpc-register --rounds 3 --seconds 2",
+        render.servers("ringraft-nacos", "rnacos"),
+    ),
+    # These parts come last, because a disk may be slow for a while after so much data.
+    "snapshots": Part(
+        "measure snapshots --bytes 512MiB --rounds 3",
+        figures("take", "install", "install: (transfer|memory growth)", "disk, sequential write( beside the writes)?", "writes p99, [^/]*"),
+        "--bytes 64MiB",
+    ),
+    "long": Part(
+        "measure goals --rounds 3 --seconds 1 --snapshot-every-bytes 268435456",
+        figures(r"\d+ .iB(, .*|: written .*|: nodes / streams)"),
+        "--snapshot-every-bytes 16777216",
+    ),
+    "store": Part("benches/store 3", render.store),
+}

@@ -1,0 +1,135 @@
+"""Turns the output of a measuring program into a table of Markdown."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+Render = Callable[[str], str]
+Row = dict[str, Any]
+
+
+class Spread(NamedTuple):
+    """The median and the range of a figure's rounds."""
+
+    median: float
+    least: float
+    most: float
+
+    @classmethod
+    def of(cls, figure: dict[str, float], scale: float = 1) -> Spread:
+        return cls(*(figure[name] * scale for name in ("median", "min", "max")))
+
+    def text(self, unit: str = "") -> str:
+        unit = {"us": "µs", "1/s": "/s"}.get(unit, unit)
+        median = number(self.median) + (unit if unit[:1] in ("", "/") else f" {unit}")
+        return median if self.least == self.most else f"{median} ({number(self.least)} - {number(self.most)})"
+
+    def ratio_to(self, other: Spread) -> str:
+        """The quotient of the medians, unless the ranges overlap."""
+        if self.least <= other.most and other.least <= self.most:
+            return "within the noise"
+        return f"{number(self.median / other.median, 2)} x" if other.median else ""
+
+
+def number(value: float, digits: int = 3) -> str:
+    """Rounds to a few digits: a shared machine is not more precise."""
+    value = float(f"{value:.{digits}g}")
+    return f"{value / 1e6:,g} M" if value >= 1e6 else f"{value:,g}"
+
+
+def table(head: list[str], rows: list[list[str]], labels: int = 1) -> str:
+    """The first `labels` columns are aligned left. A column without any value is left out."""
+    kept = [at for at in range(len(head)) if any(row[at] for row in rows)]
+    rule = ["---" if at < labels else "---:" for at in range(len(head))]
+    return "\n".join("| " + " | ".join(row[at] for at in kept) + " |" for row in [head, rule, *rows])
+
+
+def figures(*patterns: str) -> Render:
+    """Shows the figures of `measure --json` whose whole names match, in the order of the patterns."""
+
+    def render(output: str) -> str:
+        found, rows = json.loads(output)["figures"], []
+        for pattern in patterns:
+            names = [name for name in found if re.fullmatch(pattern, name)]
+            if not names:
+                raise ValueError(f"`measure` has printed no figure named {pattern}")
+            rows += [[name, Spread.of(found[name]).text(found[name]["unit"])] for name in names]
+        return table(["figure", "result"], rows)
+
+    return render
+
+
+def reads(output: str) -> str:
+    """Shows `measure reads --json`, with a row for each kind of read."""
+    found = json.loads(output)["figures"]
+    names = [name for name in found if f"{name}: p50" in found]
+    rows = [[name, *(Spread.of(found[name + end]).text() for end in ("", ": p50", ": p99"))] for name in names]
+    return table(["read", "reads/s", "p50, µs", "p99, µs"], rows) + "\n\n" + figures("writes with .* / alone")(output)
+
+
+def _latency(row: Row, figure: str) -> str:
+    if not row.get("held", True):
+        return "not held"
+    return Spread.of(row[figure], 1e-3).text() if figure in row else ""
+
+
+def systems(output: str) -> str:
+    """Shows `run --json`, with the conditions of each system below the table."""
+    results, rows = json.loads(output), []
+    ours = {row["case"]: row for row in results["rows"] if row["ours"]}
+    notes = {name: "not measured, because it was not installed" for name in results["absent"]}
+    for row in sorted(results["rows"], key=lambda row: row["rate"]):
+        own, compared = ours[row["case"]], "p50_us" if row["rate"] else "ops_per_s"
+        load = row["title"].removeprefix("Replicated, three nodes: ")
+        rate, cpu = Spread.of(row["ops_per_s"]).text(), row.get("cpu_s_per_1k_ops")
+        cells = [rate, _latency(row, "p50_us"), _latency(row, "p99_us"), number(cpu["median"] * 1e3) if cpu else ""]
+        ratio = Spread.of(own[compared]).ratio_to(Spread.of(row[compared])) if "ratios" in row else ""
+        rows.append([load if row is own else "", row["peer"], *cells, ratio])
+        notes.setdefault(row["peer"], re.split(r"; (?:stolen|p99 of each|[\d,]+ operations)", row["conditions"])[0])
+        if failed := re.search(r"([\d,]+) operations FAILED", row["conditions"]):
+            notes[row["peer"]] += f"; {failed[1]} operations failed in `{row['case']}`"
+    last = "ratio of p50" if any(row["rate"] for row in results["rows"]) else "ratio of rates"
+    head = ["load", "system", "per second", "p50, ms", "p99, ms", "CPU for each, µs", last]
+    return table(head, rows, 2) + "\n\n" + "\n".join(f"- {name}: {note}." for name, note in notes.items())
+
+
+def headline(output: str) -> str:
+    """Shows three cases of `run --json` beside Aeron Cluster, for the README."""
+    found, rows = {(row["case"], row["ours"]): row for row in json.loads(output)["rows"]}, []
+    for label, case, figure in [
+        ("16,384 in flight: commits/s", "replicated-16-16384", "ops_per_s"),
+        ("the same from a client over loopback", "client-16-16384", "ops_per_s"),
+        ("1 in flight: p50, µs", "replicated-16-1", "p50_us"),
+    ]:
+        ours, cells = Spread.of(found[case, True][figure]), ["", ""]
+        if other := found.get((case, False)):
+            theirs = Spread.of(other[figure])
+            cells = [theirs.text(), ours.ratio_to(theirs)]
+        rows.append([label, ours.text(), *cells])
+    return table(["commands of 16 B", "ringraft", "Aeron Cluster with `fdatasync`", "ratio"], rows)
+
+
+def servers(ours: str, theirs: str) -> Render:
+    """Shows the table of the scripts `zookeeper` and `nacos`, in the form of the other tables."""
+
+    def render(output: str) -> str:
+        rows = []
+        for line in output.splitlines()[2:]:
+            found = re.findall(r"\| (\S+) \((\S+) - (\S+)\) ([^|]+) ", line)
+            unit = found[0][3]
+            own, *others = (Spread(*(float(value.replace(",", "")) for value in each[:3])) for each in found)
+            beside = [others[0].text(unit), own.ratio_to(others[0])] if others else ["not measured", ""]
+            cpu = re.search(r"\| ([\d, ]+ µs)[^|]*\| (\d+ %)", line)
+            costs = [cpu[1].replace(", ", " and "), cpu[2]] if cpu else ["", ""]
+            rows.append([line.split("|")[1].strip(), own.text(unit), *beside, *costs])
+        return table(["load", ours, theirs, "ratio", "CPU of the servers for each", "driver's share of a core"], rows)
+
+    return render
+
+
+def store(output: str) -> str:
+    """Shows the lines of `benches/store`."""
+    return table(["state", "result"], [line.split(": ", 1) for line in output.splitlines()], 2)
