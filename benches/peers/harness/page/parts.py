@@ -16,7 +16,7 @@ class Part(NamedTuple):
 
 
 RUN = "benches/peers/run --max-stolen 100"
-AERON = f"{RUN} --only aeron --aeron packed-yield --seconds 2 --warm-up ringraft=3,aeron=1,aeron-jvm=12"
+AERON = f"{RUN} --only aeron --aeron packed-yield --seconds 2 --warm-up ringraft=3,aeron=1,aeron-jvm=20"
 QUICK_WARM_UP = "--warm-up 1,aeron-jvm=0"
 
 PARTS = {
@@ -49,14 +49,18 @@ PARTS = {
     ),
     "options": Part("measure limits --only threads --rounds 2 --seconds 1", figures(".*: commits/s", ".*: CPU per commit")),
     "libraries": Part(
-        f"{RUN} --only jraft,etcd,dragonboat,hashicorp --seconds 2 --warm-up 1,jraft=10 --rounds 3 --cases replicated-16-1024",
+        f"{RUN} --only jraft,etcd,dragonboat,hashicorp,openraft --seconds 2 --warm-up 2,jraft=20 --rounds 3 --cases replicated-16-1024",
         render.systems,
         QUICK_WARM_UP,
     ),
     "counter": Part(f"{RUN} --only redis,valkey --seconds 1 --rounds 3 --cases incr-64-1,incr-64-16", render.systems),
     "log": Part(f"{RUN} --only raft-engine --seconds 1 --rounds 3", render.systems),
     "ring": Part(f"{RUN} --only disruptor,crossbeam,rtrb --seconds 1 --rounds 3", render.systems),
-    "zookeeper": Part("benches/peers/zookeeper --only set-1,set,get --rounds 5 --seconds 2", render.servers("ringraft-zookeeper", "ZooKeeper")),
+    "zookeeper": Part(
+        "benches/peers/zookeeper --only set-1,set,get --warm-up 20 --rounds 5 --seconds 2",
+        render.servers("ringraft-zookeeper", "ZooKeeper"),
+        "--warm-up 0",
+    ),
     "nacos": Part(
         "benches/peers/nacos --only grpc-publish,grpc-get,grpc-register --rounds 3 --seconds 2",
         render.servers("ringraft-nacos", "rnacos"),
