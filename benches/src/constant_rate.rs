@@ -3,7 +3,7 @@
 
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringraft::Node;
 
@@ -12,6 +12,8 @@ use crate::stats::RequestStats;
 
 /// Further commands are sent late, which counts towards their latency.
 const MAX_IN_FLIGHT: usize = 8192;
+/// Commands that are still unsent this long after the end count as failed.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct ConstantRateLoad {
     /// The start and the number of each phase. The load ends when the channel closes.
@@ -21,7 +23,7 @@ pub struct ConstantRateLoad {
 
 pub struct PhaseStats {
     pub phases: Vec<RequestStats>,
-    /// Commands that failed, in all phases.
+    /// Commands that failed, in all phases. A refused command is sent again instead, which counts towards its latency.
     pub failed: u64,
 }
 
@@ -52,7 +54,7 @@ impl ConstantRateLoad {
         let _ = self.changes.send((Instant::now(), phase)); // `end` reports a thread that is gone.
     }
 
-    /// Waits for the commands in flight.
+    /// Waits for all commands that are due.
     pub fn end(self) -> Result<PhaseStats, String> {
         drop(self.changes);
         self.thread.join().map_err(|_| "the load panicked".into())
@@ -61,17 +63,27 @@ impl ConstantRateLoad {
 
 fn run(mut load: Load, phases: usize, changes: &Receiver<(Instant, usize)>) -> PhaseStats {
     let (mut phases, mut starts) = (vec![RequestStats::default(); phases], vec![(0, 0)]);
+    let mut end = None;
     loop {
         match changes.try_recv() {
-            Ok((start, phase)) => starts.push((load.ns_at(start), phase)),
-            Err(TryRecvError::Disconnected) if load.is_finished() => break,
-            Err(state) => load.step(state == TryRecvError::Empty, |due_ns, latency_ns| {
-                let start = starts.iter().rfind(|(start_ns, _)| *start_ns <= due_ns);
-                let (_, phase) = start.expect("phase 0 starts at 0");
-                phases[*phase].latency.saturating_record(latency_ns);
-            }),
+            Ok((start, phase)) => {
+                starts.push((load.ns_at(start), phase));
+                continue;
+            }
+            Err(TryRecvError::Disconnected) => end = end.or_else(|| Some(Instant::now())),
+            Err(TryRecvError::Empty) => {}
         }
+        // The overdue commands have the longest latencies, so they are still sent after the end.
+        let may_send =
+            end.is_none_or(|end| load.unsent_at(end) > 0 && end.elapsed() < BACKLOG_TIMEOUT);
+        if let Some(end) = end.filter(|_| !may_send && load.is_finished()) {
+            let failed = load.writes.failed + load.unsent_at(end);
+            return PhaseStats { phases, failed };
+        }
+        load.step(may_send, |due_ns, latency_ns| {
+            let start = starts.iter().rfind(|(start_ns, _)| *start_ns <= due_ns);
+            let (_, phase) = start.expect("phase 0 starts at 0");
+            phases[*phase].latency.saturating_record(latency_ns);
+        });
     }
-    let failed = load.writes.failed;
-    PhaseStats { phases, failed }
 }

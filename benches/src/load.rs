@@ -185,7 +185,12 @@ impl Load {
 
     /// In an open loop: the commands whose time has come, and that were not sent.
     pub fn unsent(&self) -> u64 {
-        let planned = self.planned(self.now_ns()).unwrap_or(0);
+        self.unsent_at(Instant::now())
+    }
+
+    /// Like [`unsent`](Self::unsent), for the commands that were due by `time`.
+    pub(crate) fn unsent_at(&self, time: Instant) -> u64 {
+        let planned = self.planned(self.ns_at(time)).unwrap_or(0);
         let targets = self.targets.iter();
         targets.map(|it| planned.saturating_sub(it.sent)).sum()
     }
