@@ -163,6 +163,8 @@ def main() -> None:
     setup, old, failed = describe_setup(args.commit), blocks_of(root / PAGE), []
     if lacking := {"setup", *PARTS} - old.keys():
         sys.exit(f"tables: {PAGE} has no block for {', '.join(sorted(lacking))}: restore the comments around the table")
+    if args.redraw and not args.quick and old["setup"] != setup:
+        sys.exit(f"tables: {PAGE} is of another commit or machine: measure without --redraw")
     due = [name for name in PARTS if args.quick or args.redraw or old["setup"] != setup or old[name] == EMPTY]
     for name in args.parts or due:
         begin, result, command = time.monotonic(), kept / f"{name}.out", command_of(PARTS[name], args.quick)

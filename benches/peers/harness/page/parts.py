@@ -16,7 +16,7 @@ class Part(NamedTuple):
 
 
 RUN = "benches/peers/run --max-stolen 100"
-AERON = f"{RUN} --only aeron --aeron packed-yield --seconds 2 --warm-up ringraft=3,aeron=1,aeron-jvm=20"
+AERON = f"{RUN} --only aeron --aeron packed-yield --seconds 2 --warm-up ringraft=3,aeron=2,aeron-jvm=20"
 QUICK_WARM_UP = "--warm-up 1,aeron-jvm=0"
 
 PARTS = {
@@ -40,7 +40,11 @@ PARTS = {
         figures("before: p99", ".*: p99 / before", ".*: longest wait( just before)?", "elections .*", ".*writes failed"),
     ),
     "guards": Part("measure guards --rounds 3 --seconds 1", figures(".* / no guard.*")),
-    "strangers": Part("measure strangers --rounds 3 --seconds 2 --silent 10000", figures("strangers .*", "p99 .*"), "--silent 100"),
+    "strangers": Part(
+        "measure strangers --rounds 3 --seconds 2 --silent 10000",
+        figures("strangers .*", "p99 of .*", "… while .*", "p99 with .*", "writes failed", "elections meanwhile"),
+        "--silent 100",
+    ),
     "groups": Part("measure groups --rounds 3 --seconds 2", figures(".*")),
     "idle-groups": Part(
         "measure groups --groups 1000 --rounds 3 --seconds 2",

@@ -51,7 +51,9 @@ def figures(*patterns: str) -> Render:
     """Shows the figures of `measure --json` whose whole names match, in the order of the patterns."""
 
     def render(output: str) -> str:
-        found, rows = json.loads(output)["figures"], []
+        results = json.loads(output)
+        found, rate = results["figures"], results["conditions"].get("writes_per_s")
+        rows = [["offered writes", f"{number(rate)}/s"]] if rate else []
         for pattern in patterns:
             names = [name for name in found if re.fullmatch(pattern, name)]
             if not names:
@@ -88,9 +90,11 @@ def systems(output: str) -> str:
         cells = [rate, _latency(row, "p50_us"), _latency(row, "p99_us"), number(cpu["median"] * 1e3) if cpu else ""]
         ratio = Spread.of(own[compared]).ratio_to(Spread.of(row[compared])) if "ratios" in row else ""
         rows.append([load if row is own else "", row["peer"], *cells, ratio])
-        notes.setdefault(row["peer"], re.split(r"; (?:stolen|p99 of each|[\d,]+ operations)", row["conditions"])[0])
-        if failed := re.search(r"([\d,]+) operations FAILED", row["conditions"]):
-            notes[row["peer"]] += f"; {failed[1]} operations failed in `{row['case']}`"
+        notes.setdefault(row["peer"], re.split(r"; (?:stolen|p99 of each|[\d,]+ (?:operations|changes))", row["conditions"])[0])
+        for mishap in re.findall(r"[\d,]+ (?:operations FAILED|operations were NEVER SENT|changes of leader)", row["conditions"]):
+            notes[row["peer"]] += f"; {mishap.lower()} in `{row['case']}`"
+    stolen = [int(share) for shares in re.findall(r"stolen: ([\d%, ]+)", output) for share in re.findall(r"\d+", shares)]
+    notes["CPU time that the hypervisor took from a round"] = f"{min(stolen)} to {max(stolen)} %"
     last = "ratio of p50" if any(row["rate"] for row in results["rows"]) else "ratio of rates"
     head = ["load", "system", "per second", "p50, ms", "p99, ms", "CPU for each, µs", last]
     return table(head, rows, 2) + "\n\n" + "\n".join(f"- {name}: {note}." for name, note in notes.items())
@@ -124,7 +128,7 @@ def servers(ours: str, theirs: str) -> Render:
             beside = [others[0].text(unit), own.ratio_to(others[0])] if others else ["not measured", ""]
             cpu = re.search(r"\| ([\d, ]+ µs)[^|]*\| (\d+ %)", line)
             costs = [cpu[1].replace(", ", " and "), cpu[2]] if cpu else ["", ""]
-            rows.append([line.split("|")[1].strip(), own.text(unit), *beside, *costs])
+            rows.append([line.split("|")[1].strip().replace("under way", "in flight"), own.text(unit), *beside, *costs])
         return table(["load", ours, theirs, "ratio", "CPU of the servers for each", "driver's share of a core"], rows)
 
     return render
