@@ -102,6 +102,16 @@ fn a_snapshot_can_conflict_too() {
     assert!(core.is_excluded());
 }
 
+#[test]
+fn a_snapshot_replaces_a_longer_log_only_if_the_terms_differ() {
+    for (term, last_index) in [(3, 4), (1, 5)] {
+        let mut core = with_log(5, 2);
+        receive(&mut core, heartbeat(3, 0));
+        core.snapshot_received(1, 4, term, (0, Membership::of_voters(vec![1, 2, 3])));
+        assert_eq!((core.is_excluded(), core.last_index()), (false, last_index));
+    }
+}
+
 /// The sender of the entry may be deposed without knowing it.
 #[test]
 fn an_uncommitted_entry_that_conflicts_is_only_ignored() {
