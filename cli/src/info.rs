@@ -43,6 +43,7 @@ fn host_text(host: &HostInspection, out: &mut Output) -> Result<(), CliError> {
     if let Some(ids) = host.host.value() {
         let name = match ids.cluster_name.as_str() {
             "" => String::new(),
+            name if name == format!("{:#x}", ids.cluster_id) => String::new(),
             name => format!(" ({name})"),
         };
         out.line(format_args!(

@@ -66,6 +66,7 @@ fn state(report: &GroupReport, member: u32) -> String {
         None => String::new(),
         Some(peer) if !peer.active => "does not answer".into(),
         Some(peer) if peer.caught_up => "has the log".into(),
+        Some(peer) if peer.matched == 0 => "position not reported yet".into(),
         Some(peer) => match report.last.saturating_sub(peer.matched) {
             1 => "1 entry behind".into(),
             entries => format!("{entries} entries behind"),

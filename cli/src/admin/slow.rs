@@ -99,10 +99,12 @@ fn explain(node: u32, report: &GroupReport, out: &mut Output) -> Result<(), Fail
     for (name, _, remedy) in HOPS.iter().filter(|(name, ..)| p50 == name || p99 == name) {
         out.line(format_args!("* {name}: {remedy}"))?;
     }
+    // A removed node stays a peer while the leader tries to inform it.
+    let is_member = |id| report.members.list.iter().any(|member| member.id == id);
     for peer in report
         .peers
         .iter()
-        .filter(|peer| !peer.active || !peer.caught_up)
+        .filter(|peer| is_member(peer.id) && !(peer.active && peer.caught_up))
     {
         let (id, lag) = (peer.id, report.last.saturating_sub(peer.matched));
         let state = if peer.active {

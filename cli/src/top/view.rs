@@ -155,7 +155,7 @@ fn draw_latencies(frame: &mut Frame<'_>, area: Rect, row: &model::Row) {
     let hops = row.report.hops.iter().filter(|hop| hop.count > 0);
     let mut lines: Vec<Line<'_>> = hops.map(line).collect();
     if lines.is_empty() {
-        lines.push(Line::from("measured on the leader, for its clients").dim());
+        lines.push(Line::from("measured for the leader's clients").dim());
     }
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
