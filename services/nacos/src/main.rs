@@ -33,7 +33,7 @@ struct Args {
     /// Where it listens for clients [default: 127.0.0.1:8848]
     #[arg(long)]
     listen: Option<String>,
-    /// Its port for gRPC, if clients are told another one than usual [default: the port of --listen plus 1000]
+    /// This server's port for gRPC, if clients are told another one than usual [default: the port of --listen plus 1000]
     #[arg(long, value_name = "PORT")]
     grpc_port: Option<u16>,
     /// The host by which the list names it, if that is not where it listens [default: NACOS_SERVER_IP, or that of the file]

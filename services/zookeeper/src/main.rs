@@ -35,7 +35,7 @@ enum Work {
         /// The dataDir of ZooKeeper's server
         #[arg(long, value_name = "DATA_DIR")]
         from: PathBuf,
-        /// Its dataLogDir [default: that of the configuration file, or --from]
+        /// ZooKeeper's dataLogDir [default: that of the configuration file, or --from]
         #[arg(long, value_name = "DATA_LOG_DIR")]
         log: Option<PathBuf>,
         #[command(flatten)]

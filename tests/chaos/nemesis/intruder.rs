@@ -84,9 +84,9 @@ impl Nemesis for Garbage {
 /// A node of another cluster whose member list includes nodes of this one.
 struct ForeignNode;
 
-struct Guard(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Guard {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill(); // Fails only if it has already exited.
         let _ = self.0.wait();
@@ -129,7 +129,7 @@ impl Nemesis for ForeignNode {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        let foreign = Guard(command.spawn()?);
+        let foreign = KillOnDrop(command.spawn()?);
         sleep(rng.millis(800, 2000))?;
         let is_leader =
             crate::cluster::raft_status(OUTSIDER).is_some_and(|status| status.is_leader);
