@@ -13,7 +13,7 @@ use ringraft::GuardError;
 use tracing::Level;
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A server for Nacos's clients: durable, and replicated if it is one of several
 #[derive(Parser)]
