@@ -12,7 +12,7 @@ use crate::release::{Build, Release, claim_ports};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// What the tests need of a server. A value of the type is a client's connection to one node.
+/// The operations that the tests need of a server. A value of the type is a client's connection to one node.
 pub(crate) trait Server: Sized + Send {
     const NAME: &str;
     /// The first of 100 ports.

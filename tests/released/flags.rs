@@ -86,7 +86,7 @@ fn help(build: &Build, line: &str) -> Result<String, String> {
     }
 }
 
-/// Those of the lines that hold for a build, with its demands.
+/// The lines that hold for a build, with the build's demands.
 fn holding(build: &Build, lines: &Lines) -> Lines {
     let mut holding = Lines::new();
     for line in lines.iter().filter(|line| !line.contains(DEMANDS)) {

@@ -25,7 +25,7 @@ pub(crate) fn record(release: Release, name: &str, lines: &Lines) {
     fs::write(release.new_file(name), text).expect("written");
 }
 
-/// What would break a user of the release.
+/// The changes that would break a user of the release.
 pub(crate) fn broken(released: &Lines, now: &Lines) -> Vec<String> {
     let gone = released.difference(now);
     let gone = gone.filter(|line| !line.contains(DEMANDS));

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Release {
     pub(crate) commit: &'static str,
-    /// Its interfaces are kept, and not only its data.
+    /// Whether the release's interfaces are kept, and not only its data.
     pub(crate) is_whole: bool,
 }
 

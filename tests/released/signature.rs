@@ -43,7 +43,7 @@ fn around(before: &str, inner: String, after: &str) -> String {
 pub(crate) struct Printer<'a> {
     /// rustdoc's table of the paths of all items.
     pub(crate) paths: &'a Value,
-    /// What `Self` stands for.
+    /// The type that `Self` stands for.
     pub(crate) own: &'a str,
 }
 

@@ -77,7 +77,7 @@ fn without_commands() {
     }
 }
 
-/// What the clients have seen.
+/// The results that the clients have seen.
 #[derive(Default)]
 struct Load {
     is_over: AtomicBool,

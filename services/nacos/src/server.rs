@@ -129,7 +129,7 @@ impl From<Options> for Setup {
 /// Runs a server until the process gets SIGTERM or SIGINT.
 ///
 /// # Errors
-/// What keeps it from starting, or has stopped it, and what to do.
+/// The reason why the server cannot start or has stopped, and the remedy.
 pub fn serve(options: Options) -> Result<(), String> {
     serve_with(&options.into())
 }

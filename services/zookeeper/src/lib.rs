@@ -53,7 +53,7 @@ use crate::store::notifications::Shared;
 /// Runs a server until `stop` is set.
 ///
 /// # Errors
-/// What keeps it from starting, or has stopped it, and what to do.
+/// The reason why the server cannot start or has stopped, and the remedy.
 pub fn serve(config: Config, stop: &AtomicBool) -> Result<(), String> {
     serve_with(config.into(), stop)
 }

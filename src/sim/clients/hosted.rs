@@ -1,7 +1,7 @@
 //! The clients of an embedder's state machine.
 //!
 //! They send the commands and queries that the embedder draws, by every path. Each reply has to reflect a minimum index, as always.
-//! What it says is checked at the end, against a state machine that has applied the whole history.
+//! The reply's content is checked at the end, against a state machine that has applied the whole history.
 
 use crate::error::{ReadError, RequestError};
 use crate::request::token::Reply;

@@ -9,7 +9,7 @@
 //! | `meta` | a slot with a higher sequence | a sequence that is higher by two: a slot is written when the one before is durable |
 //! | segment | a record or a later marker in the place of the journal's last marker | a marker that declares records durable which the journal lacks; another record in the place of one of the journal's, which takes a truncation |
 //!
-//! What cannot be read proves nothing. Recovery reports it.
+//! Unreadable data proves nothing. Recovery reports it.
 
 use std::sync::Arc;
 

@@ -182,7 +182,7 @@ impl Lease {
 /// check the index in each record header that they pass. So an entry that a truncation is replacing leads to "not
 /// found", never to a wrong record.
 ///
-/// What is read next mostly begins and ends with a batch that was just appended. So the ends of the last batches are noted,
+/// The next read mostly begins and ends with a batch that was just appended. So the ends of the last batches are noted,
 /// too, and found without passing a record.
 #[derive(Debug)]
 pub(crate) struct SparseIndex {

@@ -58,7 +58,7 @@ struct Case {
     /// The index of an entry that precedes the newest snapshot and a retry, and the position of its note.
     subscribe_from: Option<(u64, usize)>,
     groups: Vec<Group>,
-    /// Of the first group: each file, with what it holds.
+    /// The backups of the first group: each file and its contents.
     backups: Vec<(String, Group)>,
 }
 

@@ -1,6 +1,6 @@
 //! Moves data from ZooKeeper's own servers into a new ensemble, and back.
 //!
-//! What was read from the files goes through the log, in pieces, so all servers of the new ensemble get it. No client is served before
+//! The data from the files goes through the log, in pieces, so all servers of the new ensemble get it. No client is served before
 //! the last piece was applied.
 
 mod checksum;
@@ -59,7 +59,7 @@ pub struct Moved {
 /// majority of the others has to run. [`find_log_dir`] finds `log_dir`.
 ///
 /// # Errors
-/// What is wrong with the files or the ensemble. The attempt can be repeated.
+/// A problem with the files or the ensemble. The attempt can be repeated.
 pub fn import(config: &Config, data_dir: &Path, log_dir: &Path) -> Result<Moved, String> {
     Setup::from(config.clone()).import(data_dir, log_dir)
 }
@@ -68,7 +68,7 @@ pub fn import(config: &Config, data_dir: &Path, log_dir: &Path) -> Result<Moved,
 /// majority of the others has to run.
 ///
 /// # Errors
-/// What is wrong with the directory or the ensemble.
+/// A problem with the directory or the ensemble.
 pub fn export(config: &Config, data_dir: &Path) -> Result<Moved, String> {
     Setup::from(config.clone()).export(data_dir)
 }
