@@ -299,7 +299,7 @@ impl Site<'_> {
                 .add_many("path: lost directory replaced", returns.into());
             return Ok(());
         }
-        if self.plan.follows && self.is_wished(at, &before, &new) {
+        if self.plan.follows && self.is_desired(at, &before, &new) {
             self.counts.add("path: members followed a list");
             self.administered.retain(|it| *it != members);
             return Ok(());
@@ -315,7 +315,7 @@ impl Site<'_> {
 
     /// Whether a majority of the voters runs with a list to which this change leads. The list has changed on one of them, and after an
     /// administrator's change on all. A leader hears of the end of a process only when its connection ends.
-    fn is_wished(&self, leader: usize, before: &Membership, new: &[Member]) -> bool {
+    fn is_desired(&self, leader: usize, before: &Membership, new: &[Member]) -> bool {
         let old = as_list(before);
         let is_administered = self.administered.iter().any(|it| **it == *before);
         let voters = || before.members().iter().filter(|member| member.voter);

@@ -156,7 +156,7 @@ fn without_a_majority_all_count_the_difference_and_none_stops() {
 }
 
 #[test]
-fn a_busy_node_takes_a_digest_at_a_checkpoint_unless_its_machine_has_none() {
+fn a_busy_node_takes_a_digest_unless_its_machine_has_none() {
     for has_none in [false, true] {
         let mut places = Places::new();
         places.members.truncate(1);
