@@ -41,7 +41,7 @@ const MAX_KEYS: usize = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Guard(Option<Arc<Secrets>>);
 
-/// Which connections have TLS. To turn it on while a cluster runs, restart all nodes in turn with each mode, from the last to the first.
+/// The connections that have TLS. To turn it on while a cluster runs, restart all nodes in turn with each mode, from the last to the first.
 #[cfg(feature = "tls")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMode {

@@ -67,7 +67,7 @@ impl<T: HasHost> Builder<T> {
         self
     }
 
-    /// Which threads run the stages. Default: by the number of cores, with user code on threads of its own.
+    /// The threads that run the stages. Default: by the number of cores, with user code on threads of its own.
     pub fn threads(mut self, value: Threads) -> Self {
         self.config.host.threads = value;
         self

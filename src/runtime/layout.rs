@@ -2,7 +2,7 @@
 
 use crate::config::host::Threads;
 
-/// Which stages share a thread: [`Threads`] without `Auto`.
+/// The assignment of stages to threads: [`Threads`] without `Auto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
     Shared,

@@ -23,7 +23,7 @@ const SHOWN_BYTES: usize = 200;
 /// Draws a command or a query.
 type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
 
-/// Your own state machine in simulated clusters, with all faults of the simulator.
+/// Runs an embedder's state machine in simulated clusters, with all faults of the simulator.
 ///
 /// Each seed is another run: one to five nodes and their clients, with crashes, power failures, partitions, slow and failing disks,
 /// changes of the members, and snapshots that are taken, sent and restored. Raft's invariants are checked after each step, and:

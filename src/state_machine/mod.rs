@@ -197,7 +197,7 @@ pub trait StateMachine: Send + 'static {
         ))
     }
 
-    /// Which wrapper of this crate it is.
+    /// Tells the wrappers of this crate from other state machines.
     #[doc(hidden)]
     fn kind(&self) -> Kind {
         Kind::Plain
@@ -254,7 +254,7 @@ impl Kind {
     }
 }
 
-/// Which service a state machine belongs to ([`StateMachine::service`]).
+/// The service to which a state machine belongs ([`StateMachine::service`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Service {
     /// The name, at most 32 bytes; empty: none. Never changes.

@@ -42,7 +42,7 @@ pub enum StorageError {
     Foreign {
         /// The file.
         path: PathBuf,
-        /// Which id differs: `cluster`, `group`, `node` or `incarnation`.
+        /// The id that differs: `cluster`, `group`, `node` or `incarnation`.
         kind: &'static str,
         /// The id in the file.
         found: u64,

@@ -16,7 +16,7 @@ use test_support::tools::run;
 use crate::disks::text;
 use crate::wait::poll;
 
-/// Which request fails with EIO.
+/// The request that fails with EIO.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum IoFault {
     /// The next write, once.

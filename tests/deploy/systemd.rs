@@ -13,7 +13,7 @@ use crate::hardening::{self, Filter};
 
 /// Stands for the user of the unit, which can write only to its `StateDirectory`.
 const USER: (u32, u32) = (999, 999);
-/// This machine, in the comments.
+/// The address that the comments of a unit give for the machine itself.
 const EXAMPLE_ADDRESS: &str = "10.0.0.1";
 
 /// The name of the unit, and its port for clients.

@@ -18,7 +18,7 @@ use crate::queue::Queue;
 #[derive(Clone, Debug, Args)]
 #[command(about = None, long_about = None)]
 pub struct LogOptions {
-    /// What to log: a level such as `warn`, or a filter such as `info,ringraft=debug` [default: RUST_LOG, or info]
+    /// The log filter: a level such as `warn`, or a filter such as `info,ringraft=debug` [default: RUST_LOG, or info]
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
     /// How to write the log to standard error

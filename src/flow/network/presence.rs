@@ -85,7 +85,7 @@ impl fmt::Display for PresenceError {
 /// The groups that are open here, and those of the connected peers.
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
-    /// This node, for log lines.
+    /// This node's id, for log lines.
     node: u32,
     open: BTreeMap<u32, Opening>,
     /// Groups opened so far.

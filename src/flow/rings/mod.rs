@@ -52,7 +52,7 @@ pub(crate) struct Ingress {
     pub(crate) read: ManySender<ReadRequest>,
 }
 
-/// Which proposal is made, and what a follower does with it.
+/// The kind of a proposal, which decides what a follower does with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalKind {
     /// A command. A follower forwards it to the leader.
@@ -122,7 +122,7 @@ pub(crate) fn batch_bytes_of_run(count: usize, bytes: usize) -> usize {
     bytes + count * storage::record::encoded_len(1)
 }
 
-/// Which writes a read must see.
+/// The writes that a read must see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadLevel {
     /// All writes that were acknowledged before the read arrived; confirmed by a round to a quorum.

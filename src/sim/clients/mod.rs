@@ -40,7 +40,7 @@ use crate::sim::rng::{Rng, digest};
 use crate::sim::service::AnsweredQuery;
 use crate::types::Index;
 
-/// Which kind of operation to start.
+/// The kind of operation to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OperationKind {
     Any,

@@ -107,7 +107,7 @@ struct Search {
     /// A circular list through [`ENDS`], ordered by time. `ops[i]` with an answer has its call at `events[2 * i + 1]` and its
     /// return at `events[2 * i + 2]`.
     events: Vec<Event>,
-    /// Which of the operations with an unknown outcome were taken.
+    /// For each operation with an unknown outcome, whether it was taken.
     used: Vec<bool>,
     left: usize,
     value: Option<i64>,

@@ -109,7 +109,7 @@ struct Connection {
     up: bool,
     /// Time of the next attempt to connect.
     connect_us: u64,
-    /// Which side has dialed.
+    /// The side that has dialed.
     dialer: usize,
     /// Since when at least one direction is blocked.
     blocked_us: Option<u64>,

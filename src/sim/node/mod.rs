@@ -79,7 +79,7 @@ pub(crate) struct Process {
     pub(crate) applied: u64,
     /// The compaction index at the last check.
     pub(crate) compact: u64,
-    /// Which of its stages the threads of its host are about to poll.
+    /// The node's stages that the threads of its host are about to poll.
     pub(crate) chosen: Chosen,
     pub(crate) events: Subscriber,
     pub(crate) rest: SeenRest,

@@ -376,7 +376,7 @@ impl Inbound {
     }
 }
 
-/// This node.
+/// The members and the status of this node itself.
 impl Inbound {
     /// The members, and the nodes on the start list.
     pub(super) fn dialed(&self) -> Arc<Membership> {

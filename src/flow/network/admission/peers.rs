@@ -101,7 +101,7 @@ pub(crate) struct Recorded {
 }
 
 pub(crate) struct Peers {
-    /// This node.
+    /// This node's id.
     own: u32,
     peers: Vec<Peer>,
     /// An exclusion of this node that is not on disk yet.

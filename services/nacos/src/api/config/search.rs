@@ -177,7 +177,7 @@ impl Term {
     }
 }
 
-/// Which configurations are looked for.
+/// The conditions of a search for configurations.
 pub(super) struct Filter<'a> {
     tenant: Term,
     data_id: Term,

@@ -103,7 +103,7 @@ pub(crate) struct Beta {
     pub(crate) app_name: Option<Arc<str>>,
 }
 
-/// Which of the contents under one name a client gets.
+/// The content that a client gets, of those under one name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Selected<'a> {
     Main(&'a Config),
@@ -207,7 +207,7 @@ impl Published {
     }
 }
 
-/// Whose content a change concerns.
+/// The clients whose content a change concerns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Target {
     Everybody,
