@@ -5,12 +5,14 @@
 //! anything.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use test_support::ports::Ports;
+use test_support::processes::Processes;
 
 /// Number of connections. The clients are distributed over them as streams.
 const CONNECTIONS: usize = 4;
@@ -32,8 +34,9 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 pub(crate) struct Etcd {
-    servers: Vec<Child>,
-    clients: Vec<u16>,
+    servers: Processes,
+    clients: [u16; 3],
+    _ports: Ports,
 }
 
 pub(crate) struct Gets {
@@ -48,52 +51,28 @@ impl Etcd {
         if Command::new("etcd").arg("--version").output().is_err() {
             return Err("etcd: not installed (Debian: etcd-server), so not beside it".into());
         }
-        // Bind all ports at once, so that they differ, and release them for the servers.
-        let taken: io::Result<Vec<TcpListener>> =
-            (0..6).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-        let ports: io::Result<Vec<u16>> = taken.and_then(|taken| {
-            taken
-                .iter()
-                .map(|one| Ok(one.local_addr()?.port()))
-                .collect()
-        });
-        let ports = ports.map_err(|error| format!("etcd: no ports: {error}"))?;
-        let peer = |at: usize| format!("http://127.0.0.1:{}", ports[3 + at]);
-        let members: Vec<String> = (0..3).map(|at| format!("e{at}={}", peer(at))).collect();
+        let mut ports = Ports::claim();
+        let url = |port: u16| format!("http://127.0.0.1:{port}");
+        let peers = [(); 3].map(|()| url(ports.next()));
+        let members = [0, 1, 2].map(|at| format!("e{at}={}", peers[at]));
         let mut etcd = Self {
-            servers: Vec::new(),
-            clients: ports[..3].to_vec(),
+            servers: Processes::new(),
+            clients: [(); 3].map(|()| ports.next()),
+            _ports: ports,
         };
-        for (at, port) in ports[..3].iter().enumerate() {
-            let client = format!("http://127.0.0.1:{port}");
-            let server = Command::new("etcd")
+        for (at, peer) in peers.iter().enumerate() {
+            let client = url(etcd.clients[at]);
+            let mut server = Command::new("etcd");
+            server
                 .args(["--name", &format!("e{at}"), "--data-dir"])
                 .arg(dir.join(format!("etcd-{at}")))
-                .args([
-                    "--listen-client-urls",
-                    &client,
-                    "--advertise-client-urls",
-                    &client,
-                ])
-                .args([
-                    "--listen-peer-urls",
-                    &peer(at),
-                    "--initial-advertise-peer-urls",
-                    &peer(at),
-                ])
-                .args([
-                    "--initial-cluster",
-                    &members.join(","),
-                    "--initial-cluster-state",
-                    "new",
-                ])
-                .args(["--log-level", "error"])
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .map_err(|error| format!("etcd: {error}"))?;
-            etcd.servers.push(server);
+                .args(["--listen-client-urls", &client])
+                .args(["--advertise-client-urls", &client])
+                .args(["--listen-peer-urls", peer])
+                .args(["--initial-advertise-peer-urls", peer])
+                .args(["--initial-cluster", &members.join(",")])
+                .args(["--initial-cluster-state", "new", "--log-level", "error"]);
+            etcd.servers.start_with_own_log(at, &mut server);
         }
         let deadline = Instant::now() + READY_WITHIN;
         loop {
@@ -123,16 +102,6 @@ impl Etcd {
             }
         }
         Ok(best.expect("there are three servers"))
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            // It may have exited already. Its data is removed with the directory.
-            let _ = server.kill();
-            let _ = server.wait();
-        }
     }
 }
 

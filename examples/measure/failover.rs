@@ -2,12 +2,14 @@
 //! -9`.
 
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use benches::{temp_dir, until};
+use test_support::ports::Ports;
+use test_support::processes::{Processes, Signal};
 
 use crate::Common;
 use crate::figures::{Figures, Goal};
@@ -38,7 +40,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     figures.condition("kills", args.kills);
     let mut servers = Servers::new(dir.path(), args.election_timeout_ms)?;
     for at in 0..NODES {
-        servers.start(at)?;
+        servers.start(at);
     }
     let timeout_ms = args.election_timeout_ms as f64;
     for _ in 0..args.common.rounds {
@@ -53,60 +55,53 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
 }
 
 struct Servers {
-    dir: std::path::PathBuf,
+    program: PathBuf,
+    dir: PathBuf,
     members: String,
     clients: Vec<String>,
     election_timeout: String,
-    processes: Vec<Option<Child>>,
+    processes: Processes,
+    _ports: Ports,
 }
 
 impl Servers {
     fn new(dir: &Path, election_timeout_ms: u64) -> Result<Self, String> {
-        // Bind all ports at once, so that they differ, and release them for the servers.
-        let taken: io::Result<Vec<TcpListener>> = (0..2 * NODES)
-            .map(|_| TcpListener::bind("127.0.0.1:0"))
-            .collect();
-        let addrs: io::Result<Vec<String>> = taken.and_then(|taken| {
-            let addr = |one: &TcpListener| Ok(one.local_addr()?.to_string());
-            taken.iter().map(addr).collect()
-        });
-        let addrs = addrs.map_err(|error| format!("no ports: {error}"))?;
+        let this = std::env::current_exe().map_err(|error| error.to_string())?;
+        let program = this.with_file_name("counter");
+        if !program.exists() {
+            return Err(format!(
+                "{} is missing; build it: cargo build --release --example counter",
+                program.display()
+            ));
+        }
+        let mut ports = Ports::claim();
+        let mut addr = || format!("127.0.0.1:{}", ports.next());
+        let clients: Vec<String> = (0..NODES).map(|_| addr()).collect();
         let members: Vec<String> = (0..NODES)
-            .map(|at| format!("{}={}/{}", at + 1, addrs[at], addrs[NODES + at]))
+            .map(|at| format!("{}={}/{}", at + 1, addr(), clients[at]))
             .collect();
         Ok(Self {
+            program,
             dir: dir.to_owned(),
             members: members.join(","),
-            clients: addrs[NODES..].to_vec(),
+            clients,
             election_timeout: format!("{election_timeout_ms}ms"),
-            processes: (0..NODES).map(|_| None).collect(),
+            processes: Processes::new(),
+            _ports: ports,
         })
     }
 
-    fn start(&mut self, at: usize) -> Result<(), String> {
-        let this = std::env::current_exe().map_err(|error| error.to_string())?;
-        let server = this.with_file_name("counter");
-        let process = Command::new(&server)
-            .args([
-                "serve",
-                "--id",
-                &(at + 1).to_string(),
-                "--members",
-                &self.members,
-            ])
+    fn start(&mut self, at: usize) {
+        let id = (at + 1).to_string();
+        let mut server = Command::new(&self.program);
+        server
+            .args(["serve", "--id", &id, "--members", &self.members])
             .args(["--election-timeout", &self.election_timeout])
             .args(["--segment-mib", "4", "--data"])
-            .arg(self.dir.join(format!("server-{}", at + 1)))
+            .arg(self.dir.join(format!("server-{id}")))
             .env("RUST_LOG", "error")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .spawn()
-            .map_err(|error| {
-                let server = server.display();
-                format!("{server}: {error}; build it: cargo build --release --example counter")
-            })?;
-        self.processes[at] = Some(process);
-        Ok(())
+            .stdout(Stdio::null());
+        self.processes.spawn(at, &mut server);
     }
 
     /// Kills the leader, and returns how long a client of another node waited for its next
@@ -131,9 +126,8 @@ impl Servers {
             .map_err(|error| error.to_string())?;
         // Establishes the client's connection and the forwarding to the leader.
         client.increment().map_err(|error| error.to_string())?;
-        let killed = self.processes[leader].as_mut().expect("it runs");
         let begin = Instant::now();
-        killed.kill().map_err(|error| error.to_string())?;
+        self.processes.signal(leader, Signal::KILL);
         loop {
             match client.increment() {
                 Ok(()) => break,
@@ -143,20 +137,9 @@ impl Servers {
             }
         }
         let waited = begin.elapsed();
-        let killed = self.processes[leader].as_mut().expect("it ran");
-        killed.wait().map_err(|error| error.to_string())?;
-        self.start(leader)?;
+        self.processes.until_exit(leader);
+        self.start(leader);
         Ok(waited)
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for process in self.processes.iter_mut().flatten() {
-            // It may have exited already.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }
 
