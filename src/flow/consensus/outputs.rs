@@ -34,8 +34,7 @@ impl Engine {
                 Output::Healed { write } => {
                     let (node, group) = self.shared.ids();
                     tracing::info!(node, group, "recovery from data loss complete");
-                    self.publisher.end_healing();
-                    self.shared.life_cycle.replaces.set(false);
+                    self.end_healing();
                     self.write(write, LogOperation::Healed);
                 }
                 Output::Lost { write, upto, term } => {
@@ -106,6 +105,12 @@ impl Engine {
             self.follow_seats();
             self.follow_levels();
         }
+    }
+
+    /// Publishes that this node has no lost data to refetch, and so no longer asks for the place of a lost directory.
+    pub(super) fn end_healing(&mut self) {
+        self.publisher.end_healing();
+        self.shared.life_cycle.replaces.set(false);
     }
 
     /// Appends records of a leader, verbatim. The entries before `first` are in the log already, or in its snapshot.

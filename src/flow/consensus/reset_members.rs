@@ -98,7 +98,7 @@ impl Engine {
         self.shared.life_cycle.has_later_members.set(true);
         self.own.has_joined = true;
         self.events.forget_membership();
-        self.publisher.end_healing();
+        self.end_healing();
         self.members.learn(Arc::default());
         self.core.wait_to_join(now_us);
         self.act(now_us, None);
