@@ -276,6 +276,9 @@ fn report(
     say!("acknowledged          {acknowledged}");
     say!("unknown and retried   {}", count(&counts.unknown));
     say!("refused and retried   {}", count(&counts.refused));
+    if let Some(status) = &status {
+        say!("flush backend         {}", status.flush_backend);
+    }
     if !SHOWS_SPEED {
         say!("to see the speed: cargo run --release --example counter");
         return Ok(());
@@ -300,7 +303,6 @@ fn report(
             "entries per flush     {:.1}",
             status.flush_sizes.sum as f64 / status.flush_sizes.count().max(1) as f64
         );
-        say!("flush backend         {}", status.flush_backend);
     }
     Ok(())
 }
