@@ -167,11 +167,14 @@ def main() -> None:
         sys.exit(f"tables: {PAGE} is of another commit or machine: measure without --redraw")
     due = [name for name in PARTS if args.quick or args.redraw or old["setup"] != setup or old[name] == EMPTY]
     for name in args.parts or due:
-        begin, result, command = time.monotonic(), kept / f"{name}.out", command_of(PARTS[name], args.quick)
+        begin, result = time.monotonic(), kept / f"{name}.out"
         try:
             if not args.redraw:
-                result.write_text(measure(command, binaries), encoding="utf-8")
-            write(root, setup, show(name, command, result.read_text(encoding="utf-8"), root))
+                command = command_of(PARTS[name], args.quick)
+                # The result keeps its command, which may have changed by the time of a `--redraw`.
+                result.write_text(f"{command}\n{measure(command, binaries)}", encoding="utf-8")
+            command, _, output = result.read_text(encoding="utf-8").partition("\n")
+            write(root, setup, show(name, command, output, root))
             print(f"== {name}: written after {time.monotonic() - begin:.0f} s", flush=True)
         except (OSError, ValueError, LookupError, subprocess.CalledProcessError) as error:
             failed.append(name)
