@@ -282,7 +282,7 @@ impl<B: AsRef<[u8]>> Net<B> {
     /// Accepts waiting connections. They are unidentified until their hello is accepted.
     fn accept(&mut self) {
         for accepted in 0..ACCEPTS_PER_POLL {
-            match self.listener.accept() {
+            match self.listener.socket.accept() {
                 Ok((stream, remote)) => {
                     self.evict_unidentified(self.config.max_unidentified);
                     let Some(key) = self.conns.vacant() else {
@@ -326,7 +326,8 @@ impl<B: AsRef<[u8]>> Net<B> {
 
     /// Leaves new connections to the system for a moment.
     fn stop_listening(&mut self) {
-        if self.poll.registry().deregister(&mut self.listener).is_ok() {
+        let listener = &mut self.listener.socket;
+        if self.poll.registry().deregister(listener).is_ok() {
             let again = self.now + ACCEPT_INTERVAL;
             self.listen_at = Some(again);
             self.wake_by(again);
@@ -335,7 +336,7 @@ impl<B: AsRef<[u8]>> Net<B> {
 
     /// Lets the poll report new connections again, and those that have come meanwhile.
     pub(crate) fn listen(&mut self) {
-        let listener = &mut self.listener;
+        let listener = &mut self.listener.socket;
         let registry = self.poll.registry();
         self.listen_at = None;
         if let Err(error) = registry.register(listener, LISTENER, Interest::READABLE) {

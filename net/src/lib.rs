@@ -89,6 +89,7 @@ mod guard;
 mod hello;
 mod identify;
 mod lifecycle;
+mod listener;
 mod local;
 mod names;
 mod net;
@@ -119,6 +120,8 @@ pub use crate::guard::Guard;
 #[cfg(feature = "tls")]
 pub use crate::guard::TlsMode;
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
+#[doc(hidden)]
+pub use crate::listener::Listener;
 pub use crate::local::{all_addresses, wait_for_own_address};
 pub use crate::names::Resolver;
 pub use crate::net::Net;

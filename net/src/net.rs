@@ -21,6 +21,7 @@ use crate::conns::{Conns, FOREIGN, LISTENER, WAKER};
 use crate::event::{Foreign, Reason, SendError, Stats};
 use crate::frame::{FIRST_RESERVED_KIND, Label, MAX_HEAD_BYTES, frame_bytes};
 use crate::hello::Refusal;
+use crate::listener::Listener;
 use crate::names::PeerAddress;
 use crate::peer::{LogLimiter, Peer, Random};
 use crate::send_queue::{Body, Full, Lane, MAX_SMALL_FRAME_BYTES};
@@ -57,7 +58,7 @@ pub struct Net<B> {
     pub(crate) events: Events,
     /// The last call has filled `events`, so the system may have further ones.
     pub(crate) has_more_events: bool,
-    pub(crate) listener: mio::net::TcpListener,
+    pub(crate) listener: Listener,
     /// Connections may be waiting to be accepted.
     pub(crate) acceptable: bool,
     /// Set when the system had no descriptor for an accepted connection: the time of the next try,
@@ -115,12 +116,16 @@ impl<B: AsRef<[u8]>> Net<B> {
     /// `InvalidInput` for an invalid configuration, naming the field; otherwise an error of the
     /// system.
     pub fn new(config: Config, listener: TcpListener) -> io::Result<Self> {
+        Self::with_listener(config, Listener::adopt(listener)?)
+    }
+
+    /// Like [`Net::new`], with a socket that may have been bound for this network alone.
+    #[doc(hidden)]
+    pub fn with_listener(config: Config, mut listener: Listener) -> io::Result<Self> {
         config.check()?;
-        listener.set_nonblocking(true)?;
-        let mut listener = mio::net::TcpListener::from_std(listener);
         let poll = Poll::new()?;
         poll.registry()
-            .register(&mut listener, LISTENER, Interest::READABLE)?;
+            .register(&mut listener.socket, LISTENER, Interest::READABLE)?;
         let waker = Waker(Arc::new(mio::Waker::new(poll.registry(), WAKER)?));
         Ok(Self {
             poll,
@@ -217,7 +222,7 @@ impl<B: AsRef<[u8]>> Net<B> {
     pub(crate) fn refill_reserved_fds(&mut self) {
         let listed = self.peers.iter().filter(|peer| peer.listed).count();
         while self.reserved_fds.len() <= listed {
-            match self.listener.as_fd().try_clone_to_owned() {
+            match self.listener.socket.as_fd().try_clone_to_owned() {
                 Ok(copy) => self.reserved_fds.push(copy),
                 Err(_) => return,
             }

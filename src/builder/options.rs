@@ -99,7 +99,7 @@ impl<T: HasHost> Builder<T> {
     }
 
     /// Accepts the peers on a socket that the caller has bound, in place of [`listen`](Builder::listen). They still connect to this
-    /// member's address.
+    /// member's address. A shutdown closes only this descriptor: the socket listens while a copy is open, also one in a forked child.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.listener = Some(listener);
         self

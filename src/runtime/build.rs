@@ -1,8 +1,6 @@
 //! Starts a host, and opens its groups.
 
-use std::net::TcpListener;
-
-use net::Net;
+use net::{Listener, Net};
 use storage::medium::file_system::FileSystem;
 use storage::{Disk, Env, FlushBackend, HostDirectory};
 
@@ -60,7 +58,7 @@ impl Surroundings {
 
 /// Starts a host with one group, and ends with it.
 pub(crate) fn start(
-    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    listener: impl FnOnce() -> Result<Listener, StartError>,
     (config, options): (&Config, &StartOptions),
     machine: Box<dyn StateMachine>,
     on_client: Option<OnClient>,
@@ -75,7 +73,7 @@ pub(crate) fn start(
 
 /// Like [`start`], for a host whose stages the embedder polls.
 pub(crate) fn start_driven(
-    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    listener: impl FnOnce() -> Result<Listener, StartError>,
     (config, options): (&Config, &StartOptions),
     machine: Box<dyn StateMachine>,
     on_client: Option<OnClient>,
@@ -109,7 +107,7 @@ fn prepare(config: &Config, options: &StartOptions) -> Result<(), StartError> {
 
 /// Starts a host without groups.
 pub(crate) fn start_host(
-    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    listener: impl FnOnce() -> Result<Listener, StartError>,
     config: &HostConfig,
     surroundings: Surroundings,
 ) -> Result<HostThreads, StartError> {
@@ -131,7 +129,7 @@ pub(crate) fn start_host(
 
 /// Like [`start_host`], for a host whose stages the embedder polls.
 pub(crate) fn start_driven_host(
-    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    listener: impl FnOnce() -> Result<Listener, StartError>,
     config: &HostConfig,
     surroundings: Surroundings,
 ) -> Result<(HostThreads, DrivenThread), StartError> {
@@ -171,7 +169,7 @@ fn report_host(host: &HostThreads, config: &HostConfig, threads: &str) {
 /// Opens what a process has once. The directory before the port: "in use by another process" is the more helpful error for the
 /// directory.
 fn open_host(
-    listener: impl FnOnce() -> Result<TcpListener, StartError>,
+    listener: impl FnOnce() -> Result<Listener, StartError>,
     config: &HostConfig,
     surroundings: Surroundings,
 ) -> Result<HostParts, StartError> {
@@ -211,7 +209,7 @@ fn open_host(
 }
 
 fn open_net(
-    listener: TcpListener,
+    listener: Listener,
     config: &HostConfig,
     cluster_id: u64,
     surroundings: &Surroundings,
@@ -234,7 +232,7 @@ fn open_net(
     if surroundings.on_client.is_some() {
         settings.max_client_message_bytes = MAX_REQUEST_BYTES;
     }
-    Net::new(settings, listener).map_err(io_error("setting up the network"))
+    Net::with_listener(settings, listener).map_err(io_error("setting up the network"))
 }
 
 /// Opens the log and the state of a group, and hands the group to the threads under this number. `None`: it is the only

@@ -3,6 +3,8 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
+use net::Listener;
+
 use crate::config::host::HostConfig;
 use crate::error::StartError;
 
@@ -10,10 +12,7 @@ use crate::error::StartError;
 pub(crate) fn listen(
     bound: Option<TcpListener>,
     config: &HostConfig,
-) -> Result<TcpListener, StartError> {
-    if let Some(listener) = bound {
-        return Ok(listener);
-    }
+) -> Result<Listener, StartError> {
     let at = config.listen.as_ref().unwrap_or(&config.addr);
     let failed = |doing: &str, source: io::Error| StartError::Io {
         what: format!(
@@ -22,18 +21,21 @@ pub(crate) fn listen(
         ),
         source,
     };
+    if let Some(socket) = bound {
+        return Listener::adopt(socket).map_err(|error| failed("listening on", error));
+    }
     let found: Vec<SocketAddr> = at
         .to_socket_addrs()
         .map_err(|error| failed("looking up", error))?
         .collect();
-    let listener = TcpListener::bind(&found[..]).map_err(|error| failed("listening on", error))?;
+    let listener = Listener::bind(&found[..]).map_err(|error| failed("listening on", error))?;
     warn_of_loopback(config, at, &listener);
     Ok(listener)
 }
 
 /// Warns if this node's name resolves to a loopback address here: nodes on other machines resolve it to another address, on which
 /// this node does not listen.
-fn warn_of_loopback(config: &HostConfig, at: &str, listener: &TcpListener) {
+fn warn_of_loopback(config: &HostConfig, at: &str, listener: &Listener) {
     let is_name = at.parse::<SocketAddr>().is_err() && !at.starts_with("localhost:");
     let Ok(addr) = listener.local_addr() else {
         return;

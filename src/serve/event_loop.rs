@@ -6,7 +6,7 @@
 //! - The number of a connection is reused only after its last request has ended, so no answer reaches another client.
 
 use std::collections::VecDeque;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,7 +14,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use std::{io, mem};
 
-use net::channel::{Channel, ChannelError, Listener, Poller, Registry, Terms};
+use net::Listener;
+use net::channel::{Channel, ChannelError, Poller, Registry, Terms};
 use ringraft_session::wire::{self, Role, Status};
 
 use crate::node::Node;
@@ -124,10 +125,11 @@ pub(super) struct EventLoop {
 impl EventLoop {
     pub(super) fn new(
         node: Node,
-        listener: TcpListener,
+        mut listener: Listener,
         options: ServeOptions,
     ) -> io::Result<(Self, Arc<Control>)> {
         let (poller, registry) = Poller::new()?;
+        registry.listen(&mut listener, LISTENER)?;
         let waker = registry.waker.clone();
         let queue = node.completion_queue(move || waker.wake());
         let queue = queue.ok_or_else(|| {
@@ -157,7 +159,7 @@ impl EventLoop {
                 node: status.node.into(),
                 max_body_bytes: options.max_request_bytes + wire::REQUEST_OVERHEAD,
             },
-            listener: registry.listen(listener, LISTENER)?,
+            listener,
             may_accept: true,
             is_exhausted: false,
             connections: Connections::default(),

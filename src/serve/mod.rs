@@ -14,7 +14,7 @@ mod options;
 mod requests;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
@@ -48,7 +48,7 @@ impl Node {
         let checked = options.guard.check_for_node(id.0.into());
         checked.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let addrs: Vec<_> = addr.to_socket_addrs()?.collect();
-        let listener = TcpListener::bind(&addrs[..]).map_err(|error| {
+        let listener = net::Listener::bind(&addrs[..]).map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!("cannot listen for clients at {addrs:?}: {error}"),

@@ -13,7 +13,7 @@ use std::io::{self, IoSlice};
 use handshake::Handshake;
 pub use handshake::{ChannelError, Terms};
 pub use outbox::Outbox;
-pub use poller::{Listener, Poller, Ready, Registry, Socket};
+pub use poller::{Poller, Ready, Registry, Socket};
 
 use crate::event::{Reason, TlsProblem};
 use crate::frame::HEADER_BYTES;

@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use socket2::SockRef;
 
+use crate::listener::Listener;
 use crate::waker::Waker;
 
 const WAKER: Token = Token(usize::MAX);
@@ -40,9 +41,6 @@ pub struct Ready {
 
 #[derive(Debug)]
 pub struct Socket(pub(super) TcpStream);
-
-#[derive(Debug)]
-pub struct Listener(TcpListener);
 
 impl Poller {
     pub fn new() -> io::Result<(Self, Registry)> {
@@ -80,18 +78,15 @@ impl Registry {
         self.add(TcpStream::connect(addr)?, number)
     }
 
-    pub fn listen(&self, listener: std::net::TcpListener, number: usize) -> io::Result<Listener> {
-        listener.set_nonblocking(true)?;
-        SockRef::from(&listener).listen(BACKLOG)?;
-        let mut listener = TcpListener::from_std(listener);
+    pub fn listen(&self, listener: &mut Listener, number: usize) -> io::Result<()> {
+        SockRef::from(&listener.socket).listen(BACKLOG)?;
         self.registry
-            .register(&mut listener, Token(number), Interest::READABLE)?;
-        Ok(Listener(listener))
+            .register(&mut listener.socket, Token(number), Interest::READABLE)
     }
 
     /// Fails with `WouldBlock` if no connection waits.
     pub fn accept(&self, listener: &Listener, number: usize) -> io::Result<(Socket, SocketAddr)> {
-        let (socket, addr) = listener.0.accept()?;
+        let (socket, addr) = listener.socket.accept()?;
         Ok((self.add(socket, number)?, addr))
     }
 

@@ -5,7 +5,8 @@
 //! while it uses the others. Blocks lie only in odd thousands, so the ports that are 1,000 higher are the holder's too:
 //! a Nacos server takes one for gRPC.
 
-use std::net::TcpListener;
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 const FIRST: u16 = 12_000;
@@ -51,7 +52,9 @@ impl Ports {
             self.taken += 1;
             assert!(self.taken < BLOCK, "a block has only {BLOCK} ports");
             let port = self.first + self.taken;
-            if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            if let Ok(probe) = TcpListener::bind(("127.0.0.1", port)) {
+                // A child that another test has just forked would keep the socket listening.
+                let _ = TcpStream::from(OwnedFd::from(probe)).shutdown(Shutdown::Read);
                 return port;
             }
         }
