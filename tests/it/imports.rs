@@ -71,7 +71,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "net/src",
         order: &[
-            "frame gather secrets tls_check",
+            "frame gather listener secrets tls_check",
             "hello no_tls receive_buffer send_queue",
             "event fuzzing",
             "tls waker",
