@@ -307,3 +307,63 @@ fn refuse(shared: &Shared, body: &[u8], error: SendError) {
         shared.table.complete(Token(token), Err(error.clone()), &[]);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use storage::record::{self, Header};
+    use storage::{Log, Memory, Options};
+
+    use super::*;
+    use crate::entry::KIND_COMMAND;
+    use crate::wire::presence::Announcement;
+
+    /// The bodies of the frames that were sent.
+    struct Bodies(Vec<Vec<u8>>);
+
+    impl Link for Bodies {
+        fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
+            self.0.push(frame.body.expect("entries").as_ref().to_vec());
+            Ok(())
+        }
+        fn send_member_status(&mut self, _: u64, _: u32, _: &[u8]) {}
+        fn announce_anew(&mut self, _: Announcement) {}
+        fn amend(&mut self, _: Announcement) {}
+    }
+
+    #[test]
+    fn a_long_append_is_split_into_frames_that_every_host_takes() {
+        let log = Log::open(Memory::new(1), Options::default(), 1, 0, 1);
+        let (mut log, _) = log.expect("an empty directory");
+        let (mut records, last) = (Vec::new(), 20);
+        for index in 1..=last {
+            let header = Header {
+                index,
+                term: 1,
+                time_us: 0,
+                origin: 0,
+                token: 0,
+                kind: KIND_COMMAND,
+            };
+            record::encode_into(&mut records, &header, &vec![7; MAX_FRAME_BATCH / 5]);
+        }
+        log.append(&records, 1, last).expect("there is room");
+        let reader = log.reader();
+        let (_, in_one_segment) = reader.fit(last / 2, last, u64::MAX);
+        assert!(in_one_segment as usize > MAX_FRAME_BATCH);
+
+        let append = Append {
+            term: 1,
+            prev_index: 0,
+            prev_term: 0,
+            last,
+            commit: 0,
+            round: 0,
+            bytes: records.len() as u64,
+            runs: Default::default(),
+        };
+        let mut sent = Bodies(Vec::new());
+        send_append(&mut sent, &reader, (2, 0), append);
+        assert!(sent.0.iter().all(|body| body.len() <= MAX_FRAME_BATCH));
+        assert!(sent.0.concat() == records, "each record is sent once");
+    }
+}
