@@ -231,6 +231,34 @@ struct IoError {
     fault: IoFault,
 }
 
+impl IoError {
+    /// A node survives a snapshot that fails. If a snapshot has used up the one error, the device fails again.
+    fn fail_until_exit(&self, world: &mut World, id: usize) -> Fallible<ExitStatus> {
+        let failed_snapshots = |world: &mut World| {
+            let log = world.cluster().log_since_start(id);
+            log.matches("snapshot failed: ").count()
+        };
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let before = failed_snapshots(world);
+            // Pause the node and flush: the daemon may reorder requests that are in flight while it is reconfigured.
+            world.cluster().pause(id)?;
+            let disk = world.disks.disk(id);
+            run(&["sync", "-f", text(disk.mount_point())])?;
+            disk.faulty().fail(self.fault)?;
+            world.cluster().resume(id)?;
+            let exit = world.cluster().wait_for_exit(id);
+            let may_be_used_up = !matches!(self.fault, IoFault::AllWrites) && attempts < 3;
+            if exit.is_ok() || !may_be_used_up || failed_snapshots(world) == before {
+                return exit;
+            }
+            // The file system reports the snapshot's error once more, to the next `sync`.
+            let _ = run(&["sync", "-f", text(world.disks.disk(id).mount_point())]);
+        }
+    }
+}
+
 impl Nemesis for IoError {
     fn name(&self) -> &'static str {
         self.name
@@ -254,13 +282,7 @@ impl Nemesis for IoError {
 
     fn inject(&mut self, world: &mut World, rng: &mut Rng) -> Fallible<()> {
         let id = victim(world, rng);
-        // Pause the node and flush: the daemon may reorder requests that are in flight while it is reconfigured.
-        world.cluster().pause(id)?;
-        let disk = world.disks.disk(id);
-        run(&["sync", "-f", text(disk.mount_point())])?;
-        disk.faulty().fail(self.fault)?;
-        world.cluster().resume(id)?;
-        let status = world.cluster().wait_for_exit(id)?;
+        let status = self.fail_until_exit(world, id)?;
         // If the file system saw the error first, it has remounted itself read-only.
         check_exit(
             world,
