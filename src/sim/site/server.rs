@@ -46,7 +46,7 @@ pub(super) struct Directory {
     pub(super) is_unmounted: bool,
     /// The directory's first start has `GroupConfig::rejoin_with_empty_dir`.
     pub(super) rejoins: bool,
-    /// The fields `durable`, `written` and `members` are as of [`Server::look`].
+    /// The fields `durable`, `written` and `members` are as of [`Server::look`], or of the restore.
     pub(super) durable: Position,
     pub(super) written: Position,
     pub(super) members: Arc<Membership>,
@@ -403,6 +403,7 @@ impl Site<'_> {
         let id = config.host.id.0.into();
         let (mut log, _) = storage::Log::open(dir.disk.clone(), options, cluster, 0, id)?;
         self.note_restore(founding.founding);
+        dir.members = Arc::new(founding.clone());
         let meta = storage::SnapshotMeta {
             membership: founding,
             ..backup.meta.clone()
@@ -419,6 +420,12 @@ impl Site<'_> {
         log.start_flush()?;
         log.wait_flush()?;
         log.close()?;
+        // The directory belongs to its history before its first start, and so does a copy that is made by then.
+        dir.written = Position {
+            term: meta.term,
+            entry: (meta.term, meta.index),
+        };
+        dir.durable = dir.written;
         dir.host = Some((cluster, named.is_some()));
         dir.list = Some(config.group.members);
         Ok(dir)

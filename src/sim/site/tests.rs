@@ -34,3 +34,10 @@ fn the_same_seed_is_the_same_run() {
 fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
     assert!(passes(684).counts.of("path: node gave up founding") > 0);
 }
+
+/// The only voter returns from a copy that was made between the restore and its first start. Its first history is rolled back too.
+#[test]
+fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() {
+    let counts = passes(782_563_617).counts;
+    assert_eq!(counts.of("exempt: history rolled back"), 2);
+}
