@@ -12,17 +12,17 @@ struct Fixture {
     host: Host,
     groups: Vec<Node>,
     addr: String,
-    _dir: TempDir,
+    _places: Places,
 }
 
 impl Fixture {
     fn start(change: impl FnOnce(&mut HostConfig)) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let (listener, addr) = listen();
-        let mut config = HostConfig::new(NodeId(7), dir.path(), &addr);
+        let places = Places::new();
+        let addr = places.members[0].addr.clone();
+        let mut config = HostConfig::new(NodeId(7), places.path(7), &addr);
         config.cluster = "admin".into();
         change(&mut config);
-        let host = Host::start_on(listener, config).expect("the host starts");
+        let host = Host::start(config).expect("the host starts");
         let open = |group| {
             let members = vec![Member::voter(NodeId(7), &addr)];
             let mut config = GroupConfig::new(group, members);
@@ -35,12 +35,11 @@ impl Fixture {
         for group in &groups {
             group.wait_for_leader(DEADLINE).expect("a leader");
         }
-        let _dir = dir;
         Self {
             host,
             groups,
             addr,
-            _dir,
+            _places: places,
         }
     }
 

@@ -1,7 +1,6 @@
 //! Hosts whose stages run on a thread of the embedder, in the embedder's own event loop.
 
 use std::io;
-use std::net::TcpListener;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
@@ -12,10 +11,9 @@ use ringraft::{
     WaitError,
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tempfile::TempDir;
 
 use super::hosts::{group_config, host_config};
-use super::{DEADLINE, Machine, number, three_members, until};
+use super::{DEADLINE, Machine, Places, number, three_members, until};
 
 /// Whether the descriptor of one of the drivers becomes readable in time.
 fn is_readable(drivers: &[Driver], limit: Duration) -> bool {
@@ -67,17 +65,23 @@ fn commit(drivers: &mut [Driver], node: &Node) -> u64 {
 struct Alone {
     host: Host,
     member: Member,
-    dir: TempDir,
+    places: Places,
 }
 
 impl Alone {
     fn start() -> (Self, Driver) {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let (mut listeners, members) = three_members();
-        let config = host_config(&members[0], dir.path().into());
-        let (host, driver) = Host::start_driven_on(listeners.remove(0), config).expect("it starts");
-        let member = members[0].clone();
-        (Self { host, member, dir }, driver)
+        let places = Places::new();
+        let member = places.members[0].clone();
+        let config = host_config(&member, places.path(1));
+        let (host, driver) = Host::start_driven(config).expect("it starts");
+        (
+            Self {
+                host,
+                member,
+                places,
+            },
+            driver,
+        )
     }
 
     fn open(&self, id: u32) -> Node {
@@ -91,9 +95,8 @@ impl Alone {
     }
 
     fn assert_free(&self) {
-        let listener = TcpListener::bind(&self.member.addr).expect("the address is free");
-        let config = host_config(&self.member, self.dir.path().into());
-        let again = Host::start_on(listener, config).expect("the directory is free");
+        let config = host_config(&self.member, self.places.path(1));
+        let again = Host::start(config).expect("directory and address are free");
         again.shutdown().expect("it ends");
     }
 }

@@ -11,9 +11,10 @@ use ringraft::{
     ProposeError, Role, ShutdownError, StateMachine,
 };
 use tempfile::TempDir;
+use test_support::ports::Ports;
 
 use super::{
-    DEADLINE, Journal, Machine, PLANS, answer, listen, number, small, three_members, until,
+    DEADLINE, Journal, Machine, PLANS, Places, answer, number, small, three_members, until,
 };
 
 /// Three hosts, and the address of each.
@@ -21,34 +22,33 @@ pub(super) struct Hosts {
     pub(super) hosts: Vec<Host>,
     pub(super) members: Vec<Member>,
     dir: TempDir,
+    _ports: Ports,
 }
 
 impl Hosts {
     pub(super) fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let (listeners, members) = three_members();
-        let hosts = members.iter().zip(listeners).map(|(member, listener)| {
-            let path = dir.path().join(format!("host-{}", member.id));
-            Host::start_on(listener, host_config(member, path)).expect("the host starts")
-        });
-        Self {
-            hosts: hosts.collect(),
+        let Places {
+            dir,
+            members,
+            ports,
+        } = Places::new();
+        let stopped = Self {
+            hosts: Vec::new(),
             members,
             dir,
-        }
+            _ports: ports,
+        };
+        stopped.start_again()
     }
 
     /// Starts the same hosts again, after all have been shut down.
-    fn start_again(self) -> Self {
+    fn start_again(mut self) -> Self {
         let hosts = self.members.iter().map(|member| {
             let path = self.dir.path().join(format!("host-{}", member.id));
-            Host::start(host_config(member, path)).expect("it starts again")
+            Host::start(host_config(member, path)).expect("the host starts")
         });
-        Self {
-            hosts: hosts.collect(),
-            members: self.members,
-            dir: self.dir,
-        }
+        self.hosts = hosts.collect();
+        self
     }
 
     pub(super) fn group_dir(&self, at: usize, id: u32) -> PathBuf {
@@ -334,11 +334,10 @@ fn user_code_cannot_wait_for_another_group_of_its_host() {
 /// The groups block the thread that they share, so each of them is still running when the time is up.
 #[test]
 fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let (listener, addr) = listen();
-    let member = Member::voter(NodeId(1), addr);
-    let config = host_config(&member, dir.path().to_path_buf());
-    let host = Host::start_on(listener, config.clone()).expect("the host starts");
+    let places = Places::new();
+    let member = places.members[0].clone();
+    let config = host_config(&member, places.path(1));
+    let host = Host::start(config.clone()).expect("the host starts");
     let journal = Journal::default();
     let nodes: Vec<Node> = (0..3)
         .map(|id| {
