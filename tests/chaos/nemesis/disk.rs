@@ -232,16 +232,20 @@ struct IoError {
 }
 
 impl IoError {
-    /// A node survives a snapshot that fails. If a snapshot has used up the one error, the device fails again.
+    /// A node warns of an error in a snapshot or in the feed, and goes on. If that has used up the one error, the device fails again.
     fn fail_until_exit(&self, world: &mut World, id: usize) -> Fallible<ExitStatus> {
-        let failed_snapshots = |world: &mut World| {
+        let is_survived = |line: &&str| {
+            let is_beside_log = ["/snap", "/feed"].iter().any(|dir| line.contains(dir));
+            is_beside_log && line.contains(" WARN ") && line.contains("Input/output error")
+        };
+        let survived = |world: &mut World| {
             let log = world.cluster().log_since_start(id);
-            log.matches("snapshot failed: ").count()
+            log.lines().filter(is_survived).count()
         };
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let before = failed_snapshots(world);
+            let before = survived(world);
             // Pause the node and flush: the daemon may reorder requests that are in flight while it is reconfigured.
             world.cluster().pause(id)?;
             let disk = world.disks.disk(id);
@@ -250,10 +254,10 @@ impl IoError {
             world.cluster().resume(id)?;
             let exit = world.cluster().wait_for_exit(id);
             let may_be_used_up = !matches!(self.fault, IoFault::AllWrites) && attempts < 3;
-            if exit.is_ok() || !may_be_used_up || failed_snapshots(world) == before {
+            if exit.is_ok() || !may_be_used_up || survived(world) == before {
                 return exit;
             }
-            // The file system reports the snapshot's error once more, to the next `sync`.
+            // The file system reports that error once more, to the next `sync`.
             let _ = run(&["sync", "-f", text(world.disks.disk(id).mount_point())]);
         }
     }
