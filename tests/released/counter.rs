@@ -71,6 +71,14 @@ impl Server for Counter {
             }
             self.ask("EXEC")?;
         }
+        if release.includes("7fd74fe4") {
+            // Commands that arrive together become a run.
+            let mut together = redis::pipe();
+            for step in 0..MANY {
+                together.cmd("INCRBY").arg("sum").arg(step);
+            }
+            together.exec(&mut self.0)?;
+        }
         let opened = self.ask("SESSION OPEN")?;
         let id = opened.as_sequence().map_or(&opened, |fields| &fields[0]);
         let id: i64 = redis::from_redis_value(id.clone())?;

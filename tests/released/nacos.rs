@@ -55,6 +55,15 @@ POST auth/roles?username=gone&role=gone
 DELETE auth/roles?username=gone&role=gone
 DELETE auth/users?username=gone"#;
 
+/// Further requests from 7fd74fe4 on: an ephemeral service, an override, and a removal by address.
+const OVERRIDES: &str = "
+POST ns/service?serviceName=drained#&ephemeral=true
+POST ns/instance?serviceName=drained#&ip=127.0.0.1&port=4&metadata=preserved.heart.beat.timeout%3D3600000,preserved.ip.delete.timeout%3D3600000
+PUT ns/instance?serviceName=drained#&ip=127.0.0.1&port=4&weight=7&metadata=operator%3D#
+POST ns/instance?serviceName=drained#&ip=127.0.0.1&port=4&metadata=preserved.heart.beat.timeout%3D3600000,preserved.ip.delete.timeout%3D3600000
+POST ns/instance?serviceName=orders#&clusterName=c&ip=127.0.0.1&port=5&ephemeral=false
+DELETE ns/instance?serviceName=orders#&ip=127.0.0.1&port=5&ephemeral=false";
+
 /// The requests that show them.
 const READS: &str = "
 GET console/namespaces
@@ -70,6 +79,7 @@ GET ns/service/list?pageNo=1&pageSize=100
 GET ns/service?serviceName=orders#
 GET ns/catalog/instances?serviceName=orders#&clusterName=c&pageNo=1&pageSize=100
 GET ns/instance?serviceName=leased#&ip=127.0.0.1&port=4
+GET ns/instance?serviceName=drained#&ip=127.0.0.1&port=4
 GET ns/operator/switches
 GET ns/raft/datum?keys=datum#,gone
 GET auth/users?pageNo=1&pageSize=100
@@ -230,10 +240,15 @@ impl Server for Nacos {
     }
 
     fn write_everything(&mut self, release: Release, round: u32) -> Outcome<()> {
-        if round == 1 {
+        // From 7fd74fe4 on, the administrator can come after other users.
+        let has_overrides = release.includes("7fd74fe4");
+        if round == 1 + u32::from(has_overrides) {
             self.change("POST auth/users/admin?password=secret")?;
         }
         requests(CHANGES, round).try_for_each(|line| self.change(&line))?;
+        if has_overrides {
+            requests(OVERRIDES, round).try_for_each(|line| self.change(&line))?;
+        }
         match release.includes("f7023cfe") {
             true => self.write_by_grpc(round),
             false => Ok(()),

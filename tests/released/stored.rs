@@ -177,10 +177,12 @@ fn write_round<S: Server>(cluster: &Cluster, release: Release, round: u32) -> (S
 /// Where node 1 listens for its peers. A single ZooKeeper server takes any free port.
 fn raft_addr_in_use(cluster: &Cluster) -> String {
     let process = format!("pid={},", cluster.processes.running[&1].id());
-    let for_clients = format!("127.0.0.1:{}", cluster.nodes.client_port(1));
+    // A Nacos server's port for gRPC is 1,000 higher.
+    let port = cluster.nodes.client_port(1);
+    let for_clients = [port, port + 1_000].map(|port| format!("127.0.0.1:{port}"));
     let sockets = run(Command::new("ss").arg("-Hltnp"));
     let own = sockets.lines().filter(|line| line.contains(&process));
     let mut addrs = own.filter_map(|line| line.split_whitespace().nth(3));
-    let addr = addrs.find(|addr| *addr != for_clients);
+    let addr = addrs.find(|addr| for_clients.iter().all(|other| other != addr));
     addr.expect("a second port").to_owned()
 }

@@ -242,6 +242,7 @@ fn record() {
     let port = RESTORED.client_port(1) + 1;
     let file = cluster.data(1).with_extension("cfg");
     let config = fs::read_to_string(&file).expect("read");
+    let config = config + "znode.container.maxNeverUsedIntervalMs=1\n";
     let admin = format!("admin.serverAddress=127.0.0.1\nadmin.serverPort={port}");
     fs::write(file, config.replace("admin.enableServer=false", &admin)).expect("written");
     cluster.processes.start(1, &mut command);
@@ -255,7 +256,17 @@ fn record() {
     let request = http_client().post(uri("restore"));
     let answer = request.header("Authorization", "ip").send(&snapshot);
     assert_eq!(answer.expect("sent").status(), 200);
-    // The properties of the root show that one node is gone.
+    if release.includes("7fd74fe4") {
+        // The entry that removes this container has the limit, which the reader's settings lack.
+        cluster.until(1, |mut client: ZooKeeper| {
+            client.ask(CREATE_CONTAINER, create("/unused", 4))
+        });
+        let mut client = cluster.until(1, |client: ZooKeeper| Ok(client));
+        cluster.processes.until("the container is removed", || {
+            client.has("unused").ok().filter(|exists| !exists)
+        });
+    }
+    // The properties of the root show that these nodes are gone.
     let state = cluster.until(1, |mut client: ZooKeeper| client.read_everything());
     assert!(state["/kept"].is_object() && state["/replaced"].is_null());
     fs::write(dir.path().join("state.json"), format!("{state:#}\n")).expect("written");

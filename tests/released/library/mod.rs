@@ -18,11 +18,23 @@
 //! | `repaired` | no snapshot, but settings in entry 1, a change of them, and a command that an operator has skipped |
 //! | `direct` | a single group with an entry that only a direct write to the journal has |
 //! | `list` | members that follow their list |
+//!
+//! From 7fd74fe4 on, the logs have seats and runs, `repaired` has skipped a command inside a run
+//! and a timer, and there are these cases:
+//!
+//! | case | what it adds |
+//! |---|---|
+//! | `feed` | like `timers`, on three nodes: outputs, ends of sessions, positions and named holds |
+//! | `seats` | the open seat of a founder that has never run, and therefore no runs |
 
+mod client;
+mod conversation;
+mod feed;
 mod notes;
 mod writer;
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use ringraft::session::{Answer, Request, SessionLimits};
@@ -31,6 +43,8 @@ use ringraft::{
     StartOptions,
 };
 use serde::{Deserialize, Serialize};
+use storage::inspect::{Dumped, ReadOnly, dump, inspect};
+use storage::record::{KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER};
 use test_support::processes::{DEADLINE, Processes};
 
 use self::notes::{FIRED, Notes};
@@ -52,6 +66,11 @@ struct Case {
     sessions: bool,
     is_on_disk: bool,
     follows_list: bool,
+    emits: bool,
+    /// The whole feed of a state machine that emits.
+    feed: Vec<feed::Item>,
+    /// The named holds of each node, with their bounds in bytes.
+    holds: Vec<(String, u64)>,
     settings: Vec<String>,
     /// The groups that were deleted in generation 0.
     deleted: Vec<u32>,
@@ -67,6 +86,8 @@ struct Case {
 struct Group {
     id: u32,
     generation: u16,
+    /// The number of its history.
+    founding: u64,
     /// Without those of timers.
     notes: Vec<String>,
     /// When each timer is due, by its key; `None`: it was cancelled.
@@ -112,6 +133,7 @@ impl Case {
                 let notes = Notes {
                     settings: self.settings.clone(),
                     file: self.is_on_disk.then(|| dir.join(format!("{id}.state"))),
+                    emits: self.emits,
                     ..Notes::default()
                 };
                 let sessions = || Sessions::new(notes.clone(), SessionLimits::default());
@@ -162,6 +184,8 @@ impl Case {
     /// The notes of timers, and the others.
     fn notes(&self, node: &Node) -> (Vec<String>, Vec<String>) {
         let reply = Processes::new().until("the node answers a read", || {
+            let fault = node.status().error;
+            assert!(fault.is_none(), "{fault:?}");
             let pending = node.read(&self.plain(""), Consistency::Linearizable);
             pending.ok()?.wait().ok()
         });
@@ -238,6 +262,20 @@ fn propose(node: &Node, command: &[u8]) -> Vec<u8> {
     pending.wait().expect("applied").bytes
 }
 
+/// Proposes a request to `Sessions`, and returns the answer.
+fn request(node: &Node, header: Request, command: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    header.encode(&mut bytes);
+    propose(node, &[&bytes, command.as_bytes()].concat())
+}
+
+fn open_session(node: &Node) -> u64 {
+    match Answer::decode(&request(node, Request::Open, "")) {
+        Answer::Opened { session, .. } => session,
+        other => panic!("{other:?}"),
+    }
+}
+
 fn members(node: &Node) -> Vec<String> {
     let describe = |member: &Member| match (member.votes, member.priority) {
         (false, _) => format!("{} learner", member.id),
@@ -307,10 +345,11 @@ fn a_directory_of_c85b340_is_migrated_only_by_its_own_node_with_its_own_list() {
     case.read_back(&dir);
 }
 
-/// Passes a copy of the case `name` of each release since f7023cfe to `check`. This build has not opened it before.
-fn with_case(name: &str, check: impl Fn(Case, &Path)) {
+/// Passes a copy of the case `name` of each release from `since` on to `check`. This build has not
+/// opened it before.
+fn with_case(since: &str, name: &str, check: impl Fn(Case, &Path)) {
     let releases = Release::all().into_iter();
-    for release in releases.filter(|release| release.includes("f7023cfe")) {
+    for release in releases.filter(|release| release.includes(since)) {
         println!("{name} of {}", release.commit);
         let golden = release.unpack("library");
         let dir = golden.path().join(name);
@@ -322,7 +361,7 @@ fn with_case(name: &str, check: impl Fn(Case, &Path)) {
 
 #[test]
 fn only_a_setting_that_differs_from_the_stored_ones_is_proposed() {
-    with_case("repaired", |mut case, dir| {
+    with_case("f7023cfe", "repaired", |mut case, dir| {
         let changed = "setting that an upgrade has changed".to_owned();
         *case.settings.last_mut().expect("a setting") = changed.clone();
         case.groups[0].notes.push(changed.clone());
@@ -337,7 +376,7 @@ fn only_a_setting_that_differs_from_the_stored_ones_is_proposed() {
 
 #[test]
 fn a_list_that_differs_from_the_stored_one_changes_the_members() {
-    with_case("list", |mut case, dir| {
+    with_case("f7023cfe", "list", |mut case, dir| {
         (case.founders, case.nodes) = (vec![1, 2], vec![1, 2]);
         let running = case.start(dir);
         Processes::new().until("node 3 is removed", || {
@@ -349,7 +388,7 @@ fn a_list_that_differs_from_the_stored_one_changes_the_members() {
 
 #[test]
 fn a_host_keeps_the_stored_deletions_and_generations() {
-    with_case("groups", |case, dir| {
+    with_case("f7023cfe", "groups", |case, dir| {
         let running = case.start(dir);
         let host = &running.hosts[0];
         let ids: Vec<u32> = case.groups.iter().map(|group| group.id).collect();
@@ -374,7 +413,7 @@ fn a_host_keeps_the_stored_deletions_and_generations() {
 #[test]
 fn a_subscriber_gets_no_retry_from_before_the_stored_snapshot() {
     for name in ["timers", "checkpoints"] {
-        with_case(name, |case, dir| {
+        with_case("f7023cfe", name, |case, dir| {
             let (index, position) = case.subscribe_from.expect("an index");
             let expected = &case.groups[0].notes[position..];
             let running = case.start(dir);
@@ -388,6 +427,57 @@ fn a_subscriber_gets_no_retry_from_before_the_stored_snapshot() {
             }
             assert!(notes == expected, "the notes from entry {index} on");
             running.shut_down();
+        });
+    }
+}
+
+#[test]
+fn the_stored_seats_name_the_directories_and_the_absent_founder_takes_its_own() {
+    with_case("7fd74fe4", "seats", |mut case, dir| {
+        let stored = inspect(&dir.join("1/group-0")).expect("read");
+        let seats = stored.membership_in_force().expect("members");
+        assert!(seats.author().is_some(), "{seats:?}");
+        let are_taken = seats.members().iter().map(|seat| seat.incarnation != 0);
+        assert!(are_taken.eq([true, true, false]), "{seats:?}");
+        for (nodes, open_seats) in [(vec![1, 2], vec![NodeId(3)]), (vec![1, 2, 3], vec![])] {
+            case.nodes = nodes;
+            let running = case.start(dir);
+            for node in &running.groups[0] {
+                assert!(case.notes(node).1 == case.groups[0].notes);
+                Processes::new().until("only an absent founder has an open seat", || {
+                    (node.status().open_seats == open_seats).then_some(())
+                });
+                assert_eq!(node.status().founding, case.groups[0].founding);
+            }
+            running.shut_down();
+        }
+    });
+}
+
+/// A start reads only the entries after the newest snapshot, so the runs have to be there.
+#[test]
+fn the_logs_that_are_read_back_have_runs() {
+    for name in ["plain", "sessions", "checkpoints", "feed", "repaired"] {
+        with_case("7fd74fe4", name, |_, dir| {
+            let group = dir.join("1/group-0");
+            let snapshots = storage::inspect::snapshots(&group).expect("read");
+            let newest = snapshots.iter().map(|snapshot| snapshot.id.index).max();
+            let replayed = newest.unwrap_or(0) + 1..=u64::MAX;
+            // The kind of each entry, and whether it shares the record of the entry before it.
+            let (mut kinds, mut last_offset) = (Vec::new(), None);
+            let dumped = dump(&ReadOnly::new(group), replayed, &mut |dumped| {
+                if let Dumped::Record { offset, record, .. } = dumped {
+                    let is_in_run = last_offset.replace(offset) == Some(offset);
+                    kinds.push((record.header.kind, is_in_run));
+                }
+                ControlFlow::Continue(())
+            });
+            dumped.expect("read");
+            assert!(kinds.contains(&(KIND_COMMAND, true)), "{kinds:?}");
+            if name == "repaired" {
+                assert!(kinds.contains(&(KIND_SKIPPED, true)), "{kinds:?}");
+                assert!(kinds.contains(&(KIND_SKIPPED_TIMER, false)), "{kinds:?}");
+            }
         });
     }
 }

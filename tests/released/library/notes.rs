@@ -5,17 +5,20 @@
 //! | `timer KEY DELAY_US` | sets a timer, which later adds the note `fired KEY` | when it is due |
 //! | `cancel KEY` | cancels it | 1 if it was pending |
 //! | `time` | none | the log time |
-//! | `poison` | `apply` fails | |
+//! | `poison` | `apply` fails, as it does when the timer [`POISON_TIMER`] fires | |
 //! | any other | is a note | the length of all notes |
 
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
-use ringraft::{Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, StateMachine};
+use ringraft::{
+    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, SessionEnd, StateMachine,
+};
 
 pub(super) const FIRED: &str = "fired ";
 pub(super) const POISON: &str = "poison";
+pub(super) const POISON_TIMER: u64 = 1_000;
 
 #[derive(Clone, Default)]
 pub(super) struct Notes {
@@ -25,6 +28,8 @@ pub(super) struct Notes {
     pub(super) settings: Vec<String>,
     /// For a state on disk: the file with the last checkpoint and its text, in JSON.
     pub(super) file: Option<PathBuf>,
+    /// Whether each entry has the output `reply NUMBER`, and each end of a session `end of ID`.
+    pub(super) emits: bool,
 }
 
 impl Notes {
@@ -41,6 +46,7 @@ impl StateMachine for Notes {
         while let Some((entry, _)) = batch.next() {
             let now_us = entry.time_us;
             let command = match entry.timer {
+                Some(POISON_TIMER) => POISON.into(),
                 Some(key) => format!("{FIRED}{key}"),
                 None => String::from_utf8_lossy(entry.command).into(),
             };
@@ -56,8 +62,17 @@ impl StateMachine for Notes {
                 _ => self.add(&command),
             };
             batch.reply().extend_from_slice(&reply.to_le_bytes());
+            if self.emits {
+                batch.emit(format!("reply {reply}").as_bytes());
+            }
         }
         Ok(())
+    }
+
+    fn end_session(&mut self, end: &mut SessionEnd<'_>) {
+        if self.emits {
+            end.emit(format!("end of {}", end.session).as_bytes());
+        }
     }
 
     fn query(&self, _query: &[u8], reply: &mut Vec<u8>) {

@@ -5,17 +5,19 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use ringraft::session::{Answer, Request};
-use ringraft::{Member, Node, NodeId, StartOptions};
+use ringraft::session::Request;
+use ringraft::{Member, Node, NodeId, Position, StartOptions};
 use rustix::process::{Signal, getpid, kill_process};
 use test_support::processes::{DEADLINE, Processes};
 
-use super::notes::{FIRED, Notes, POISON};
-use super::{Case, Group, Running, SOON_US, members, propose, read_case};
+use super::notes::{FIRED, Notes, POISON, POISON_TIMER};
+use super::{
+    Case, Group, Running, SOON_US, feed, members, open_session, propose, read_case, request,
+};
 use crate::release::{Build, Release, files, from_script, run};
 
 /// Each has ten ports.
-const CASES: [&str; 9] = [
+const CASES: [&str; 11] = [
     "plain",
     "sessions",
     "groups",
@@ -25,6 +27,8 @@ const CASES: [&str; 9] = [
     "repaired",
     "direct",
     "list",
+    "feed",
+    "seats",
 ];
 const FOUR_YEARS_US: u64 = 4 * 365 * 86_400_000_000;
 
@@ -133,6 +137,14 @@ fn write() {
         "groups" => case.groups = (1..=13).map(group).collect(),
         "members" => (case.founders, case.nodes) = (vec![1, 2, 3], (1..=5).collect()),
         "list" => (case.founders, case.nodes) = (vec![1, 2, 3], vec![1, 2, 3]),
+        "seats" => (case.founders, case.nodes) = (vec![1, 2, 3], vec![1, 2]),
+        "feed" => {
+            case.founders = vec![1, 2, 3];
+            case.nodes = vec![1, 2, 3];
+            case.sessions = true;
+            case.emits = true;
+            case.holds = vec![("export".into(), 1 << 30), ("index".into(), 1 << 20)];
+        }
         _ => {}
     }
     case.follows_list = name == "list";
@@ -145,6 +157,7 @@ fn write() {
     };
     for (group, nodes) in case.groups.iter_mut().zip(&running.groups) {
         group.members = members(&nodes[0]);
+        group.founding = nodes[0].status().founding;
     }
     write_case(&case, dir);
     kill_process(getpid(), Signal::KILL).expect("killed");
@@ -156,10 +169,15 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
     if name == "groups" {
         delete_groups(case, &mut running, dir);
     }
-    let has_timers = ["timers", "checkpoints"].contains(&name);
+    let has_timers = ["timers", "checkpoints", "feed"].contains(&name);
     let first = &running.groups[0][0];
-    // Only a process with a subscription saves which entries were retries.
-    let _feed = has_timers.then(|| first.subscribe(1).expect("in the log"));
+    for node in &running.groups[0] {
+        for (name, max_bytes) in &case.holds {
+            case.notes(node); // Waits until the node has joined the history.
+            node.hold_log(name, Position::at(1), *max_bytes)
+                .expect("held");
+        }
+    }
     for round in 0..3 {
         if name == "members" {
             change_members(case, &running.groups[0], round);
@@ -173,6 +191,10 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
             let (request, reply) = case.groups[0].retries.last().expect("a command");
             assert_eq!(&propose(first, request), reply);
             set_timers(case, first);
+        }
+        if case.emits {
+            let session = open_session(first);
+            request(first, Request::Close { session }, "");
         }
         for node in running.groups.iter().flatten().filter(|_| round < 2) {
             let id = node.status().id;
@@ -192,6 +214,9 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
     if has_timers {
         let (fired, _) = case.notes(first);
         assert_eq!(fired.len(), 3, "too slow for the timers; try again");
+    }
+    if case.emits {
+        case.feed = feed::read(case, first, Position::at(1));
     }
     if name == "members" {
         case.nodes.retain(|id| *id != 3);
@@ -247,24 +272,29 @@ fn set_timers(case: &mut Case, node: &Node) {
     });
 }
 
-/// A command stops the node, and is skipped. Then the node starts with a changed setting.
+/// A command in a run and a timer stop the node, and are skipped. Then the node starts with a changed setting.
 fn write_and_repair(case: &mut Case, dir: &Path) -> Running {
     case.settings = vec!["setting that stays".into(), "setting at first".into()];
     case.groups[0].notes.clone_from(&case.settings);
     let running = case.start(dir);
     write_round(case, &running, 0);
     let node = &running.groups[0][0];
-    let last = node.propose(b"time").expect("accepted").wait();
-    let index = last.expect("applied").index + 1;
-    let pending = node.propose(POISON.as_bytes()).expect("accepted");
-    pending.wait().expect_err("the node stops");
-    let _ = node.shutdown(); // It returns the fault.
-    drop(running);
-    run(Build::released()
-        .command("ringraft")
-        .args(["repair", "--yes", "--unsafe-skip-command"])
-        .arg(index.to_string())
-        .arg(dir.join("1")));
+    let index_of = |node: &Node, command: &str| {
+        let pending = node.propose(command.as_bytes()).expect("accepted");
+        pending.wait().expect("applied").index
+    };
+    let index = index_of(node, "time") + 2;
+    let [before, after] = ["before the poison", "after the poison"];
+    propose_run(node, [before, POISON, after].map(Vec::from));
+    case.groups[0]
+        .notes
+        .extend([before, after].map(String::from));
+    skip(running, index, dir);
+
+    let running = case.start(dir);
+    let timer = format!("timer {POISON_TIMER} 1000");
+    let index = index_of(&running.groups[0][0], &timer) + 1;
+    skip(running, index, dir);
 
     let changed = "setting after a restart".to_owned();
     case.settings[1].clone_from(&changed);
@@ -277,6 +307,34 @@ fn write_and_repair(case: &mut Case, dir: &Path) -> Running {
     case.groups[0].notes.push(changed);
     write_round(case, &running, 1);
     running
+}
+
+/// Waits until the only node has stopped at this entry, and skips the entry.
+fn skip(running: Running, index: u64, dir: &Path) {
+    let node = &running.groups[0][0];
+    Processes::new().until("the node stops", || node.status().error);
+    let _ = node.shutdown(); // It returns the fault.
+    drop(running);
+    run(Build::released()
+        .command("ringraft")
+        .args(["repair", "--yes", "--unsafe-skip-command"])
+        .arg(index.to_string())
+        .arg(dir.join("1")));
+}
+
+/// Proposes the commands together, and waits for their answers. Returns whether all were applied.
+fn propose_run(node: &Node, commands: [Vec<u8>; 3]) -> bool {
+    let mut queue = node.completion_queue(|| ()).expect("a free queue");
+    let commands = commands.map(|command| (0, command));
+    let count = node
+        .propose_many_to(queue.id(), &commands)
+        .expect("accepted");
+    assert_eq!(count, commands.len());
+    let mut applied = Vec::new();
+    Processes::new().until("the run is answered", || {
+        queue.drain(count, |answer| applied.push(answer.result.is_ok()));
+        (applied.len() == count).then(|| !applied.contains(&false))
+    })
 }
 
 /// Node 4 joins and votes, node 3 leaves, and after the last snapshot node 5 joins and node 2 gets a priority.
@@ -303,16 +361,18 @@ fn change_members(case: &Case, nodes: &[Node], round: u32) {
     });
 }
 
-/// Adds notes to all groups at the same time, so that their logs share flushes.
+/// Adds a run to each group, and then notes to all at the same time, so that their logs share flushes.
 fn write_round(case: &mut Case, running: &Running, round: u32) {
-    let session = case.sessions.then(|| {
-        let mut request = Vec::new();
-        Request::Open.encode(&mut request);
-        match Answer::decode(&propose(&running.groups[0][0], &request)) {
-            Answer::Opened { session, .. } => session,
-            other => panic!("{other:?}"),
-        }
-    });
+    for (at, nodes) in running.groups.iter().enumerate() {
+        let id = case.groups[at].id;
+        let notes = [1, 2, 3].map(|part| format!("group {id} round {round} run {part}"));
+        assert!(propose_run(
+            &nodes[0],
+            notes.each_ref().map(|note| case.plain(note))
+        ));
+        case.groups[at].notes.extend(notes);
+    }
+    let session = case.sessions.then(|| open_session(&running.groups[0][0]));
     let count = 100 / case.groups.len() as u64;
     for sequence in 0..count {
         let mut pending = Vec::new();

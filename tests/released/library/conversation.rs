@@ -1,0 +1,309 @@
+//! The wire format of a release's client. `client.txt` has its requests, and the answers of a node
+//! that has started on the directory in `client.tar.gz`.
+//!
+//! | line | has |
+//! |---|---|
+//! | `> HEX` | a frame of the client |
+//! | `< HEX` | a frame of the node. `..` stands for any byte, and `*` for any further bytes |
+//! | `= NAME NUMBER` | the code of an outcome or a role, of which one node cannot show all |
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+use net::channel::Outbox;
+use ringraft::session::Request;
+use ringraft::{Position, ServeOptions};
+use ringraft_client::{Client, Options};
+use ringraft_session::wire::{self, Call, Commands, Consistency, Fetch, Outcome, Response, Role};
+use test_support::processes::DEADLINE;
+use test_support::wait::until;
+
+use super::{Case, Group, feed, open_session, request};
+use crate::release::{Release, claim_ports};
+
+const PORTS: u16 = 11_400;
+
+// Places in a frame, in a hello, and in a frame with one answer (`docs/wire_format.md`).
+const CHECKSUM: Range<usize> = 0..4;
+const FRAME_LENGTH: Range<usize> = 4..8;
+const KIND: usize = 12;
+const BODY: usize = 16;
+const NEWEST_VERSION: Range<usize> = 24..26;
+const VALUE: Range<usize> = 22..30;
+const REPLY_LENGTH: Range<usize> = 30..34;
+
+#[test]
+fn a_node_answers_the_recorded_frames_of_each_release() {
+    let _ports = claim_ports(PORTS);
+    for release in Release::all()
+        .into_iter()
+        .filter(|release| release.includes("7fd74fe4"))
+    {
+        let text = fs::read_to_string(release.file("client.txt")).expect("read");
+        assert!(text.contains("\n< "), "no answer was recorded");
+        with_connection(release.unpack("client").path(), |socket| {
+            for line in text.lines() {
+                match line.split_at(2) {
+                    ("> ", digits) => socket.write_all(&unhex(digits)).expect("sent"),
+                    ("< ", expected) => {
+                        let kind = unhex(&expected[2 * KIND..][..2])[0];
+                        let found = hex(&receive_kind(socket, kind));
+                        assert!(fits(&found, expected), "\n{found}, expected\n{expected}");
+                    }
+                    ("# ", title) => println!("{title}"),
+                    _ => assert!(codes().any(|code| code == line), "{line}"),
+                }
+            }
+        });
+    }
+}
+
+#[test]
+#[ignore = "tests/released/run record"]
+fn record() {
+    let release = Release::chosen();
+    if !release.includes("7fd74fe4") {
+        return;
+    }
+    let _ports = claim_ports(PORTS);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let case = case();
+    let running = case.start(dir.path());
+    let node = &running.groups[0][0];
+    let [session, closed] = [(); 2].map(|()| open_session(node));
+    let first = Request::Numbered {
+        session,
+        sequence: 1,
+        acked_below: None,
+    };
+    request(node, first, "stored");
+    case.ask(node, "timer 1 1000");
+    until("the timer fires", || !case.notes(node).0.is_empty());
+    request(node, Request::Close { session: closed }, "");
+    let items = feed::read(&case, node, Position::at(1));
+    running.shut_down();
+    release.pack("client", dir.path());
+
+    let mut lines = Vec::from_iter(codes());
+    with_connection(dir.path(), |socket| {
+        let mut recorder = Recorder {
+            socket,
+            lines: &mut lines,
+        };
+        recorder.greet();
+        let positions = items[..items.len() - 1].iter().map(feed::Item::position);
+        let fetches = [(Position::at(1), true), (Position::at(1), false)].into_iter();
+        for (position, outputs_only) in fetches.chain(positions.map(|it| (it, false))) {
+            recorder.call(Call::Fetch(Fetch {
+                position,
+                wait_ms: 5_000,
+                outputs_only,
+            }));
+        }
+        recorder.call(Call::Open);
+        recorder.command(session, 1, "stored", Outcome::Done);
+        recorder.command(session, 2, "new", Outcome::Done);
+        recorder.command(0, 3, "without a session", Outcome::Done);
+        recorder.command(session, 4, &".".repeat(4 << 10), Outcome::TooLarge);
+        recorder.command(session, 1 << 20, "too far", Outcome::TooFar);
+        recorder.command(closed, 1, "too late", Outcome::Expired);
+        let bounded = Consistency::BoundedStaleness {
+            max_age: Duration::from_secs(1),
+            max_lag: 4,
+        };
+        for consistency in [
+            Consistency::Linearizable,
+            Consistency::Lease,
+            bounded,
+            Consistency::Stale,
+            Consistency::Log,
+        ] {
+            recorder.call(Call::Read {
+                consistency,
+                query: b"all",
+            });
+        }
+        recorder.call(Call::Keep {
+            session,
+            acked_below: 3,
+        });
+        recorder.call(Call::Close { session });
+        recorder.command(session, 5, "after the end", Outcome::Expired);
+    });
+    fs::write(release.new_file("client.txt"), lines.join("\n") + "\n").expect("written");
+}
+
+struct Recorder<'a> {
+    socket: &'a mut TcpStream,
+    lines: &'a mut Vec<String>,
+}
+
+impl Recorder<'_> {
+    /// Sends the hello of a real client, and a ping.
+    fn greet(&mut self) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let _client = Client::new(listener.local_addr(), &Options::new()).expect("a client");
+        let hello = receive(&mut listener.accept().expect("it connects").0);
+        self.send("hello", &hello);
+        let answer = masked(&receive(self.socket), &[CHECKSUM, NEWEST_VERSION]);
+        self.lines.push(format!("< {answer}"));
+        self.lines.push(format!("< {}", hex(&receive(self.socket))));
+        let mut outbox = Outbox::default();
+        outbox.frame(wire::PING);
+        self.send("ping", outbox.unsent());
+        self.lines.push(format!("< {}", hex(&receive(self.socket))));
+    }
+
+    fn command(&mut self, session: u64, first: u64, command: &str, expected: Outcome) {
+        let (mut outbox, mut packed) = (Outbox::default(), Vec::new());
+        wire::put_bytes(&mut packed, command.as_bytes());
+        let commands = Commands {
+            session,
+            first,
+            acked_below: 1,
+            packed: &packed,
+        };
+        commands.encode(outbox.frame(wire::COMMANDS));
+        self.send(
+            &format!("command {first} of session {session}: {expected:?}"),
+            outbox.unsent(),
+        );
+        self.answer(expected, false);
+    }
+
+    fn call(&mut self, call: Call<'_>) {
+        let mut outbox = Outbox::default();
+        call.encode(self.lines.len() as u32, outbox.frame(wire::CALL));
+        self.send(&format!("{call:?}"), outbox.unsent());
+        self.answer(Outcome::Done, matches!(call, Call::Fetch(_)));
+    }
+
+    fn send(&mut self, title: &str, frame: &[u8]) {
+        self.socket.write_all(frame).expect("sent");
+        self.lines
+            .extend([format!("# {title}"), format!("> {}", hex(frame))]);
+    }
+
+    /// Leaves out what no release promises: the index of a new entry, and the length of a batch.
+    fn answer(&mut self, expected: Outcome, is_batch: bool) {
+        let frame = receive_kind(self.socket, wire::ANSWERS);
+        let mut response = Response::decode(&mut &frame[BODY..]).expect("an answer");
+        assert_eq!(response.outcome, expected);
+        let pattern = if is_batch {
+            wire::take_item(&mut response.bytes).expect("an item");
+            let first_item = &frame[..frame.len() - response.bytes.len()];
+            masked(first_item, &[CHECKSUM, FRAME_LENGTH, REPLY_LENGTH]) + "*"
+        } else if expected == Outcome::TooLarge {
+            hex(&frame)
+        } else {
+            masked(&frame, &[CHECKSUM, VALUE])
+        };
+        self.lines.push(format!("< {pattern}"));
+    }
+}
+
+fn case() -> Case {
+    Case {
+        cluster: "golden".into(),
+        ports: PORTS,
+        founders: vec![1],
+        nodes: vec![1],
+        sessions: true,
+        emits: true,
+        groups: vec![Group::default()],
+        ..Case::default()
+    }
+}
+
+/// Starts the node of this directory, and connects to its port for clients.
+fn with_connection(dir: &Path, talk: impl FnOnce(&mut TcpStream)) {
+    let running = case().start(dir);
+    let node = &running.groups[0][0];
+    case().notes(node);
+    let options = ServeOptions::new()
+        .max_in_flight(100)
+        .max_request_bytes(10_000);
+    let server = node.serve("127.0.0.1:0", &options).expect("a free port");
+    let mut socket = TcpStream::connect(server.local_addr()).expect("connected");
+    socket.set_read_timeout(Some(DEADLINE)).expect("a socket");
+    talk(&mut socket);
+    running.shut_down();
+}
+
+fn codes() -> impl Iterator<Item = String> {
+    use Outcome::*;
+    let outcomes = [
+        Done,
+        Discarded,
+        ReplyLost,
+        Unknown,
+        Busy,
+        NotLeader,
+        Unavailable,
+        TooLarge,
+        Expired,
+        TooFar,
+        Failed,
+        Compacted,
+        OtherHistory,
+    ];
+    let roles = [
+        Role::OutOfService,
+        Role::Leaderless,
+        Role::Follower,
+        Role::Leader,
+    ];
+    let outcomes = outcomes.map(|outcome| format!("= {outcome:?} {}", outcome as u8));
+    outcomes
+        .into_iter()
+        .chain(roles.map(|role| format!("= {role:?} {}", role as u8)))
+}
+
+fn receive(socket: &mut TcpStream) -> Vec<u8> {
+    let mut frame = vec![0; FRAME_LENGTH.end];
+    socket.read_exact(&mut frame).expect("a frame");
+    let rest = u32::from_le_bytes(frame[FRAME_LENGTH].try_into().expect("four bytes"));
+    frame.resize(FRAME_LENGTH.end + rest as usize, 0);
+    socket
+        .read_exact(&mut frame[FRAME_LENGTH.end..])
+        .expect("a whole frame");
+    frame
+}
+
+/// Passes over statuses, which a client takes at any time, unless `kind` asks for one.
+fn receive_kind(socket: &mut TcpStream, kind: u8) -> Vec<u8> {
+    loop {
+        let frame = receive(socket);
+        if frame[KIND] == kind || frame[KIND] != wire::STATUS {
+            return frame;
+        }
+    }
+}
+
+fn fits(found: &str, pattern: &str) -> bool {
+    let start = pattern.trim_end_matches('*');
+    let has_length = found.len() == start.len() || start != pattern && start.len() < found.len();
+    let mut digits = start.chars().zip(found.chars());
+    has_length && digits.all(|(expected, found)| expected == '.' || expected == found)
+}
+
+fn masked(bytes: &[u8], free: &[Range<usize>]) -> String {
+    let mut digits = hex(bytes);
+    for range in free {
+        digits.replace_range(2 * range.start..2 * range.end, &"..".repeat(range.len()));
+    }
+    digits
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(digits: &str) -> Vec<u8> {
+    let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).expect("two digits");
+    (0..digits.len()).step_by(2).map(byte).collect()
+}
