@@ -5,6 +5,7 @@
 //! cargo run --release --example simulate -- --seed 42 --trace-json
 //! cargo run --release --example simulate -- --seeds 0..10000 --jobs 2
 //! cargo run --release --example simulate -- --seeds 0..2000 --erring-operator
+//! cargo run --release --example simulate -- --seeds 0..200 --capacities
 //! cargo run --release --example simulate -- --hours 8
 //! ```
 //!
@@ -100,6 +101,7 @@ fn print_failure(report: &Report, options: &Options) {
     let operator = match (options.operator, options.erring_operator) {
         (true, _) => " --operator",
         (_, true) => " --erring-operator",
+        _ if options.capacities => " --capacities",
         _ => "",
     };
     println!(

@@ -102,9 +102,12 @@ impl Total {
     }
 
     fn missing(&self, options: &Options) -> Vec<&'static str> {
-        let mut expected: Vec<_> = match options.erring_operator {
-            true => sim::expected_with_erring_operator().collect(),
-            false => sim::expected().collect(),
+        let mut expected: Vec<_> = if options.capacities {
+            sim::expected_with_capacities().collect()
+        } else if options.erring_operator {
+            sim::expected_with_erring_operator().collect()
+        } else {
+            sim::expected().collect()
         };
         expected.retain(|name| self.counts.of(name) == 0);
         expected

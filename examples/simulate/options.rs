@@ -34,6 +34,9 @@ pub struct Options {
     /// Run sites whose operator edits lists, wipes directories and returns old volumes, instead of the usual clusters
     #[arg(long, conflicts_with_all = ["groups", "operator", "trace_json"])]
     pub erring_operator: bool,
+    /// Run clusters whose links, disks and state machines have capacities, and check their progress
+    #[arg(long, conflicts_with_all = ["groups", "operator", "erring_operator", "trace_json"])]
+    pub capacities: bool,
     /// Go on after a seed has failed, and print a line for each one that does
     #[arg(long, conflicts_with = "seed")]
     pub keep_going: bool,
@@ -52,6 +55,7 @@ impl Options {
         run.groups = self.groups.map(usize::from);
         run.operator = self.operator.then_some(true);
         run.erring_operator = self.erring_operator;
+        run.capacities = self.capacities;
         run
     }
 }

@@ -208,13 +208,8 @@ fn open_host(
     })
 }
 
-fn open_net(
-    listener: Listener,
-    config: &HostConfig,
-    cluster_id: u64,
-    surroundings: &Surroundings,
-) -> Result<Net<Body>, StartError> {
-    let nonce = random()?;
+/// The limits and times of the connections to peers.
+pub(crate) fn net_settings(config: &HostConfig, cluster_id: u64, nonce: u64) -> net::Config {
     let mut settings = net::Config::new(cluster_id, config.id.0.into(), nonce);
     settings.address = config.addr.clone();
     settings.guard = config.guard.clone();
@@ -227,6 +222,16 @@ fn open_net(
     settings.keepalive = config.connection_timeout / 6;
     settings.backoff_max = (config.connection_timeout / 6).max(settings.backoff_min);
     settings.seed = nonce;
+    settings
+}
+
+fn open_net(
+    listener: Listener,
+    config: &HostConfig,
+    cluster_id: u64,
+    surroundings: &Surroundings,
+) -> Result<Net<Body>, StartError> {
+    let mut settings = net_settings(config, cluster_id, random()?);
     settings.max_unlisted = surroundings.strangers / 2;
     settings.max_unidentified = surroundings.strangers - settings.max_unlisted;
     if surroundings.on_client.is_some() {

@@ -19,6 +19,7 @@
 
 #[cfg(test)]
 mod batch_tests;
+mod capacity;
 mod clients;
 mod cluster;
 mod connections;
@@ -85,6 +86,9 @@ pub struct Options {
     /// Runs a site whose operator edits lists, wipes directories and returns old volumes, instead of the usual cluster. `groups` and
     /// `operator` have no effect then. Default: false.
     pub erring_operator: bool,
+    /// Runs a cluster whose links, disks and state machines have capacities, and checks its
+    /// progress. `groups`, `operator` and `erring_operator` have no effect then. Default: false.
+    pub capacities: bool,
     /// Runs an embedder's state machine and clients, see [`Cluster`].
     pub(crate) hosted: Option<SharedService>,
 }
@@ -98,6 +102,7 @@ impl Options {
             groups: None,
             operator: None,
             erring_operator: false,
+            capacities: false,
             hosted: None,
         }
     }
@@ -163,24 +168,34 @@ pub fn expected_with_erring_operator() -> impl Iterator<Item = &'static str> {
     site::expected()
 }
 
+/// The names that a long run must have reached with [`Options::capacities`].
+pub fn expected_with_capacities() -> impl Iterator<Item = &'static str> {
+    capacity::expected()
+}
+
 /// Runs one seed.
 pub fn run(options: &Options) -> Report {
-    match options.erring_operator {
-        true => site::run(options, None),
-        false => go(World::new(options, None), options),
-    }
+    run_with(options, None)
 }
 
 /// As [`run`], and passes each event to `listener` as one line.
 pub fn run_traced(options: &Options, listener: &mut dyn FnMut(&str)) -> Report {
-    match options.erring_operator {
-        true => site::run(options, Some(listener)),
-        false => go(World::new(options, Some(listener)), options),
+    run_with(options, Some(listener))
+}
+
+fn run_with(options: &Options, listener: Option<trace::Listener<'_>>) -> Report {
+    if options.capacities {
+        capacity::run(options, listener)
+    } else if options.erring_operator {
+        site::run(options, listener)
+    } else {
+        go(World::new(options, listener), options)
     }
 }
 
 /// As [`run`], and passes each transition of a node's Raft state to `listener` as one line of JSON, in the format in which etcd's `raft`
-/// traces a run for its TLA+ specification. Ignores [`Options::erring_operator`].
+/// traces a run for its TLA+ specification. Ignores [`Options::erring_operator`] and
+/// [`Options::capacities`].
 pub fn run_with_transitions(options: &Options, listener: &mut dyn FnMut(&str)) -> Report {
     let mut world = World::new(options, None);
     world.trace.report_transitions(listener);

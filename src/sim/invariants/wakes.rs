@@ -71,6 +71,11 @@ fn state_of(stage: usize, (stages, background): &mut AllStages<'_>) -> (bool, u6
     }
 }
 
+/// As [`state_of`], for the stage of a task.
+pub(crate) fn state_of_task(task: Task, stages: &mut AllStages<'_>) -> (bool, u64) {
+    state_of(stage_of(task), stages)
+}
+
 /// Stands for a stage of one group on its thread.
 struct Probe {
     stage: usize,

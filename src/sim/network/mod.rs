@@ -12,8 +12,12 @@
 //! - A *lossy* one also loses, duplicates and reorders single frames, which the core must tolerate. Forwarded proposals
 //!   are never duplicated: no stream does that, and applying them twice is not harmless. Frames about the presence of
 //!   groups, and the member statuses of their members, arrive once and in order: like a hello, they are sent once on each connection.
+//!
+//! A reliable network may also have links with a capacity (`pipe.rs`).
 
 mod dialing;
+mod pipe;
+mod repeats;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,15 +28,17 @@ use storage::Membership;
 use crate::raft::Message;
 use crate::sim::counts::Counts;
 use crate::sim::network::dialing::Dialing;
+use crate::sim::network::pipe::Pipe;
 use crate::sim::rng::Rng;
 use crate::wire;
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::{self, ANNOUNCE, MAX_ROWS, PresenceFrame, is_presence};
 
 pub(crate) use dialing::Rejection;
+pub(crate) use pipe::{LinkSpeed, Traffic};
 
 /// The properties of the network in one run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct NetworkConditions {
     /// A frame takes at least `delay_us`, and up to `spread_us` longer.
     pub(crate) delay_us: u64,
@@ -141,6 +147,8 @@ pub(crate) struct State {
     /// Connection events taken by hosts since the last check: `(host, peer, connection, is up)`.
     pub(crate) link_events: Vec<(usize, usize, u64, bool)>,
     pub(crate) counts: Counts,
+    /// The first data that a pipe has taken twice without a request of the receiver.
+    pub(crate) unrequested_repeat: Option<String>,
     rng: Rng,
     /// By host: the id of its node.
     ids: Vec<u64>,
@@ -153,6 +161,8 @@ pub(crate) struct State {
     dialed_by_any: Vec<u64>,
     connections: Vec<Connection>,
     channels: Vec<Channel>,
+    /// One for each channel if the links have a capacity; otherwise none.
+    pipes: Vec<Pipe>,
     /// By host: packets in flight, by arrival time.
     in_flight: Vec<BTreeMap<(u64, u64), Delivery>>,
     seq: u64,
@@ -171,6 +181,7 @@ impl SimNetwork {
             sent_promises: Vec::new(),
             link_events: Vec::new(),
             counts: Counts::default(),
+            unrequested_repeat: None,
             rng,
             ids: (1..=hosts as u64).collect(),
             dialing: Dialing::default(),
@@ -180,6 +191,7 @@ impl SimNetwork {
             dialed_by_any: vec![0; hosts],
             connections: vec![Connection::default(); hosts * hosts],
             channels: (0..hosts * hosts).map(|_| Channel::default()).collect(),
+            pipes: Vec::new(),
             in_flight: (0..hosts).map(|_| BTreeMap::new()).collect(),
             seq: 0,
         })))
@@ -261,6 +273,9 @@ impl State {
     ) -> Result<(), SendError> {
         let to = self.host_of(from, id).ok_or(SendError::Down)?;
         let epoch = self.channel(from, to).up_epoch.expect("it is up");
+        if !self.pipes.is_empty() {
+            return self.send_through_pipe((to, from), epoch, bulk, frame);
+        }
         let delivery = Delivery {
             peer: from,
             epoch,
@@ -362,6 +377,9 @@ impl State {
         for a in 0..self.hosts {
             for b in a + 1..self.hosts {
                 self.tick_connection(a, b);
+            }
+            if !self.pipes.is_empty() {
+                self.tick_pipes(a);
             }
             self.receive_due(a);
         }
@@ -502,6 +520,9 @@ impl State {
 
     /// Blocks the direction to `to` from `from`, or opens it again.
     pub(crate) fn cut(&mut self, to: usize, from: usize, cut: bool) {
+        if let Some(pipe) = self.pipes.get_mut(to * self.hosts + from) {
+            pipe.set_cut(cut, self.now_us);
+        }
         let channel = self.channel(to, from);
         channel.cut = cut;
         if cut {
@@ -576,7 +597,8 @@ impl State {
 
     /// Time of the next event inside the network.
     pub(crate) fn next_us(&self) -> u64 {
-        let mut next = self.next_dial_us();
+        let of_pipes = self.pipes.iter().map(Pipe::next_us);
+        let mut next = of_pipes.fold(self.next_dial_us(), u64::min);
         for a in 0..self.hosts {
             if !self.paused[a] && self.alive[a] {
                 next = next.min(

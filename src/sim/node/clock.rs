@@ -48,6 +48,10 @@ impl NodeClock {
         self.0.true_us.store(true_us, Ordering::Relaxed);
     }
 
+    pub(crate) fn true_us(&self) -> u64 {
+        self.0.true_us.load(Ordering::Relaxed)
+    }
+
     /// Sets the wall clock; the monotonic clock is not affected.
     pub(crate) fn jump(&self, wall_offset_us: i64) {
         self.0

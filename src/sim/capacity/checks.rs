@@ -1,0 +1,108 @@
+//! The promises of progress, and the checks and measures that scenarios share.
+
+use crate::sim::capacity::{SECOND_US, Testbed};
+use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::sim::world::trace;
+
+/// While a majority is connected, and its disks and links carry the load, commands are committed.
+pub(super) const COMMITS: &str = "a working majority commits";
+/// After a disturbance the group returns to its earlier rate by itself, under the same load.
+pub(super) const RECOVERS: &str = "the rate returns";
+/// On one connection, an entry or a chunk is sent again only if the receiver lacks it.
+pub(super) const SENDS_ONCE: &str = "data is sent once";
+/// A successor or a removal does not stop the writes if another choice would not.
+pub(super) const CHOOSES_WELL: &str = "a chosen step keeps the writes going";
+
+impl Testbed<'_> {
+    /// Writes a measurement into the trace, and fails a check unless it `holds`.
+    pub(super) fn require(
+        &mut self,
+        check: &'static str,
+        holds: bool,
+        facts: String,
+    ) -> CheckResult {
+        trace!(self, "measured: {facts}");
+        if holds {
+            Ok(())
+        } else {
+            violation(check, facts)
+        }
+    }
+
+    pub(super) fn check_repeats(&self) -> CheckResult {
+        let repeat = self.network.state().unrequested_repeat.take();
+        repeat.map_or(Ok(()), |facts| violation(SENDS_ONCE, facts))
+    }
+
+    /// Runs for some time. Returns the bytes per second in the long commands that have succeeded.
+    pub(super) fn measure_rate(&mut self, time_us: u64) -> Result<u64, Violation> {
+        let since_us = self.now_us;
+        self.run_for(time_us)?;
+        let count = self.clients.successes_since(since_us).len() as u64;
+        Ok(count * self.plan.command_bytes * SECOND_US / time_us)
+    }
+
+    /// Runs until a new request has succeeded on each node of these servers.
+    pub(super) fn check_serves_within(
+        &mut self,
+        check: &'static str,
+        hosts: &[usize],
+        limit_us: u64,
+    ) -> CheckResult {
+        let (since_us, mut seen_us) = (self.now_us, self.now_us);
+        let mut waiting = self.plan.nodes_of(hosts);
+        self.run_until(limit_us, |testbed| {
+            for success in testbed.clients.successes_since(seen_us) {
+                waiting.retain(|at| *at != success.at || success.begun_us < since_us);
+            }
+            seen_us = testbed.now_us;
+            waiting.is_empty()
+        })?;
+        let (took_ms, limit_ms) = ((self.now_us - since_us) / 1_000, limit_us / 1_000);
+        let facts = match waiting.first() {
+            None => format!("all nodes serve after {took_ms} of {limit_ms} ms"),
+            Some(at) => format!(
+                "no request succeeds on n{} g{} within {limit_ms} ms; it is in term {}",
+                at.id(),
+                at.group + 1,
+                self.process(*at).shared.term()
+            ),
+        };
+        self.require(check, waiting.is_empty(), facts)
+    }
+
+    /// Checks the longest time since `since_us` in which a node of these servers had no success.
+    pub(super) fn check_pauses(
+        &mut self,
+        check: &'static str,
+        hosts: &[usize],
+        since_us: u64,
+        limit_us: u64,
+    ) -> CheckResult {
+        for at in self.plan.nodes_of(hosts) {
+            let successes = self.clients.successes_since(since_us).iter();
+            let ends = successes.filter(|it| it.at == at).map(|it| it.ended_us);
+            let (mut last_us, mut longest_us) = (since_us, 0);
+            for ended_us in ends.chain([self.now_us]) {
+                longest_us = longest_us.max(ended_us - last_us);
+                last_us = ended_us;
+            }
+            if longest_us > limit_us {
+                let (id, group, ms) = (at.id(), at.group + 1, longest_us / 1_000);
+                return violation(
+                    check,
+                    format!("no request succeeds on n{id} g{group} for {ms} ms"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The bytes in all lanes of a server.
+    pub(super) fn queued_bytes(&self, host: usize) -> u64 {
+        let mut network = self.network.state();
+        (0..self.plan.hosts)
+            .map(|to| network.pipe(to, host).queued_bytes() as u64)
+            .sum()
+    }
+}

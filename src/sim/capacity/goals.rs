@@ -1,0 +1,230 @@
+//! The scenarios that measure a rate or a time, and compare it with what the hardware allows.
+
+use crate::node::Node;
+use crate::sim::capacity::actions::Fault;
+use crate::sim::capacity::checks::{COMMITS, RECOVERS, SENDS_ONCE};
+use crate::sim::capacity::clients::{Pace, Request, UNKNOWN};
+use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
+use crate::sim::invariants::{CheckResult, Violation};
+use crate::sim::network::Traffic;
+use crate::sim::nodes::Replica;
+use crate::sim::world::trace;
+
+const FILLS_LINK: &str = "the link is used";
+const SHEDS_LOAD: &str = "excess load is refused";
+const READS_QUICKLY: &str = "a read takes one round trip to a quorum";
+
+/// The server that falls behind.
+const LAGGARD: usize = 2;
+/// The most bytes that it lacks: three times the largest default window.
+const MAX_COPY_BYTES: u64 = 24_000_000;
+/// The time over which a rate is measured. On the slowest link, one append is 3 % of it.
+const MEASURE_US: u64 = 8 * SECOND_US;
+
+impl Testbed<'_> {
+    /// A follower behind a slow link needs a snapshot of each group.
+    pub(super) fn snapshot(&mut self) -> CheckResult {
+        self.kill(LAGGARD, false);
+        // The log is compacted up to the older of two snapshots.
+        for bytes in [0, 0, self.copy_bytes()] {
+            self.grow_states(bytes)?;
+            self.call_leaders(1, Node::snapshot)?;
+        }
+        self.check_copy()
+    }
+
+    /// A follower behind a slow link needs much of the log of each group.
+    pub(super) fn catch_up(&mut self) -> CheckResult {
+        self.kill(LAGGARD, false);
+        self.grow_logs(self.copy_bytes())?;
+        self.check_copy()
+    }
+
+    /// The bytes that the follower lacks: whole commands, for longer than any default timeout.
+    fn copy_bytes(&self) -> u64 {
+        let bytes = MAX_COPY_BYTES.min(12 * self.plan.link.bytes_per_second);
+        bytes.next_multiple_of(self.plan.command_bytes * self.plan.groups as u64)
+    }
+
+    fn traffic_to_laggard(&self) -> Traffic {
+        let (mut network, mut total) = (self.network.state(), Traffic::default());
+        for from in 0..self.plan.hosts {
+            let traffic = network.pipe(LAGGARD, from).traffic;
+            total.sent_bytes += traffic.sent_bytes;
+            total.sent_body_bytes += traffic.sent_body_bytes;
+            total.arrived_body_bytes += traffic.arrived_body_bytes;
+        }
+        total
+    }
+
+    /// Starts the follower. It must catch up with 1.15 times its bytes, at 0.8 times TCP's rate.
+    fn check_copy(&mut self) -> CheckResult {
+        let (link, bytes) = (self.plan.link, self.copy_bytes());
+        let applied = |testbed: &Self, host, group| {
+            let process = testbed.process(Replica { host, group });
+            process.shared.watermarks.applied.get()
+        };
+        let goals: Vec<_> = (0..self.plan.groups)
+            .map(|group| applied(self, LEADER, group))
+            .collect();
+        self.slow_links(&[LAGGARD]);
+        self.start(LAGGARD)?;
+        let (before, started_us) = (self.traffic_to_laggard(), self.now_us);
+        // A plain copy takes a round trip to connect, and one to ask for the data.
+        let plain_us = link.time_us(bytes) + 2 * link.round_trip_us;
+        // Before the data the nodes connect and compare their logs; after it the commit follows.
+        let limit_us = plain_us * 10 / 8 + ELECTION_US + 8 * link.round_trip_us;
+        let (mut first_us, mut last_us) = (started_us, started_us);
+        let has_all = self.run_until(limit_us, |testbed| {
+            let traffic = testbed.traffic_to_laggard();
+            if traffic.sent_body_bytes == before.sent_body_bytes {
+                first_us = testbed.now_us;
+            }
+            if traffic.arrived_body_bytes < before.arrived_body_bytes + bytes {
+                last_us = testbed.now_us;
+            }
+            (0..goals.len()).all(|group| applied(testbed, LAGGARD, group) >= goals[group])
+        })?;
+        let sent = self.traffic_to_laggard().sent_bytes - before.sent_bytes;
+        let facts = format!(
+            "the link has carried {sent} bytes for {bytes} in {} ms, and the follower {}",
+            (self.now_us - started_us) / 1_000,
+            if has_all {
+                "has all"
+            } else {
+                "is still behind"
+            },
+        );
+        self.require(SENDS_ONCE, sent * 100 <= bytes * 115, facts.clone())?;
+        self.require(FILLS_LINK, has_all && bytes <= sent, facts)?;
+        let percent = plain_us * 100 / (last_us - first_us);
+        let facts = format!("the copy has {percent} % of the rate of a plain one");
+        self.require(FILLS_LINK, percent >= 80, facts)
+    }
+
+    /// Clients keep the links full. Five election timeouts after a stall or a cut of up to 10 s,
+    /// 0.9 times the earlier rate must succeed.
+    pub(super) fn recovery(&mut self) -> CheckResult {
+        let (link, bytes) = (self.plan.link, self.plan.command_bytes);
+        self.slow_links(&self.plan.all_hosts());
+        let in_flight_bytes = link.bytes_per_second * self.rng.between(2, 3);
+        let clients = in_flight_bytes.div_ceil(bytes * self.plan.groups as u64);
+        self.add_load(
+            &[LEADER],
+            Request::Write { bytes },
+            Pace::Closed { clients },
+        );
+        self.run_for(2 * SECOND_US)?;
+        let before = self.measure_rate(MEASURE_US)?;
+        self.check_fills_link(before)?;
+
+        let fault = self.rng.pick(&[
+            Fault::HungDisk,
+            Fault::HungDisk,
+            Fault::HungMachine,
+            Fault::CutOff,
+        ]);
+        let hosts = self
+            .rng
+            .pick::<&[usize]>(&[&[0], &[1], &[1, 2], &[1, 2], &[0, 1, 2]]);
+        let time_ms = self.rng.pick(&[500, 1_500, 1_500, 2_500, 5_000, 10_000]);
+        self.disturb(fault, hosts, time_ms * 1_000)?;
+        self.run_for(5 * ELECTION_US)?;
+        let after = self.measure_rate(MEASURE_US)?;
+        let facts = format!(
+            "{before} bytes/s before {fault:?} of {time_ms} ms on hosts {hosts:?}, {after} after it"
+        );
+        self.require(RECOVERS, after * 10 >= before * 9, facts)
+    }
+
+    fn check_fills_link(&mut self, rate: u64) -> CheckResult {
+        let percent = rate * 100 / self.plan.link.bytes_per_second;
+        let facts = format!("commands with {percent} % of the link's capacity succeed");
+        self.require(FILLS_LINK, percent >= 80, facts)
+    }
+
+    /// Clients offer twice what the links carry. 0.8 times the capacity must succeed, the rest must
+    /// be refused, and the backlog must stop growing.
+    pub(super) fn overload(&mut self) -> CheckResult {
+        let bytes = self.plan.command_bytes;
+        self.slow_links(&self.plan.all_hosts());
+        let hosts = self
+            .rng
+            .pick::<&[usize]>(&[&[0], &[0], &[1], &[1, 2], &[0, 1, 2]]);
+        self.add_share_of_link(hosts, bytes, 200);
+        // Without a bound, the wait would reach the timeout of a proposal after 20 s.
+        let earlier = self.measure_backlog(16 * SECOND_US)?;
+        let since_us = self.now_us;
+        let later = self.measure_backlog(MEASURE_US)?;
+        let count = self.clients.successes_since(since_us).len() as u64;
+        self.check_fills_link(count * bytes * SECOND_US / MEASURE_US)?;
+        let unknown = self.clients.counts.of(UNKNOWN);
+        let facts = format!("{unknown} commands on hosts {hosts:?} have an unknown outcome");
+        self.require(SHEDS_LOAD, unknown == 0, facts)?;
+        let facts = format!("the backlog has up to {earlier} bytes at first, then {later}");
+        self.require(SHEDS_LOAD, later * 10 <= earlier * 12, facts)
+    }
+
+    /// Runs for some time. Returns the most bytes in unanswered commands and the leader's lanes.
+    fn measure_backlog(&mut self, time_us: u64) -> Result<u64, Violation> {
+        let mut most = 0;
+        self.run_until(time_us, |testbed| {
+            let unanswered = testbed.clients.unanswered * testbed.plan.command_bytes;
+            most = most.max(unanswered + testbed.queued_bytes(LEADER));
+            false
+        })?;
+        Ok(most)
+    }
+
+    /// The leader ends while all disks are slow. Commands must succeed again within ten flushes and
+    /// three election timeouts. A peer learns of a flush over a link, so each includes a round trip.
+    pub(super) fn failover(&mut self) -> CheckResult {
+        let flush_us = self.rng.pick(&[100, 300, 700, 1_100, 1_500, 2_000]) * 1_000;
+        let spread_us = self.rng.pick(&[0, flush_us / 10, flush_us / 2]);
+        trace!(self, "flushes take up to {flush_us} us");
+        for server in &mut self.servers {
+            server.disk.flush_us = flush_us - self.rng.below(spread_us);
+        }
+        self.slow_links(&self.plan.all_hosts());
+        let followers = self.plan.hosts_except(&[LEADER]);
+        self.add_light_load(&followers);
+        let step_us = flush_us + self.plan.link.round_trip_us;
+        self.check_keeps_serving(&followers, step_us)?;
+        self.set_fault(Fault::Down, &[LEADER], true)?;
+        self.check_serves_within(COMMITS, &followers, 10 * step_us + 3 * ELECTION_US)?;
+        self.check_keeps_serving(&followers, step_us)
+    }
+
+    /// A command waits for the running flush and for its own, and for no election.
+    fn check_keeps_serving(&mut self, hosts: &[usize], step_us: u64) -> CheckResult {
+        let since_us = self.now_us;
+        let time_us = self.rng.between(4 * step_us, 5 * step_us) + 2 * ELECTION_US;
+        self.run_for(time_us)?;
+        self.check_pauses(COMMITS, hosts, since_us, 2 * step_us + ELECTION_US)
+    }
+
+    /// Linearizable reads beside other reads take one round trip, and two on a follower.
+    pub(super) fn reads(&mut self) -> CheckResult {
+        let round_trip_us = self.plan.link.round_trip_us;
+        self.slow_links(&self.plan.all_hosts());
+        let hosts = self.rng.pick::<&[usize]>(&[&[0], &[1], &[0, 1, 2]]);
+        let clients = self.rng.pick(&[1, 8, 8, 32]);
+        self.add_load(hosts, Request::Read, Pace::Closed { clients });
+        self.run_for(5 * round_trip_us)?;
+        let since_us = self.now_us;
+        self.run_for(20 * round_trip_us)?;
+        self.check_pauses(READS_QUICKLY, hosts, since_us, 5 * round_trip_us)?;
+        for &host in hosts {
+            let successes = self.clients.successes_since(since_us).iter();
+            let own = successes.filter(|it| it.at.host == host);
+            let times: Vec<_> = own.map(|it| it.ended_us - it.begun_us).collect();
+            let percent = times.iter().sum::<u64>() * 100 / times.len() as u64 / round_trip_us;
+            let limit = if host == LEADER { 125 } else { 250 };
+            let id = host + 1;
+            let facts =
+                format!("reads of {clients} clients on n{id} take {percent} % of a round trip");
+            self.require(READS_QUICKLY, percent <= limit, facts)?;
+        }
+        Ok(())
+    }
+}

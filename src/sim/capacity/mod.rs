@@ -1,0 +1,234 @@
+//! A testbed: a simulated cluster whose links, disks and state machines have capacities. It is the
+//! third kind of simulated run, about progress, and has the default timeouts.
+//!
+//! A run founds a cluster on fast links, with all leaders on the first server, and then plays one
+//! scenario. The checks judge by the clients' answers, the frames on the links and the faults that
+//! the run has injected, never by a node's own measure of its progress.
+//!
+//! | file | what |
+//! |---|---|
+//! | `plan.rs` | the scenarios, and the parameters that a seed draws |
+//! | `server.rs`, `machine.rs` | a server with its disk, and its state machine |
+//! | `clients.rs` | the load, and its answers |
+//! | `actions.rs` | the steps that scenarios consist of |
+//! | `checks.rs` | the promises, and the checks that scenarios share |
+//! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unfit nodes |
+//!
+//! The links are in `network/pipe.rs`.
+
+mod actions;
+mod checks;
+mod clients;
+mod goals;
+mod machine;
+mod plan;
+mod promises;
+mod server;
+
+use std::time::Duration;
+
+use storage::Memory;
+
+use crate::request::own_thread::HostNumber;
+use crate::runtime::build::net_settings;
+use crate::sim::capacity::clients::Clients;
+use crate::sim::capacity::plan::{NEAR, Plan, SCENARIOS, Scenario};
+use crate::sim::capacity::server::{Running, Server};
+use crate::sim::counts::Counts;
+use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::sim::network::{NetworkConditions, SimNetwork};
+use crate::sim::nodes::Replica;
+use crate::sim::rng::Rng;
+use crate::sim::trace::{Listener, Trace};
+use crate::sim::world::trace;
+use crate::sim::{Options, Report, failure_of};
+use crate::util::clock::micros;
+
+const SECOND_US: u64 = 1_000_000;
+/// The default of `Builder::election_timeout`.
+const ELECTION_US: u64 = SECOND_US;
+/// The interval at which [`Testbed::run_until`] tests its condition.
+const CONDITION_US: u64 = 10_000;
+/// The server that leads all groups when a scenario begins.
+const LEADER: usize = 0;
+
+struct Testbed<'a> {
+    plan: Plan,
+    now_us: u64,
+    steps: u64,
+    most_steps: u64,
+    number: HostNumber,
+    servers: Vec<Server>,
+    network: SimNetwork,
+    clients: Clients,
+    counts: Counts,
+    trace: Trace<'a>,
+    rng: Rng,
+}
+
+/// The names in [`Counts`] that a long run must have reached.
+pub(super) fn expected() -> impl Iterator<Item = &'static str> {
+    let scenarios = SCENARIOS.iter().map(|(_, name)| *name);
+    let faults = actions::FAULTS.iter().map(|fault| fault.name());
+    scenarios.chain(faults)
+}
+
+/// Runs one seed.
+pub(super) fn run(options: &Options, listener: Option<Listener<'_>>) -> Report {
+    let mut testbed = Testbed::new(options, listener);
+    let failure = failure_of(|| testbed.run_whole());
+    // The end of the steps unwinds the scenario like a failed check.
+    let failure = failure.filter(|_| testbed.steps < testbed.most_steps);
+    if let Some(failure) = &failure {
+        trace!(testbed, "FAILED {failure}");
+    }
+    testbed.counts.merge(&testbed.network.state().counts);
+    testbed.counts.merge(&testbed.clients.counts);
+    Report {
+        seed: options.seed,
+        hosts: testbed.plan.hosts,
+        groups: testbed.plan.groups,
+        simulated: Duration::from_micros(testbed.now_us),
+        steps: testbed.steps,
+        operations: testbed.clients.request_count(),
+        trace_hash: testbed.trace.hash(),
+        counts: testbed.counts,
+        failure,
+        tail: testbed.trace.into_tail(),
+        commands: Vec::new(),
+    }
+}
+
+impl<'a> Testbed<'a> {
+    fn new(options: &Options, listener: Option<Listener<'a>>) -> Self {
+        let (mut rng, mut counts) = (Rng::new(options.seed), Counts::default());
+        let (scenario, name) = SCENARIOS[(options.seed % SCENARIOS.len() as u64) as usize];
+        counts.add(name);
+        let plan = Plan::draw(scenario, &mut rng.fork());
+        let config = plan.config(Replica { host: 0, group: 0 });
+        assert_eq!(micros(config.group.election_timeout), ELECTION_US);
+        // With pipes, these apply only to the begin and the end of a connection.
+        let conditions = NetworkConditions {
+            delay_us: plan.link.round_trip_us / 2,
+            stall_us: micros(config.host.connection_timeout),
+            ..NetworkConditions::default()
+        };
+        let network = SimNetwork::new(plan.hosts, conditions, rng.fork());
+        network
+            .state()
+            .use_pipes(NEAR, &net_settings(&config.host, 0, 0));
+        let server = |_| Server::new((0..plan.groups).map(|_| Memory::new(rng.next())).collect());
+        Self {
+            plan,
+            now_us: 0,
+            steps: 0,
+            most_steps: options.steps.unwrap_or(u64::MAX),
+            number: HostNumber::next(),
+            servers: (0..plan.hosts).map(server).collect(),
+            network,
+            clients: Clients::new(rng.fork()),
+            counts,
+            trace: Trace::new(listener, plan.groups),
+            rng,
+        }
+    }
+
+    fn run_whole(&mut self) -> CheckResult {
+        trace!(self, "{:?}", self.plan);
+        self.found()?;
+        match self.plan.scenario {
+            Scenario::Snapshot => self.snapshot(),
+            Scenario::CatchUp => self.catch_up(),
+            Scenario::Recovery => self.recovery(),
+            Scenario::Overload => self.overload(),
+            Scenario::Failover => self.failover(),
+            Scenario::Reads => self.reads(),
+            Scenario::Successor => self.successor(),
+            Scenario::Removal => self.removal(),
+            Scenario::Hang => self.hang(),
+            Scenario::Turmoil => self.turmoil(),
+        }?;
+        self.check_repeats()
+    }
+
+    fn run_for(&mut self, time_us: u64) -> CheckResult {
+        let until_us = self.now_us + time_us;
+        while self.now_us < until_us {
+            let processes = self.servers.iter().filter_map(|it| it.running.as_ref());
+            let next_us = processes.map(Running::deadline_us).fold(until_us, u64::min);
+            let next_us = next_us.min(self.network.state().next_us());
+            self.advance_to(next_us.min(self.clients.next_us()).max(self.now_us + 1))?;
+        }
+        Ok(())
+    }
+
+    /// Runs until a condition holds, for `limit_us` at most. Returns whether it holds.
+    fn run_until(
+        &mut self,
+        limit_us: u64,
+        mut is_done: impl FnMut(&mut Self) -> bool,
+    ) -> Result<bool, Violation> {
+        let until_us = self.now_us + limit_us;
+        while !is_done(self) {
+            if self.now_us >= until_us {
+                return Ok(false);
+            }
+            self.run_for(CONDITION_US)?;
+        }
+        Ok(true)
+    }
+
+    fn advance_to(&mut self, now_us: u64) -> CheckResult {
+        if self.steps >= self.most_steps {
+            return violation("the steps are over", self.steps);
+        }
+        let is_new_second = self.now_us / SECOND_US < now_us / SECOND_US;
+        self.now_us = now_us;
+        let mut network = self.network.state();
+        network.tick(now_us);
+        // Only the checks of `world` read these.
+        network.sent_promises.clear();
+        network.link_events.clear();
+        drop(network);
+        for running in self.servers.iter().filter_map(|it| it.running.as_ref()) {
+            running.clock.set(now_us);
+        }
+        self.run_clients();
+        for host in 0..self.plan.hosts {
+            let mut network = self.network.state();
+            let is_woken = network.take_writable(host) || network.has_input(host);
+            drop(network);
+            let running = self.servers[host].running.as_ref();
+            if running.is_some_and(|running| is_woken || running.deadline_us() <= now_us) {
+                self.run_server(host)?;
+            }
+        }
+        if is_new_second && self.trace.listens() {
+            self.trace_second();
+        }
+        Ok(())
+    }
+
+    /// Writes a line with the answers, and with the queues and the first group of each server.
+    fn trace_second(&mut self) {
+        let successes = self.clients.successes_since(self.now_us - SECOND_US).len();
+        let mut line = format!(
+            "{successes} successes, {} unanswered",
+            self.clients.unanswered
+        );
+        for (host, server) in self.servers.iter().enumerate() {
+            if let Some(running) = &server.running {
+                let marks = &running.nodes.all[0].process.shared.watermarks;
+                line += &format!(
+                    "; n{} last {} commit {} applied {}, {} kB queued",
+                    host + 1,
+                    marks.last.get(),
+                    marks.committed.get(),
+                    marks.applied.get(),
+                    self.queued_bytes(host) / 1_000,
+                );
+            }
+        }
+        trace!(self, "{line}");
+    }
+}

@@ -1,0 +1,130 @@
+//! The parameters that a seed draws before its cluster starts.
+
+use crate::config::Config;
+use crate::sim::network::LinkSpeed;
+use crate::sim::nodes::Replica;
+use crate::sim::rng::Rng;
+use crate::types::{Member, NodeId};
+
+/// The story of a run. Each has a function of its name, in `goals.rs` or `promises.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scenario {
+    Snapshot,
+    CatchUp,
+    Recovery,
+    Overload,
+    Failover,
+    Reads,
+    Successor,
+    Removal,
+    Hang,
+    Turmoil,
+}
+
+/// The scenarios and their counters, by the last decimal digit of the seed.
+pub(super) const SCENARIOS: [(Scenario, &str); 10] = [
+    (Scenario::Snapshot, "scenario: snapshot"),
+    (Scenario::CatchUp, "scenario: catch-up"),
+    (Scenario::Recovery, "scenario: recovery"),
+    (Scenario::Overload, "scenario: overload"),
+    (Scenario::Failover, "scenario: failover"),
+    (Scenario::Reads, "scenario: reads"),
+    (Scenario::Successor, "scenario: successor"),
+    (Scenario::Removal, "scenario: removal"),
+    (Scenario::Hang, "scenario: hang"),
+    (Scenario::Turmoil, "scenario: turmoil"),
+];
+
+/// A link within a rack. Every cluster is founded on such links.
+pub(super) const NEAR: LinkSpeed = LinkSpeed {
+    bytes_per_second: 1_250_000_000,
+    round_trip_us: 200,
+    queue_bytes: 0,
+};
+
+/// More groups than these have the limits of `Builder::one_of_many`.
+const FEW_GROUPS: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    pub(super) scenario: Scenario,
+    pub(super) hosts: usize,
+    pub(super) groups: usize,
+    /// The slow link of the scenario.
+    pub(super) link: LinkSpeed,
+    /// The length of the commands that fill a link.
+    pub(super) command_bytes: u64,
+}
+
+impl Plan {
+    pub(super) fn draw(scenario: Scenario, rng: &mut Rng) -> Self {
+        use Scenario::*;
+        // Each byte costs CPU time and memory, so links that stay full are the slower ones.
+        let (groups, megabits): (&[usize], &[u64]) = match scenario {
+            Snapshot | CatchUp => (&[1, 1, 1, 4, 20, 100], &[8, 20, 50, 100]),
+            Recovery | Overload => (&[1, 1, 1, 4, 20], &[8, 8, 12, 20]),
+            Failover | Reads | Successor => (&[1], &[8, 100]),
+            Removal => (&[1], &[8]),
+            Hang | Turmoil => (&[1, 1, 1, 4], &[8]),
+        };
+        let round_trips_ms: &[u64] = match scenario {
+            Reads | Successor => &[30, 80, 150, 300],
+            _ => &[1, 10, 30, 80, 150, 300],
+        };
+        let hosts: &[usize] = match scenario {
+            Failover | Reads | Hang | Turmoil => &[3, 3, 5],
+            _ => &[3],
+        };
+        let (groups, bytes_per_second) = (rng.pick(groups), rng.pick(megabits) * 125_000);
+        let lengths = if groups > FEW_GROUPS {
+            [4_000, 15_000]
+        } else {
+            [8_000, 60_000]
+        };
+        Self {
+            scenario,
+            hosts: rng.pick(hosts),
+            groups,
+            link: LinkSpeed {
+                bytes_per_second,
+                round_trip_us: rng.pick(round_trips_ms) * 1_000,
+                queue_bytes: bytes_per_second * rng.pick(&[5, 100]) / 1_000,
+            },
+            command_bytes: rng.pick(&lengths),
+        }
+    }
+
+    /// The options of a node. All times and windows are the defaults; files are shorter.
+    pub(super) fn config(&self, at: Replica) -> Config {
+        let member = |id| Member::voter(NodeId(id), format!("n{id}:1"));
+        let members = (1..=self.hosts as u32).map(member).collect();
+        let mut config = Config::new(NodeId(at.host as u32 + 1), "simulated", members);
+        config.group.id = at.group as u32 + 1;
+        config.group.segment_bytes = 4 << 20;
+        if self.groups > FEW_GROUPS {
+            config.group = config.group.with_small_limits();
+            config.group.segment_bytes = 128 << 10;
+            config.group.max_entry_bytes = 16 << 10;
+        }
+        if let Scenario::Snapshot | Scenario::Turmoil = self.scenario {
+            config.group.trailing_entries = 0;
+            config.group.snapshot_every_bytes = Some((2 << 20) / self.groups as u64);
+        }
+        config
+    }
+
+    pub(super) fn all_hosts(&self) -> Vec<usize> {
+        (0..self.hosts).collect()
+    }
+
+    pub(super) fn hosts_except(&self, left_out: &[usize]) -> Vec<usize> {
+        (0..self.hosts)
+            .filter(|host| !left_out.contains(host))
+            .collect()
+    }
+
+    pub(super) fn nodes_of(&self, hosts: &[usize]) -> Vec<Replica> {
+        let nodes = |&host| (0..self.groups).map(move |group| Replica { host, group });
+        hosts.iter().flat_map(nodes).collect()
+    }
+}

@@ -1,0 +1,356 @@
+//! A server: a host with a node of each group, whose disk and state machines have a speed.
+//!
+//! Each stage has a thread of its own. Only a stage that waits for the disk or for the state
+//! machine is *busy*: it is not polled until that wait is over. All other work takes no time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use storage::Memory;
+use storage::journal::Journaled;
+
+use crate::config::start::StartOptions;
+use crate::error::Fault;
+use crate::flow::network::Network;
+use crate::flow::network::multiplexer::OpenGroups;
+use crate::runtime::group::rings::RingSizes;
+use crate::sim::capacity::Testbed;
+use crate::sim::capacity::machine::Ballast;
+use crate::sim::connections::SimConnections;
+use crate::sim::invariants::wakes::{Threads, state_of_task};
+use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::sim::node::clock::{NodeClock, TRUE_RATE};
+use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
+use crate::sim::node::{Process, ProcessConfig, disk};
+use crate::sim::nodes::Replica;
+use crate::sim::world::trace;
+use crate::status::Role;
+
+/// Turns without progress after which a node that cannot sleep counts as spinning.
+const MAX_SPINS: u32 = 1_000;
+
+/// The disk of a server. Flushes of several groups overlap, and share the bandwidth.
+#[derive(Debug)]
+pub(super) struct Disk {
+    pub(super) flush_us: u64,
+    pub(super) bytes_per_second: u64,
+    pub(super) hangs: bool,
+    /// When the bytes of all flushes so far are written.
+    written_us: u64,
+}
+
+impl Disk {
+    /// Begins a flush, and returns when it ends.
+    fn flush(&mut self, bytes: u64, now_us: u64) -> u64 {
+        self.written_us = self.written_us.max(now_us) + bytes * 1_000_000 / self.bytes_per_second;
+        self.written_us + self.flush_us
+    }
+}
+
+pub(super) struct Server {
+    pub(super) disk: Disk,
+    /// The time that a command takes in a state machine.
+    pub(super) command_us: Arc<AtomicU64>,
+    pub(super) machine_hangs: bool,
+    /// By group.
+    directories: Vec<Memory>,
+    pub(super) running: Option<Running>,
+}
+
+impl Server {
+    /// A fast server with these directories, which does not run yet.
+    pub(super) fn new(directories: Vec<Memory>) -> Self {
+        Self {
+            disk: Disk {
+                flush_us: 500,
+                bytes_per_second: 1_000_000_000,
+                hangs: false,
+                written_us: 0,
+            },
+            command_us: Arc::default(),
+            machine_hangs: false,
+            directories,
+            running: None,
+        }
+    }
+
+    /// The bits of the tasks that wait for something that hangs.
+    fn hung_tasks(&self) -> u16 {
+        let of_disk = Task::Background.bit() | Task::Transfer.bit();
+        (u16::from(self.disk.hangs) * of_disk) | (u16::from(self.machine_hangs) * Task::Apply.bit())
+    }
+}
+
+/// The process of a server.
+pub(super) struct Running {
+    pub(super) nodes: Nodes,
+    pub(super) clock: NodeClock,
+    connections: SimConnections,
+}
+
+impl Running {
+    /// When the process has work without any input.
+    pub(super) fn deadline_us(&self) -> u64 {
+        let of_nodes = self.nodes.timers.first().map_or(u64::MAX, |timer| timer.0);
+        of_nodes.min(self.clock.true_time_of(self.connections.deadline_us()))
+    }
+
+    /// Passes what has arrived to the groups. Returns whether there was anything to do.
+    fn receive(&mut self) -> bool {
+        let (link, nodes) = (&mut self.connections, &mut self.nodes);
+        let received = link.receive(nodes);
+        link.exchange_heartbeats(self.clock.now_us(), true, nodes) || received > 0
+    }
+}
+
+/// The nodes of a process.
+#[derive(Default)]
+pub(super) struct Nodes {
+    /// By group.
+    pub(super) all: Vec<ScheduledNode>,
+    /// The time of each node's next turn, and its group.
+    timers: BTreeSet<(u64, usize)>,
+}
+
+impl Nodes {
+    /// Gives a node a turn at once.
+    pub(super) fn wake(&mut self, group: usize) {
+        self.wake_at(group, 0);
+    }
+
+    fn wake_at(&mut self, group: usize, wake_us: u64) {
+        let before_us = std::mem::replace(&mut self.all[group].wake_us, wake_us);
+        self.timers.remove(&(before_us, group));
+        self.timers.insert((wake_us, group));
+    }
+}
+
+impl OpenGroups for Nodes {
+    fn ids(&self) -> Vec<u32> {
+        (1..=self.all.len() as u32).collect()
+    }
+
+    fn with<T>(&mut self, group: u32, run: impl FnOnce(&mut Network) -> T) -> Option<T> {
+        let node = self.all.get_mut(group as usize - 1)?;
+        Some(run(&mut node.process.stages.network))
+    }
+
+    fn poll_next(&mut self, group: u32) {
+        self.wake(group as usize - 1);
+    }
+}
+
+pub(super) struct ScheduledNode {
+    pub(super) process: Process,
+    directory: Memory,
+    wake_us: u64,
+    /// By task.
+    busy_until_us: [u64; TASKS.len()],
+    /// Consecutive turns without progress, after which the node could not sleep.
+    spins: u32,
+    /// Role and term after the last turn.
+    role: (Role, u64),
+}
+
+impl ScheduledNode {
+    /// Polls a task, and notes for how long that keeps its thread or the disk busy.
+    fn poll(
+        &mut self,
+        task: Task,
+        disk: &mut Disk,
+        link: &mut SimConnections,
+    ) -> Result<usize, Fault> {
+        let process = &mut self.process;
+        let now_us = process.clock.true_us();
+        let busy_until_us = &mut self.busy_until_us[task as usize];
+        match task {
+            Task::Receive => process.stages.network.finish(),
+            Task::FinishFlush => {
+                let is_done = |done_us: &mut u64| *done_us <= now_us && !disk.hangs;
+                if process.flush_done_us.take_if(is_done).is_none() {
+                    return Ok(0);
+                }
+                self.directory.hold_flushes(false);
+                let work = process.poll(task, link);
+                self.directory.hold_flushes(true);
+                work
+            }
+            Task::Flush => {
+                let work = process.poll(task, link);
+                if process.stages.append.flushing() && process.flush_done_us.is_none() {
+                    process.flush_done_us = Some(disk.flush(unflushed_bytes(process), now_us));
+                }
+                work
+            }
+            Task::Apply => {
+                let work = process.poll(task, link);
+                *busy_until_us = process.clock.true_us();
+                process.clock.set(now_us);
+                work
+            }
+            Task::Background | Task::Transfer => {
+                let before = self.directory.counts().syncs;
+                let work = process.poll(task, link);
+                *busy_until_us = now_us + (self.directory.counts().syncs - before) * disk.flush_us;
+                work
+            }
+            _ => process.poll(task, link),
+        }
+    }
+
+    /// When one of these tasks has work, or the flush ends.
+    fn deadline_us(&mut self, tasks: u16, disk: &Disk) -> u64 {
+        let process = &mut self.process;
+        let mut deadline_us = process
+            .flush_done_us
+            .filter(|_| !disk.hangs)
+            .unwrap_or(u64::MAX);
+        for task in TASKS {
+            if tasks & task.bit() != 0 {
+                let stages = &mut (&mut process.stages, &mut process.background);
+                let due_us = match state_of_task(task, stages) {
+                    (true, _) => 0,
+                    (false, own_us) => process.clock.true_time_of(own_us),
+                };
+                deadline_us = deadline_us.min(due_us.max(self.busy_until_us[task as usize]));
+            }
+        }
+        deadline_us
+    }
+}
+
+fn unflushed_bytes(process: &Process) -> u64 {
+    let (mut index, mut total) = (process.durable(), 0);
+    let written = process.reader.written();
+    while index < written {
+        let (last, bytes) = process.reader.fit(index + 1, written, u64::MAX);
+        index = last.max(index + 1);
+        total += bytes;
+    }
+    total
+}
+
+fn failed(at: Replica, error: impl std::fmt::Display) -> Violation {
+    Violation {
+        check: "no node fails",
+        facts: format!("n{} g{}: {error}", at.id(), at.group + 1),
+    }
+}
+
+impl Testbed<'_> {
+    pub(super) fn start(&mut self, host: usize) -> CheckResult {
+        trace!(self, "n{} starts", host + 1);
+        self.network.state().host_started(host);
+        let mut running = Running {
+            nodes: Nodes::default(),
+            clock: NodeClock::new(self.now_us, TRUE_RATE, 0),
+            connections: SimConnections::new(host, self.network.clone()),
+        };
+        let (server, threads) = (
+            &mut self.servers[host],
+            Threads::new(self.plan.groups, false),
+        );
+        for (group, directory) in server.directories.iter().enumerate() {
+            let at = Replica { host, group };
+            let config = self.plan.config(at);
+            directory.hold_flushes(true);
+            let started = Process::start(ProcessConfig {
+                config: &config,
+                options: StartOptions::new(),
+                cluster: disk::CLUSTER,
+                created_us: 0,
+                rings: RingSizes::of(&config.group),
+                dir: Journaled::new(directory.clone(), None),
+                on_complete: None,
+                machine: Box::new(Ballast {
+                    bytes: 0,
+                    command_us: server.command_us.clone(),
+                    clock: running.clock.clone(),
+                }),
+                clock: running.clock.clone(),
+                nonce: self.rng.next(),
+                host: self.number,
+                wakers: threads.wakers(at.number()),
+                is_driven: false,
+            });
+            let (process, _) = started.map_err(|error| failed(at, error))?;
+            running.connections.open(&process.stages.network);
+            running.nodes.all.push(ScheduledNode {
+                process,
+                directory: directory.clone(),
+                wake_us: 0,
+                busy_until_us: [0; TASKS.len()],
+                spins: 0,
+                role: (Role::Follower, 0),
+            });
+            running.nodes.wake(group);
+        }
+        server.running = Some(running);
+        Ok(())
+    }
+
+    /// Ends the process of a server. If `silently`, its peers notice only by a timeout.
+    pub(super) fn kill(&mut self, host: usize, silently: bool) {
+        trace!(self, "n{} ends, silently: {silently}", host + 1);
+        self.network.state().host_ended(host, silently);
+        self.servers[host].running = None;
+    }
+
+    /// Polls a server until it has nothing to do at the present time.
+    pub(super) fn run_server(&mut self, host: usize) -> CheckResult {
+        while let Some(running) = &mut self.servers[host].running {
+            let has_received = running.receive();
+            match running.nodes.timers.first() {
+                Some(&(wake_us, group)) if wake_us <= self.now_us => {
+                    self.run_node(Replica { host, group })?;
+                }
+                _ if has_received => {}
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a node a turn: polls its tasks until none makes progress.
+    fn run_node(&mut self, at: Replica) -> CheckResult {
+        let (now_us, server) = (self.now_us, &mut self.servers[at.host]);
+        let tasks = ALL_TASKS & !server.hung_tasks();
+        let running = server.running.as_mut().expect("it runs");
+        let node = &mut running.nodes.all[at.group];
+        let (mut runnable, mut total) = (tasks, 0);
+        while runnable != 0 {
+            let mut due = std::mem::take(&mut runnable);
+            for task in TASKS {
+                if due & task.bit() == 0 || now_us < node.busy_until_us[task as usize] {
+                    continue;
+                }
+                self.steps += 1;
+                runnable &= !task.bit();
+                let polled = node.poll(task, &mut server.disk, &mut running.connections);
+                let work = polled.map_err(|fault| failed(at, fault))?;
+                if work > 0 {
+                    total += work as u64;
+                    runnable |= task.wakes() & tasks;
+                    due |= runnable;
+                }
+            }
+        }
+        self.trace.note(now_us << 24 ^ total << 4 ^ at.host as u64);
+        self.clients.take_answers(&mut node.process.queue, now_us);
+        let role = (node.process.shared.role(), node.process.shared.term());
+        if std::mem::replace(&mut node.role, role) != role {
+            trace!(self, at => "is {} in term {}", role.0, role.1);
+        }
+        let wake_us = node.deadline_us(tasks, &server.disk);
+        let spins = total == 0 && wake_us <= now_us;
+        node.spins = if spins { node.spins + 1 } else { 0 };
+        if node.spins > MAX_SPINS {
+            return violation("no spinning", format!("n{} makes no progress", at.id()));
+        }
+        running
+            .nodes
+            .wake_at(at.group, wake_us.max(now_us + u64::from(spins)));
+        Ok(())
+    }
+}

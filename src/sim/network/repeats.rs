@@ -1,0 +1,161 @@
+//! Finds the entries and chunks that are sent twice on one connection, from the frames alone.
+//!
+//! A sender may go back once each time that the receiver says that it lacks something. Such an
+//! answer does not count while the missing part is in flight: the question has overtaken the data.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::ops::Range;
+
+use storage::SnapshotId;
+
+use crate::raft::{Message, Outcome};
+use crate::sim::network::Frame;
+use crate::wire;
+use crate::wire::transfer::TransferMessage;
+
+/// Data that a group sends in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// The log of the leader of a term. Positions are indexes.
+    Log { term: u64 },
+    /// Positions are offsets in the file.
+    Snapshot(SnapshotId),
+}
+
+/// The data in one frame.
+#[derive(Debug)]
+pub(super) struct Span {
+    group: u32,
+    source: Source,
+    positions: Range<u64>,
+}
+
+impl Span {
+    fn of(frame: &Frame) -> Option<Self> {
+        if frame.body.is_empty() {
+            return None;
+        }
+        let (source, positions) = match wire::decode(frame.kind, &frame.head).ok()? {
+            wire::Frame::Message {
+                message: Message::Append(append),
+                ..
+            } => {
+                let term = append.term;
+                (Source::Log { term }, append.prev_index + 1..append.last + 1)
+            }
+            wire::Frame::Transfer(TransferMessage::Chunk { id, offset }) => (
+                Source::Snapshot(id),
+                offset..offset + frame.body.len() as u64,
+            ),
+            _ => return None,
+        };
+        Some(Self {
+            group: frame.group,
+            source,
+            positions,
+        })
+    }
+}
+
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (group, positions) = (self.group, &self.positions);
+        match self.source {
+            Source::Log { term } => write!(f, "entries {positions:?} of g{group} in term {term}"),
+            Source::Snapshot(id) => write!(f, "bytes {positions:?} of snapshot {id} of g{group}"),
+        }
+    }
+}
+
+/// A frame with data that the connection has already taken.
+#[derive(Debug)]
+pub(super) struct Repeat {
+    pub(super) span: Span,
+    pub(super) bytes: u64,
+    pub(super) was_requested: bool,
+}
+
+/// The progress of one source.
+#[derive(Debug, Default)]
+struct Stream {
+    /// All positions that were sent, as disjoint ranges.
+    sent: Vec<Range<u64>>,
+    in_flight: VecDeque<Range<u64>>,
+    /// The end of the last frame.
+    next: u64,
+    /// The first position that the receiver lacks, until the sender has gone back to it.
+    lacked: Option<u64>,
+}
+
+impl Stream {
+    /// Adds positions to `sent`. Returns how many of them it had already.
+    fn insert(&mut self, new: &Range<u64>) -> u64 {
+        let (mut merged, mut known) = (new.clone(), 0);
+        self.sent.retain(|old| {
+            let Some(common) = old.end.min(new.end).checked_sub(old.start.max(new.start)) else {
+                return true;
+            };
+            known += common;
+            merged = merged.start.min(old.start)..merged.end.max(old.end);
+            false
+        });
+        self.sent.push(merged);
+        known
+    }
+}
+
+/// The streams in one direction of a connection, by group and source.
+#[derive(Debug, Default)]
+pub(super) struct Repeats(BTreeMap<(u32, Source), Stream>);
+
+impl Repeats {
+    /// A lane has accepted a frame.
+    pub(super) fn note_sent(&mut self, frame: &Frame) -> Option<Repeat> {
+        let span = Span::of(frame)?;
+        let stream = self.0.entry((span.group, span.source)).or_default();
+        let Range { start, end } = span.positions;
+        let is_lacked = stream.lacked.take_if(|lacked| start <= *lacked).is_some();
+        let continues = stream.next <= start;
+        stream.next = end;
+        stream.in_flight.push_back(start..end);
+        let known = stream.insert(&span.positions);
+        (known > 0).then(|| Repeat {
+            span,
+            bytes: frame.body.len() as u64 * known / (end - start),
+            was_requested: is_lacked || continues,
+        })
+    }
+
+    pub(super) fn note_arrival(&mut self, frame: &Frame) {
+        if let Some(span) = Span::of(frame)
+            && let Some(stream) = self.0.get_mut(&(span.group, span.source))
+        {
+            stream.in_flight.pop_front();
+        }
+    }
+
+    /// The receiver sends a frame in the opposite direction.
+    pub(super) fn note_answer(&mut self, frame: &Frame) {
+        let (source, lacked) = match wire::decode(frame.kind, &frame.head) {
+            Ok(wire::Frame::Message {
+                message:
+                    Message::AppendReply {
+                        term,
+                        outcome: Outcome::Conflict { hint_index, .. },
+                        ..
+                    },
+                ..
+            }) => (Source::Log { term }, hint_index + 1),
+            Ok(wire::Frame::Transfer(TransferMessage::Fetch { id, offset })) => {
+                (Source::Snapshot(id), offset)
+            }
+            _ => return,
+        };
+        if let Some(stream) = self.0.get_mut(&(frame.group, source))
+            && !stream.in_flight.iter().any(|span| span.contains(&lacked))
+        {
+            stream.lacked = Some(lacked);
+        }
+    }
+}
