@@ -65,6 +65,8 @@ def fuzz(target: str) -> Part:
 def every(root: Path, binaries: dict[str, Path]) -> list[Part]:
     chaos = f"""{OPTIMISED}
 cargo test --config .ci/optimised.toml --workspace --locked --test chaos -- --server {COUNTER} --seconds "$DURATION" --seed "$SEED\""""
+    links = f"""{OPTIMISED} --example links-host
+tests/links/run --counter {COUNTER} --host target/optimised/debug/examples/links-host"""
     zookeeper = """cargo build --workspace --locked --features ringraft-zookeeper/kerberos,ringraft-zookeeper/openssl --bins --example differential
 mkdir -p target/proof/zookeeper
 (cd target/debug && cp --parents ringraft-zookeeper examples/differential ../proof/zookeeper)
@@ -74,6 +76,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("seeds-operator", f"{OPTIMISED}\n{SIMULATE} --erring-operator", SEEDS, 300),
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
         Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
+        Part("links", links, r"^([1-9]\d* cases in \d+ s): passed$"),
         histories("zookeeper"),
         histories("nacos"),
         *(upgrade(commit, binaries.get(commit)) for commit in releases(root)),
