@@ -29,7 +29,8 @@ pub enum ProposeError {
     /// The node was removed from the group ([`Status::removed`](crate::Status::removed)). Propose on one of the
     /// [`members`](crate::Node::members).
     Removed,
-    /// A ring, the table of requests or the budget for long commands is full: the cluster has more work than it finishes.
+    /// A ring, the table of requests or the budget for long commands is full, or links or disks would not carry the command in
+    /// time: the cluster has more work than it finishes.
     /// Propose again after a pause; [`Node::until_room`](crate::Node::until_room) is one for tasks.
     Busy,
     /// The command is longer than [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) of this node, or of

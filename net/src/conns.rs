@@ -93,6 +93,11 @@ impl Conns {
         slot.conn.as_deref_mut()
     }
 
+    pub(crate) fn get(&self, key: Key) -> Option<&Conn> {
+        let (found, conn) = self.at(key.index)?;
+        (found == key).then_some(conn)
+    }
+
     /// The connection at an index, with its key.
     pub(crate) fn at(&self, index: usize) -> Option<(Key, &Conn)> {
         let slot = self.slots.get(index)?;

@@ -345,6 +345,29 @@ impl<B: AsRef<[u8]>> Net<B> {
             .map_or(0, |peer| peer.queue.bulk_room())
     }
 
+    /// The bytes on the bulk lane to this peer; `usize::MAX` if the lane takes no further frame.
+    #[doc(hidden)]
+    pub fn bulk_bytes(&self, to: u64) -> usize {
+        match self.peer(to).map(|peer| peer.queue.bulk_room()) {
+            None => 0,
+            Some(0) => usize::MAX,
+            Some(room) => self.config.bulk_queue_bytes - room,
+        }
+    }
+
+    /// The number of frames that have come from this peer, and the bytes of the next one so far.
+    #[doc(hidden)]
+    pub fn received(&self, from: u64) -> (u64, usize) {
+        let Some(peer) = self.peer(from) else {
+            return (0, 0);
+        };
+        let conn = peer.conn.and_then(|key| self.conns.get(key));
+        (
+            peer.stats.frames_in,
+            conn.map_or(0, |conn| conn.buffer.pending_bytes()),
+        )
+    }
+
     /// Whether the peer is connected. Its `Up` event has been delivered, or will be at the next
     /// poll.
     pub fn connected(&self, to: u64) -> bool {

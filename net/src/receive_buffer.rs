@@ -43,6 +43,11 @@ impl ReceiveBuffer {
         }
     }
 
+    /// The bytes that were received and not consumed.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.end - self.start
+    }
+
     /// Changes the limits. Received bytes are kept.
     pub(crate) fn resize(&mut self, usual_bytes: usize, max_frame_bytes: usize) {
         self.usual_bytes = usual_bytes;

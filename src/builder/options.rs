@@ -204,7 +204,7 @@ impl<T: HasGroup> Builder<T> {
     }
 
     /// A follower that has not heard from a leader for one to two of these campaigns. Default: 1 s. Minimum: 10 ms. Maximum: 1
-    /// hour.
+    /// hour. An election that needs longer, for slow disks or far links, gets more time by itself.
     pub fn election_timeout(mut self, value: Duration) -> Self {
         self.config.group.election_timeout = value;
         self
@@ -220,6 +220,8 @@ impl<T: HasGroup> Builder<T> {
     /// The timeout of a request, unless [`Node::with_timeout`] sets another one. A request without
     /// an answer by then ends with `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun) within another
     /// 10 ms, even if the state machine or the disk hangs.
+    ///
+    /// Under overload, commands get `Busy` once the leader needs about three tenths of this time to commit those before them.
     ///
     /// Threads in [`Pending::wait`](crate::Pending::wait) are always woken in time. Callbacks, wakers and `notify` run on the
     /// reply stage. With [`Threads::Shared`] and in a driven node they wait for other user code to

@@ -193,6 +193,12 @@ impl GroupConfig {
         self.heartbeat.unwrap_or(self.election_timeout / 10)
     }
 
+    /// How long a command may wait for a full link before it gets `Busy`. A forwarded command can wait so twice, and then for the
+    /// leader's backlog (`flow/consensus/overload.rs`); all of that has to fit into its timeout.
+    pub(crate) fn max_link_wait(&self) -> Duration {
+        self.proposal_timeout / 5
+    }
+
     /// Checks each option and how they relate, for the member on node `own`.
     pub(crate) fn check(&self, own: NodeId) -> Result<(), StartError> {
         self.check_members(own)?;

@@ -9,6 +9,14 @@ use crate::raft::membership::Memberships;
 use crate::raft::trace::Step;
 use crate::raft::{Core, Output};
 
+/// A batch that this leader has appended and not committed yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Uncommitted {
+    pub(super) last: u64,
+    pub(super) bytes: u64,
+    pub(super) appended_us: u64,
+}
+
 impl Core {
     /// As a leader: moves the commit index to the last entry that a quorum holds durably, if the rule allows it. Returns
     /// whether it moved.
@@ -29,10 +37,11 @@ impl Core {
         self.note_commit();
         self.record(Step::Commit);
         self.memberships.commit(index);
-        while let Some(&(last, bytes)) = self.uncommitted.front()
+        while let Some(&Uncommitted { last, bytes, .. }) = self.uncommitted.front()
             && last <= index
         {
             self.uncommitted_bytes -= bytes;
+            self.committed_bytes += bytes;
             self.uncommitted.pop_front();
         }
         self.outputs.push_back(Output::Commit { index });

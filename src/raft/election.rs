@@ -6,11 +6,20 @@
 //!
 //! Only a granted vote and a message from the leader reset the election timer. The end of the connection to the leader and split votes
 //! shorten it.
+//!
+//! An election takes two flushes and two round trips, which may be longer than any fixed timeout. So the timer does not run while the
+//! node saves its vote. Then it allows for the flushes of the others, and it doubles with each term that has found no leader. Pre-votes
+//! raise no term, so a node that was cut off returns with the short timeout. Tests: `tests/slow.rs`.
 
 use crate::raft::quorum::Tally;
 use crate::raft::trace::Step;
 use crate::raft::writes::Action;
 use crate::raft::{Core, EntrySizes, Message, Output, Role};
+
+/// The timeout of an election doubles this often at most: to half a minute, by default.
+const MAX_DOUBLINGS: u32 = 5;
+/// The most election timeouts that a node allows for the flushes of others. One stall of its own disk must not keep it waiting for long.
+const MAX_FLUSH_TIMEOUTS: u64 = 8;
 
 /// The election timer, and changes of role and term.
 impl Core {
@@ -19,6 +28,28 @@ impl Core {
         let timeout = self.config.election_timeout_us;
         self.rest.is_resting = false;
         self.election_due_us = self.now_us + timeout + self.rng.below(timeout);
+    }
+
+    /// Whether the node takes part in an election, and its disk has not saved the vote yet.
+    pub(super) fn is_voting(&self) -> bool {
+        self.leader.is_none() && self.vote.is_some() && !self.writes.is_durable(self.writes.vote())
+    }
+
+    /// The node's vote is durable: sets the timer to the time that the rest of the election may take.
+    pub(super) fn await_outcome(&mut self) {
+        let timeout = self.grown_timeout_us();
+        let wait_us = self.flush_allowance_us() + timeout + self.rng.below(timeout);
+        self.election_due_us = self.now_us + wait_us;
+    }
+
+    fn grown_timeout_us(&self) -> u64 {
+        let failed = self.leaderless_terms.saturating_sub(1);
+        self.config.election_timeout_us << failed.min(MAX_DOUBLINGS)
+    }
+
+    /// The time for another voter to save its vote, judged by this node's disk: a flush that is running, and the next one.
+    fn flush_allowance_us(&self) -> u64 {
+        (2 * self.writes.vote_took_us()).min(MAX_FLUSH_TIMEOUTS * self.config.election_timeout_us)
     }
 
     /// The role of a node that neither leads nor campaigns.
@@ -40,6 +71,9 @@ impl Core {
         }
         self.role = self.follower_role();
         self.leader = leader;
+        if was_leader || leader.is_some() {
+            self.leaderless_terms = 0;
+        }
         if before.1 < term || matches!(before.0, Role::Candidate | Role::Leader) {
             self.record(Step::BecomeFollower);
         }
@@ -64,6 +98,9 @@ impl Core {
             "a second vote in term {term}: for {vote:?} after {:?}",
             self.vote
         );
+        if term > self.term {
+            self.leaderless_terms = self.leaderless_terms.saturating_add(1);
+        }
         self.term = term;
         self.vote = vote;
         let write = self.writes.issue_vote(self.now_us);
@@ -142,6 +179,15 @@ impl Core {
         }
     }
 
+    /// Ends this node's pre-vote in favour of a rival to which it has granted one, if that has a later log or else a lower id. On a
+    /// far link two pre-votes often cross, and both nodes would go on to split the votes.
+    pub(super) fn yield_to_rival(&mut self, rival: u64, last: (u64, u64)) {
+        let is_better = (self.log.last_term(), self.log.last()) < last || rival < self.id();
+        if self.role == Role::PreCandidate && is_better && self.memberships.may_campaign(rival) {
+            self.become_follower(self.term, None);
+        }
+    }
+
     /// The pre-vote is won, or the leader has asked for it: adopts a new term. The election starts when the node's vote for itself is
     /// durable.
     pub(super) fn become_candidate(&mut self) {
@@ -205,8 +251,8 @@ impl Core {
             if !granted && self.role == Role::Candidate {
                 // The voter has another candidate, or is one. If none of them wins, the next attempt need not wait for the whole timeout;
                 // it only leaves them the time for their flushes.
-                let timeout = self.config.election_timeout_us;
-                self.campaign_within(timeout / 4, timeout / 2);
+                let timeout = self.grown_timeout_us();
+                self.campaign_within(self.flush_allowance_us() + timeout / 4, timeout / 2);
             }
             self.count_vote(from, granted);
             self.tally_votes(sizes);

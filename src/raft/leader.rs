@@ -4,8 +4,9 @@
 //! only up to the entry that it has acknowledged. A leader steps down when it hears from no quorum for an election timeout
 //! (`testdata/check_quorum_step_down.txt`), or when its disk is stalled (`disk_stall_steps_down.txt`).
 //!
-//! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`.
+//! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search for lost appends in `slow_links.rs`.
 
+use crate::raft::commit::Uncommitted;
 use crate::raft::message::{Append, Outcome};
 use crate::raft::progress::Mode;
 use crate::raft::trace::Step;
@@ -70,7 +71,11 @@ impl Core {
         let last = self.log.last();
         self.writes.note_own_entries(write, self.term, last);
         self.record(Step::SaveOwnEntries { last });
-        self.uncommitted.push_back((last, bytes));
+        self.uncommitted.push_back(Uncommitted {
+            last,
+            bytes,
+            appended_us: self.now_us,
+        });
         self.uncommitted_bytes += bytes;
         write
     }
@@ -93,6 +98,7 @@ impl Core {
                 return;
             }
         }
+        self.begin_read_round();
         self.send_commits_due_by(self.now_us);
         self.tick_transfer();
         if self.role == Role::Leader && self.now_us >= self.heartbeat_due_us {
@@ -101,13 +107,7 @@ impl Core {
                 return;
             }
             self.heartbeat_due_us = self.now_us + self.config.heartbeat_us;
-            let (now_us, lost_after_us) = (self.now_us, self.config.election_timeout_us);
             for at in 0..self.peers.len() {
-                let peer = &mut self.peers[at];
-                if !peer.window.is_empty() && now_us >= peer.progress_us + lost_after_us {
-                    peer.assume_lost();
-                    peer.progress_us = now_us;
-                }
                 self.send_heartbeat(at);
                 self.replicate(at, sizes);
             }
@@ -197,15 +197,14 @@ impl Core {
         }
     }
 
-    /// The next append for a peer, without entries if it lacks none. `None` if a long entry must wait for an empty window.
-    fn next_append(&self, at: usize, sizes: &impl EntrySizes) -> Option<Append> {
-        let (peer, last) = (&self.peers[at], self.log.last());
-        let prev_index = peer.next - 1;
+    /// An append without entries, which follows the entry before the peer's next one.
+    pub(super) fn empty_append(&self, at: usize) -> Append {
+        let prev_index = self.peers[at].next - 1;
         let prev_term = self
             .log
             .term(prev_index)
             .expect("the entry before the next is in the log");
-        let mut append = Append {
+        Append {
             term: self.term,
             prev_index,
             prev_term,
@@ -214,7 +213,13 @@ impl Core {
             round: self.reads.round(),
             bytes: 0,
             runs: Default::default(),
-        };
+        }
+    }
+
+    /// The next append for a peer, without entries if it lacks none. `None` if a long entry must wait for an empty window.
+    fn next_append(&self, at: usize, sizes: &impl EntrySizes) -> Option<Append> {
+        let (peer, last) = (&self.peers[at], self.log.last());
+        let mut append = self.empty_append(at);
         if peer.next <= last {
             let room = peer.window.room().min(self.config.max_append_bytes);
             let (_, cut) = self.log.runs_from(peer.next, last);
@@ -259,13 +264,7 @@ impl Core {
         let Some(at) = self.accept_reply(from, term, round) else {
             return;
         };
-        let (now_us, lost_after_us) = (self.now_us, self.config.heartbeat_us);
-        let peer = &mut self.peers[at];
-        if let Mode::Probe { sent } = &mut peer.mode
-            && now_us >= peer.progress_us + lost_after_us
-        {
-            *sent = false; // The probe or its reply may be lost, and this reply shows that a new one would arrive.
-        }
+        self.probe_if_overdue(at);
         self.confirm_reads();
         self.replicate(at, sizes);
     }
@@ -285,7 +284,11 @@ impl Core {
             // No correct peer has more entries than the leader.
             Outcome::Matched { index } if index > self.log.last() => return,
             Outcome::Matched { index } => {
+                let was_searching = self.peers[at].mode != Mode::Replicate;
                 self.peers[at].on_matched(index, self.now_us);
+                if was_searching {
+                    self.probe_behind_search(at);
+                }
                 self.peers[at].note_lag(self.log.last(), self.now_us);
                 self.continue_transfer();
                 if self.advance_commit() {

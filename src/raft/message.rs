@@ -197,11 +197,6 @@ impl Message {
         }
     }
 
-    /// Whether the message goes on the bulk lane.
-    pub(crate) fn carries_entries(&self) -> bool {
-        matches!(self, Self::Append(append) if append.last > append.prev_index)
-    }
-
     /// Whether the message may help to a quorum: it says what its sender has stored, or promises something. An offer to quiesce promises
     /// that the end of the leader will be noticed, which is so only for peers whose connections are reported.
     pub(crate) fn is_promise(&self) -> bool {

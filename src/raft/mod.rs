@@ -22,6 +22,7 @@
 //! | `vote.rs` | **the vote rule** | 3.4, 3.6.1, 4.2.3 |
 //! | `leader.rs` | replication, heartbeats, check-quorum | 3.5, 6.2, 10.2.1 |
 //! | `progress.rs` | what the leader knows of each follower | 3.5, 10.2.2 |
+//! | `slow_links.rs` | probes for lost appends; full links | not there |
 //! | `follower.rs` | **log matching** | 3.5 |
 //! | `commit.rs` | **the commit rule** | 3.6.2 |
 //! | `commit_delay.rs` | when followers learn of the commit index | not there |
@@ -63,6 +64,7 @@ mod quiesce;
 mod quorum;
 mod read;
 mod rng;
+mod slow_links;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -85,6 +87,7 @@ pub(crate) use self::trace::Step;
 #[cfg(feature = "sim")]
 pub(crate) use self::trace::Transition;
 
+use self::commit::Uncommitted;
 use self::commit_delay::CommitDelay;
 use self::heal::{HealRequests, LostVote};
 use self::leader_transfer::{Pause, Transfer};
@@ -214,13 +217,16 @@ pub(crate) struct Core {
     own_matched: u64,
     /// As a leader: the first entry of its term.
     term_start: u64,
-    /// As a leader: `(last index, bytes)` of uncommitted batches.
-    uncommitted: VecDeque<(u64, u64)>,
+    uncommitted: VecDeque<Uncommitted>,
     uncommitted_bytes: u64,
+    /// The bytes of all batches that this node has appended and committed as a leader.
+    committed_bytes: u64,
     commit_delay: CommitDelay,
 
     /// As a candidate: `(voter, granted)`.
     votes: Vec<(u64, bool)>,
+    /// The terms that this node has adopted since it last knew a leader.
+    leaderless_terms: u32,
     /// When this node last heard from its leader.
     leader_contact_us: Option<u64>,
     /// The peer whose connection broke last, until it is made again.
@@ -296,8 +302,10 @@ impl Core {
             term_start: 0,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
+            committed_bytes: 0,
             commit_delay: CommitDelay::default(),
             votes: Vec::new(),
+            leaderless_terms: 0,
             leader_contact_us: None,
             lost_peer: None,
             election_due_us: 0,
@@ -344,12 +352,13 @@ impl Core {
         if self.excluded {
             return;
         }
-        self.expire_forwarded_reads();
+        self.tick_forwarded_reads();
         self.tick_pause();
         self.send_heal_requests();
         match self.role {
             Role::Leader => self.tick_leader(sizes),
             _ if now_us >= self.election_due_us && self.rest.is_resting => self.wake(now_us),
+            _ if now_us >= self.election_due_us && self.is_voting() => self.reset_election_timer(),
             _ if now_us >= self.election_due_us => self.campaign(sizes),
             _ => {}
         }
@@ -365,6 +374,7 @@ impl Core {
                 let due = self.heartbeat_due_us.min(self.election_due_us);
                 due.min(self.transfer_deadline())
                     .min(self.commit_deadline())
+                    .min(self.read_round_deadline())
             }
             _ => self.election_due_us,
         };
@@ -493,7 +503,11 @@ impl Core {
     /// All writes up to number `upto` are durable.
     pub(crate) fn persisted(&mut self, now_us: u64, upto: u64, sizes: &impl EntrySizes) {
         self.now_us = now_us;
+        let was_voting = self.is_voting();
         let own = self.writes.mark_durable(upto, self.term, now_us);
+        if was_voting && !self.is_voting() {
+            self.await_outcome();
+        }
         self.release_deferred(sizes);
         if let Some(last) = own.filter(|_| self.role == Role::Leader) {
             self.record(Step::CountOwnEntries { last });
@@ -604,6 +618,15 @@ impl Core {
 
     pub(crate) fn uncommitted_bytes(&self) -> u64 {
         self.uncommitted_bytes
+    }
+
+    pub(crate) fn committed_bytes(&self) -> u64 {
+        self.committed_bytes
+    }
+
+    /// As a leader: when it appended the oldest of its batches that are not committed.
+    pub(crate) fn uncommitted_since_us(&self) -> Option<u64> {
+        self.uncommitted.front().map(|batch| batch.appended_us)
     }
 
     /// The term of an entry; `None` if it is not in the log. For the simulator's checks.

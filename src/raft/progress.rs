@@ -49,6 +49,11 @@ impl Window {
         }
     }
 
+    /// The last entry in flight.
+    fn last(&self) -> Option<u64> {
+        self.sent.back().map(|sent| sent.0)
+    }
+
     fn clear(&mut self) {
         self.sent.clear();
         self.bytes = 0;
@@ -97,6 +102,8 @@ pub(crate) struct Progress {
     pub(crate) contact_us: u64,
     /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in flight.
     pub(crate) progress_us: u64,
+    /// Until then the link to the peer counts as full ([`Core::peer_congested`](crate::raft::Core::peer_congested)).
+    pub(crate) congested_until_us: u64,
     /// Latest read round that the peer has answered.
     pub(crate) round: u64,
     /// Highest commit index sent to the peer.
@@ -125,6 +132,7 @@ impl Progress {
             is_stand_in: false,
             contact_us: 0,
             progress_us: 0,
+            congested_until_us: 0,
             round: 0,
             sent_commit: 0,
             commit_due_us: u64::MAX,
@@ -168,8 +176,8 @@ impl Progress {
         }
     }
 
-    /// Assumes that the messages in flight are lost. A probe is repeated where it was: `matched` is not known yet, so going
-    /// back to it would mean starting at the beginning of the log.
+    /// The messages in flight were lost with their connection. A probe is repeated where it was: `matched` is not known yet, so
+    /// going back to it would mean starting at the beginning of the log.
     pub(crate) fn assume_lost(&mut self) {
         match self.mode {
             Mode::Probe { .. } => self.probe(self.next),
@@ -198,6 +206,9 @@ impl Progress {
             Mode::Probe { .. } => {
                 self.mode = Mode::Probe { sent: true };
                 self.progress_us = now_us;
+                if self.next <= last {
+                    self.window.push(last, bytes);
+                }
             }
             Mode::Replicate => {
                 if self.window.is_empty() {
@@ -216,15 +227,15 @@ impl Progress {
             self.matched = index;
             self.progress_us = now_us;
         }
+        // A reply to an earlier append ends neither a search nor a snapshot.
         let agrees = match self.mode {
-            Mode::Probe { .. } => true,
+            Mode::Probe { .. } => self.next <= index + 1,
             Mode::Replicate => false,
-            // A reply to an earlier append does not end it.
             Mode::Snapshot { base } => self.matched >= base,
         };
         if agrees {
             self.mode = Mode::Replicate;
-            self.next = self.matched + 1;
+            self.next = self.window.last().unwrap_or(self.matched) + 1;
         }
         self.next = self.next.max(self.matched + 1);
         self.window.acknowledge(self.matched);

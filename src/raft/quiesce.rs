@@ -188,7 +188,7 @@ impl Core {
     }
 
     /// Whether the peer is connected, as far as this node knows.
-    fn is_present(&self, peer: &Progress) -> bool {
+    pub(super) fn is_present(&self, peer: &Progress) -> bool {
         peer.connected && self.is_connected(peer.id)
     }
 

@@ -6,8 +6,12 @@
 //! term is committed a leader does not know how far its predecessors had committed, so reads wait for that, in a group of
 //! one too. A follower or learner asks its leader, with one request for all reads that arrived together.
 //!
-//! The number of pending reads is bounded by the size of the group, not by the load: for each node at most one request that
-//! has its round and one that has none yet, since the reply to a later request answers the earlier ones too.
+//! Rounds overlap, and so do the requests of a follower: a read does not wait for the round trip of an earlier one. They keep a
+//! distance ([`next_due_us`]), so their number does not grow with the load. For each node and round the leader keeps one request, since
+//! the reply to a later request answers the earlier ones too.
+//!
+//! A follower's request shows that the follower was still in the leader's term after its reads had arrived. If the two are a quorum, no
+//! later leader was elected before those reads, and the leader replies without a round.
 //!
 //! A reply also is a fact that stays true: when the read was requested, nothing beyond its index was committed anywhere.
 //! Reads with bounded staleness use the newest such fact if it is recent enough ([`Core::bounded_staleness_index`]).
@@ -16,12 +20,27 @@
 
 use std::collections::VecDeque;
 
+use crate::raft::progress::Mode;
 use crate::raft::{Core, Message, Output, Role};
 
-/// Limit on requests to the leader in flight; reads that arrive meanwhile share the next request.
-const MAX_FORWARDED: usize = 8;
-/// Limit on reads that wait for a round. It is reached only if a peer's request ids do not rise.
-const MAX_PENDING: usize = 256;
+/// A follower sends this many requests without keeping a distance.
+const FORWARD_BURST: usize = 8;
+/// Limit on the rounds, or the requests to the leader, in flight; reads that arrive meanwhile share the next one.
+const MAX_IN_FLIGHT: usize = 64;
+/// Limit on reads that wait for a round. With 32 members it is reached only if a peer's request ids do not rise.
+const MAX_PENDING: usize = 32 * (MAX_IN_FLIGHT + 1);
+/// The least distance between overlapping rounds. On a faster network, further rounds would cost more time than they save.
+const MIN_DISTANCE_US: u64 = 500;
+/// The rounds in a round trip, under load. A read waits for this part of a round trip at most.
+const ROUNDS_PER_TRIP: u64 = 8;
+
+/// When the next round or request may follow the `count` in flight, which began from `oldest_us` to `newest_us`.
+fn next_due_us(count: usize, oldest_us: u64, newest_us: u64) -> u64 {
+    if MAX_IN_FLIGHT <= count {
+        return u64::MAX;
+    }
+    newest_us + MIN_DISTANCE_US.max(newest_us.saturating_sub(oldest_us) / ROUNDS_PER_TRIP)
+}
 
 /// Where the index of a read goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,19 +63,28 @@ struct PendingRead {
     round: u64,
 }
 
+/// A round that no quorum has answered yet.
+#[derive(Clone, Copy, Debug)]
+struct OpenRound {
+    number: u64,
+    begin_us: u64,
+    /// The commit index at that time.
+    commit: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct Reads {
     /// The latest round.
     round: u64,
-    /// The latest round that a quorum has answered.
-    confirmed: u64,
-    /// When the latest round began, and the commit index then.
-    round_begin: (u64, u64),
+    /// As a leader: the rounds in flight, the oldest first.
+    open: VecDeque<OpenRound>,
     /// As a leader: in the order they arrived.
     pending: VecDeque<PendingRead>,
     /// As a follower: `(request id, when it was sent)` of the requests to the leader.
     forwarded: VecDeque<(u64, u64)>,
-    /// The request id of the next request to the leader, when there are too many in flight.
+    /// When the latest of these requests was sent or repeated.
+    asked_us: u64,
+    /// The request id of the next request to the leader, until that is due.
     next_forward: Option<u64>,
     /// `(when, index)`: at that time nothing beyond the index was committed anywhere.
     commit_bound: Option<(u64, u64)>,
@@ -66,10 +94,10 @@ impl Reads {
     pub(super) fn new() -> Self {
         Self {
             round: 0,
-            confirmed: 0,
-            round_begin: (0, 0),
+            open: VecDeque::new(),
             pending: VecDeque::new(),
             forwarded: VecDeque::new(),
+            asked_us: 0,
             next_forward: None,
             commit_bound: None,
         }
@@ -77,6 +105,7 @@ impl Reads {
 
     /// Frees the room for requests that do not wait.
     pub(super) fn release_memory(&mut self) {
+        self.open.shrink_to_fit();
         self.pending.shrink_to_fit();
         self.forwarded.shrink_to_fit();
     }
@@ -89,11 +118,39 @@ impl Reads {
 
     /// Whether no read waits for a round.
     pub(super) fn are_answered(&self) -> bool {
-        self.pending.is_empty() && self.confirmed == self.round
+        self.pending.is_empty() && self.open.is_empty()
     }
 
     pub(super) fn round(&self) -> u64 {
         self.round
+    }
+
+    /// When the reads without a round get one; `u64::MAX` if there are none.
+    fn round_due_us(&self) -> u64 {
+        if self.pending.back().is_none_or(|read| read.round != 0) {
+            return u64::MAX;
+        }
+        let ends = self.open.front().zip(self.open.back());
+        ends.map_or(0, |(oldest, newest)| {
+            next_due_us(self.open.len(), oldest.begin_us, newest.begin_us)
+        })
+    }
+
+    /// When the next request goes to the leader; `u64::MAX` if no read waits for one.
+    fn forward_due_us(&self) -> u64 {
+        match self.forwarded.len() {
+            _ if self.next_forward.is_none() => u64::MAX,
+            ..FORWARD_BURST => 0,
+            count => next_due_us(count, self.forwarded[0].1, self.asked_us),
+        }
+    }
+
+    /// The reads that have no round yet.
+    fn without_round(&mut self) -> impl Iterator<Item = &mut PendingRead> {
+        self.pending
+            .iter_mut()
+            .rev()
+            .take_while(|read| read.round == 0)
     }
 
     /// Notes that nothing beyond `index` was committed at `when_us`.
@@ -114,13 +171,11 @@ impl Core {
     /// this id or a later one. Ids must rise.
     pub(crate) fn read(&mut self, now_us: u64, request_id: u64) {
         self.wake(now_us);
-        match self.leader {
-            _ if self.role == Role::Leader => self.lead_read(Reader::Own, request_id),
-            Some(leader) if self.reads.forwarded.len() < MAX_FORWARDED => {
-                self.forward_read(leader, request_id);
-            }
-            Some(_) => self.reads.next_forward = Some(request_id),
-            None => self.outputs.push_back(Output::ReadFailed { request_id }),
+        if self.role == Role::Leader {
+            self.lead_read(Reader::Own, request_id);
+        } else {
+            self.reads.next_forward = Some(request_id);
+            self.forward_reads();
         }
     }
 
@@ -131,8 +186,21 @@ impl Core {
         (now_us <= when_us.saturating_add(max_age_us)).then_some(index)
     }
 
-    fn forward_read(&mut self, leader: u64, request_id: u64) {
-        self.reads.forwarded.push_back((request_id, self.now_us));
+    /// Sends the request for the reads that have none, if it is due.
+    fn forward_reads(&mut self) {
+        let Some(leader) = self.leader else {
+            return self.fail_forwarded_reads();
+        };
+        if self.reads.forward_due_us() <= self.now_us
+            && let Some(request_id) = self.reads.next_forward.take()
+        {
+            self.reads.forwarded.push_back((request_id, self.now_us));
+            self.ask_for_read_index(leader, request_id);
+        }
+    }
+
+    fn ask_for_read_index(&mut self, leader: u64, request_id: u64) {
+        self.reads.asked_us = self.now_us;
         let term = self.term;
         self.send(leader, Message::ReadIndex { term, request_id });
     }
@@ -163,12 +231,7 @@ impl Core {
             }
             None => Output::ReadFailed { request_id },
         });
-        if let Some(request_id) = self.reads.next_forward.take() {
-            match self.leader {
-                Some(leader) => self.forward_read(leader, request_id),
-                None => self.outputs.push_back(Output::ReadFailed { request_id }),
-            }
-        }
+        self.forward_reads();
     }
 
     /// Fails the requests to a leader that this node no longer follows.
@@ -180,23 +243,49 @@ impl Core {
         }
     }
 
-    /// Fails requests without a reply for an election timeout: a message may be lost while the connection stays up.
-    pub(super) fn expire_forwarded_reads(&mut self) {
-        if self.now_us >= self.forwarded_reads_deadline() {
-            self.fail_forwarded_reads();
+    /// Sends the request that is due. After an election timeout without one, it repeats the latest: a full queue may have dropped that
+    /// or its reply. The reads go on waiting, since the reply may only be late.
+    pub(super) fn tick_forwarded_reads(&mut self) {
+        self.forward_reads();
+        if self.forwarded_reads_deadline() <= self.now_us
+            && let Some((leader, latest)) = self.leader.zip(self.reads.forwarded.back())
+        {
+            self.ask_for_read_index(leader, latest.0);
         }
     }
 
     pub(super) fn forwarded_reads_deadline(&self) -> u64 {
-        let oldest = self.reads.forwarded.front();
-        oldest.map_or(u64::MAX, |sent| sent.1 + self.config.election_timeout_us)
+        if self.reads.forwarded.is_empty() {
+            return u64::MAX;
+        }
+        let repeat_us = self.reads.asked_us + self.config.election_timeout_us;
+        repeat_us.min(self.reads.forward_due_us())
     }
 }
 
 /// The leader's side of reads.
 impl Core {
     pub(super) fn on_read_index(&mut self, from: u64, term: u64, request_id: u64) {
-        self.lead_peer_read(Reader::Peer(from), term, request_id);
+        let knows_commit = self.is_leader() && term == self.term && self.has_committed_in_term();
+        let peer = self.peers.iter().position(|peer| peer.id == from);
+        match peer.filter(|at| knows_commit && self.is_quorum_with(*at)) {
+            Some(at) => {
+                self.stay_awake(self.now_us);
+                self.expedite_commit_upto(self.commit);
+                self.send_commit(at);
+                self.reply_to_read(Reader::Peer(from), request_id, Some(self.commit));
+            }
+            None => self.lead_peer_read(Reader::Peer(from), term, request_id),
+        }
+    }
+
+    /// Whether this node and the peer at this place are a quorum. A directory that does not count may request reads too, but the caller
+    /// passes on none of its acknowledgements, so the peer has to have acknowledged an entry on its present connection.
+    fn is_quorum_with(&self, at: usize) -> bool {
+        let peer = &self.peers[at];
+        let is_one = |id| u64::from(id == self.id() || id == peer.id);
+        let counts = peer.connected && peer.mode == Mode::Replicate;
+        counts && self.memberships.current().quorum_index(is_one) > 0
     }
 
     /// Takes the read of a peer that believes this node to lead `term`; refuses it if that is not so.
@@ -215,10 +304,11 @@ impl Core {
                 Reader::HealingPeer(_) => read.request_id == request_id,
                 _ => read.request_id <= request_id,
             };
-            read.reader == reader && read.round == 0 && is_earlier
+            read.reader == reader && is_earlier
         };
         let is_full = self.reads.pending.len() >= MAX_PENDING;
-        match self.reads.pending.iter_mut().find(is_covered) {
+        let covered = self.reads.without_round().find(is_covered);
+        match covered {
             Some(read) => read.request_id = request_id,
             None if is_full => return self.reply_to_read(reader, request_id, None),
             None => self.reads.pending.push_back(PendingRead {
@@ -231,29 +321,38 @@ impl Core {
         self.begin_read_round();
     }
 
-    /// Begins a round for the reads that have none, unless the latest round is in progress: then they share the one after
-    /// it.
-    pub(super) fn begin_read_round(&mut self) {
-        if !self.has_committed_in_term() || self.reads.confirmed < self.reads.round {
-            return;
+    /// When the next round begins, unless replies make it due earlier.
+    pub(super) fn read_round_deadline(&self) -> u64 {
+        if !self.has_committed_in_term() {
+            return u64::MAX;
         }
-        let mut begun = false;
-        for read in self.reads.pending.iter_mut().filter(|read| read.round == 0) {
-            (read.index, read.round) = (self.commit, self.reads.round + 1);
-            begun = true;
-        }
-        if begun {
-            self.reads.round += 1;
-            self.reads.round_begin = (self.now_us, self.commit);
-            self.expedite_commit_upto(self.commit);
-            self.broadcast_heartbeat();
-            self.confirm_reads();
-        }
+        self.reads.round_due_us()
     }
 
-    /// Answers the reads of the latest round if a quorum has replied to it, and begins the next round.
+    /// Begins a round for the reads that have none, if it is due.
+    pub(super) fn begin_read_round(&mut self) {
+        if self.now_us < self.read_round_deadline() {
+            return;
+        }
+        self.reads.round += 1;
+        let round = OpenRound {
+            number: self.reads.round,
+            begin_us: self.now_us,
+            commit: self.commit,
+        };
+        for read in self.reads.without_round() {
+            read.index = round.commit;
+            read.round = round.number;
+        }
+        self.reads.open.push_back(round);
+        self.expedite_commit_upto(self.commit);
+        self.broadcast_heartbeat();
+        self.confirm_reads();
+    }
+
+    /// Answers the reads of the rounds to which a quorum has replied, and begins the next round.
     pub(super) fn confirm_reads(&mut self) {
-        if self.reads.confirmed == self.reads.round {
+        if self.reads.open.is_empty() {
             return;
         }
         let (own, round) = (self.id(), self.reads.round);
@@ -265,14 +364,14 @@ impl Core {
                 peer.map_or(0, |peer| peer.round)
             }
         });
-        if confirmed < round {
-            return;
+        while let Some(&round) = self.reads.open.front()
+            && round.number <= confirmed
+        {
+            self.reads.open.pop_front();
+            self.reads.bound_commit(round.begin_us, round.commit);
         }
-        self.reads.confirmed = round;
-        let (begin_us, commit) = self.reads.round_begin;
-        self.reads.bound_commit(begin_us, commit);
         while let Some(&read) = self.reads.pending.front()
-            && read.round != 0
+            && (1..=confirmed).contains(&read.round)
         {
             self.reads.pending.pop_front();
             self.reply_to_read(read.reader, read.request_id, Some(read.index));
@@ -285,7 +384,7 @@ impl Core {
         while let Some(read) = self.reads.pending.pop_front() {
             self.reply_to_read(read.reader, read.request_id, None);
         }
-        self.reads.confirmed = self.reads.round;
+        self.reads.open.clear();
     }
 
     /// Hands `index` to the reader; `None` refuses the read.

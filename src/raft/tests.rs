@@ -7,10 +7,11 @@
 //! | `exact` | one append to one follower, for all small pairs of logs |
 //! | `priority` | which voters should lead |
 //! | `heal`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
+//! | `slow` | slow disks and far links: elections, probes, reads |
 //! | `hostile` | messages that no correct peer sends |
 //! | `random` | random runs with faults, snapshots and data loss |
 //!
-//! `golden`, `priority` and `random` share the model in `cluster`, which checks the invariants at every step.
+//! `golden`, `priority`, `slow` and `random` share the model in `cluster`, which checks the invariants at every step.
 
 mod cluster;
 mod divergence;
@@ -21,4 +22,5 @@ mod heal;
 mod hostile;
 mod priority;
 mod random;
+mod slow;
 mod votes;

@@ -77,6 +77,9 @@ impl Core {
             // A grant names the requested term. A refusal names this node's own, for a candidate that is behind.
             let term = if granted { term } else { self.term };
             self.reply_to_vote(from, term, pre, granted);
+            if granted {
+                self.yield_to_rival(from, last);
+            }
             return;
         }
         let granted = self.may_vote_for(from, term, last);

@@ -52,6 +52,10 @@ pub(crate) struct Writes {
     last_durable: u64,
     /// The latest write of term and vote.
     vote: u64,
+    /// When that write was issued.
+    vote_issued_us: u64,
+    /// How long the last finished write of term and vote has taken.
+    vote_took_us: u64,
     deferred: VecDeque<Deferred>,
     /// `(write, term, last index)` of entries that this node appended as a leader.
     own: VecDeque<(u64, u64, u64)>,
@@ -65,6 +69,8 @@ impl Writes {
             last_issued: 0,
             last_durable: 0,
             vote: 0,
+            vote_issued_us: 0,
+            vote_took_us: 0,
             deferred: VecDeque::new(),
             own: VecDeque::new(),
             progress_us: 0,
@@ -89,6 +95,7 @@ impl Writes {
     /// Returns the number of the next write, which saves term and vote.
     pub(crate) fn issue_vote(&mut self, now_us: u64) -> u64 {
         self.vote = self.issue(now_us);
+        self.vote_issued_us = now_us;
         self.vote
     }
 
@@ -100,6 +107,10 @@ impl Writes {
     /// The write that makes the current term and vote durable.
     pub(crate) fn vote(&self) -> u64 {
         self.vote
+    }
+
+    pub(crate) fn vote_took_us(&self) -> u64 {
+        self.vote_took_us
     }
 
     /// The latest write. Once it is durable, the whole log is.
@@ -142,6 +153,9 @@ impl Writes {
         );
         if upto <= self.last_durable {
             return None;
+        }
+        if self.last_durable < self.vote && self.vote <= upto {
+            self.vote_took_us = now_us.saturating_sub(self.vote_issued_us);
         }
         self.last_durable = upto;
         self.progress_us = now_us;

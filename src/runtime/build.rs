@@ -11,6 +11,7 @@ use crate::config::start::StartOptions;
 use crate::error::StartError;
 use crate::flow::context::{Context, MemberStart};
 use crate::flow::network::body::Body;
+use crate::flow::network::outbox::LANE_BYTES;
 use crate::flow::shared::Stop;
 use crate::runtime::connections::OnClient;
 use crate::runtime::driver::{DrivenThread, Driver};
@@ -29,8 +30,7 @@ use crate::state_machine::{StateMachine, format_of};
 /// The only group of a node that has its host for itself.
 const ONLY: usize = 1;
 
-/// Bytes and frames that may wait for one peer. Entries stay in the mapped log, so they cost no memory here.
-const BULK_QUEUE_BYTES: usize = 256 << 20;
+/// Frames in the bulk lane to one peer. Further ones wait in its outbox.
 const BULK_QUEUE_FRAMES: usize = 4096;
 /// The longest request of an administration client.
 const MAX_REQUEST_BYTES: usize = 64 << 10;
@@ -216,7 +216,7 @@ pub(crate) fn net_settings(config: &HostConfig, cluster_id: u64, nonce: u64) -> 
     let longest_record = storage::record::encoded_len(LONGEST_ENTRY);
     let longest = config.max_message_bytes.max(longest_record);
     settings.max_frame_bytes = longest + net::HEADER_BYTES + net::MAX_HEAD_BYTES;
-    settings.bulk_queue_bytes = BULK_QUEUE_BYTES.max(2 * settings.max_frame_bytes);
+    settings.bulk_queue_bytes = LANE_BYTES + settings.max_frame_bytes;
     settings.bulk_queue_frames = BULK_QUEUE_FRAMES;
     settings.stall_timeout = config.connection_timeout;
     settings.keepalive = config.connection_timeout / 6;

@@ -14,7 +14,7 @@ use crate::error::Fault;
 use crate::flow::consensus::Consensus;
 use crate::flow::network::Network;
 use crate::flow::network::body::Body;
-use crate::flow::network::link::{Link, Outgoing};
+use crate::flow::network::link::{Lanes, Link, Outgoing};
 use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
 use crate::runtime::scheduler::{Agent, Common, Groups};
 use crate::wire::presence::Announcement;
@@ -106,13 +106,27 @@ impl Connections {
             sent
         });
         if has_sent {
-            net.flush();
+            self.flush();
+        }
+    }
+
+    /// Writes the queued frames as far as the sockets have room.
+    fn flush(&mut self) {
+        self.net.flush();
+        self.refill();
+    }
+
+    /// Writes frames of the outboxes. Afterwards frames wait only for a full socket, which wakes this thread when it has room.
+    fn refill(&mut self) {
+        while self.multiplexer.release(&mut self.net) > 0 {
+            self.net.flush();
         }
     }
 }
 
-impl Link for Connections {
-    fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
+impl Lanes for Net<Body> {
+    #[inline]
+    fn push(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
         let Outgoing {
             to,
             group,
@@ -121,15 +135,24 @@ impl Link for Connections {
             head,
             body,
         } = frame;
-        if !self.multiplexer.passes(to, group, kind) {
-            return Err(SendError::Down);
-        }
         match body {
-            Some(body @ Body::Pooled(_)) => {
-                self.net.send_covered(to, lane, kind, group, head, body)
-            }
-            body => self.net.send(to, lane, kind, group, head, body),
+            Some(body @ Body::Pooled(_)) => self.send_covered(to, lane, kind, group, head, body),
+            body => self.send(to, lane, kind, group, head, body),
         }
+    }
+
+    fn bulk_bytes(&self, to: u64) -> usize {
+        Net::bulk_bytes(self, to)
+    }
+
+    fn received(&self, from: u64) -> (u64, usize) {
+        Net::received(self, from)
+    }
+}
+
+impl Link for Connections {
+    fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
+        self.multiplexer.send(frame, &mut self.net)
     }
 
     fn set_members(&mut self, group: u32, members: Arc<Membership>) {
@@ -209,13 +232,9 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
                 has_run
             })
         };
-        let was_due =
-            multiplexer.exchange_heartbeats(now_us, is_running, groups, |to, kind, head| {
-                // Without room, the peer does not even take small messages.
-                let _ = net.send(to, Lane::Small, kind, 0, head, None);
-            });
+        let was_due = multiplexer.exchange_heartbeats(now_us, is_running, groups, net);
         if was_due {
-            net.flush();
+            self.flush();
         }
         was_due.into()
     }
@@ -248,13 +267,14 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
             let from = (foreign.peer, foreign.cluster, foreign.was_dialed);
             Multiplexer::foreign(from, &foreign.note, groups);
         }
+        self.refill();
         self.hand_over_clients();
         self.announce();
         taken + received + self.multiplexer.deliver_events(groups)
     }
 
     fn send(&mut self) {
-        self.net.flush();
+        self.flush();
     }
 }
 

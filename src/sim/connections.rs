@@ -6,11 +6,12 @@ use net::{Event, Lane, Reason, SendError};
 use storage::Membership;
 
 use crate::flow::network::Network;
-use crate::flow::network::link::{Link, Outgoing};
+use crate::flow::network::link::{Lanes, Link, Outgoing};
 use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
 use crate::raft::Message;
-use crate::sim::network::{Frame, Packet, Rejection, SentPromise, SimNetwork};
+use crate::sim::network::{Frame, Packet, Rejection, SentPromise, SimNetwork, State};
 use crate::wire;
+use crate::wire::host_heartbeat::HOST_HEARTBEAT;
 use crate::wire::presence::{ANNOUNCE, Announcement};
 
 #[derive(Debug)]
@@ -20,16 +21,39 @@ pub(crate) struct SimConnections {
     multiplexer: Multiplexer,
 }
 
+/// The lanes of the host `me`.
+struct SimLanes<'a> {
+    me: usize,
+    state: &'a mut State,
+}
+
+impl Lanes for SimLanes<'_> {
+    fn push(&mut self, outgoing: Outgoing<'_>) -> Result<(), SendError> {
+        let Outgoing { to, lane, kind, .. } = outgoing;
+        let frame = Frame {
+            group: outgoing.group,
+            kind,
+            is_small: lane == Lane::Small && kind != HOST_HEARTBEAT,
+            head: outgoing.head.to_vec(),
+            body: outgoing
+                .body
+                .map_or_else(Vec::new, |body| body.as_ref().to_vec()),
+        };
+        self.state.send(self.me, to, lane == Lane::Bulk, frame)
+    }
+
+    fn bulk_bytes(&self, to: u64) -> usize {
+        self.state.bulk_bytes(self.me, to)
+    }
+
+    fn received(&self, from: u64) -> (u64, usize) {
+        self.state.received(self.me, from)
+    }
+}
+
 impl Link for SimConnections {
     fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError> {
-        let Outgoing {
-            to,
-            group,
-            lane,
-            kind,
-            head,
-            body,
-        } = frame;
+        let Outgoing { to, kind, head, .. } = frame;
         let mut state = self.network.state();
         if let Ok(wire::Frame::Message { message, .. }) = wire::decode(kind, head) {
             match message {
@@ -46,17 +70,8 @@ impl Link for SimConnections {
                 _ => {}
             }
         }
-        if !self.multiplexer.passes(to, group, kind) {
-            return Err(SendError::Down);
-        }
-        let frame = Frame {
-            group,
-            kind,
-            is_small: lane == Lane::Small,
-            head: head.to_vec(),
-            body: body.map_or_else(Vec::new, |body| body.as_ref().to_vec()),
-        };
-        state.send(self.me, to, lane == Lane::Bulk, frame)
+        let (me, state) = (self.me, &mut *state);
+        self.multiplexer.send(frame, &mut SimLanes { me, state })
     }
 
     fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]) {
@@ -114,6 +129,7 @@ impl SimConnections {
     pub(crate) fn receive(&mut self, groups: &mut impl OpenGroups) -> usize {
         let taken = self.multiplexer.deliver_events(groups);
         let received = self.poll(groups);
+        self.refill();
         self.announce();
         taken + received + self.multiplexer.deliver_events(groups)
     }
@@ -135,23 +151,15 @@ impl SimConnections {
         is_running: bool,
         groups: &mut impl OpenGroups,
     ) -> bool {
-        let mut state = self.network.state();
-        let (me, multiplexer) = (self.me, &mut self.multiplexer);
-        multiplexer.exchange_heartbeats(
-            now_us,
-            || is_running,
-            groups,
-            |peer, kind, head| {
-                let frame = Frame {
-                    group: 0,
-                    kind,
-                    is_small: false,
-                    head: head.to_vec(),
-                    body: Vec::new(),
-                };
-                let _ = state.send(me, peer, false, frame);
-            },
-        )
+        let (me, state) = (self.me, &mut *self.network.state());
+        let lanes = &mut SimLanes { me, state };
+        self.multiplexer
+            .exchange_heartbeats(now_us, || is_running, groups, lanes)
+    }
+
+    fn refill(&mut self) {
+        let (me, state) = (self.me, &mut *self.network.state());
+        self.multiplexer.release(&mut SimLanes { me, state });
     }
 
     fn announce(&mut self) {

@@ -6,4 +6,5 @@ pub(crate) mod log_limiter;
 pub(crate) mod memory_limit;
 pub(crate) mod panic;
 pub(crate) mod rate_limit;
+pub(crate) mod shared_window;
 pub(crate) mod sparse;

@@ -4,11 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::util::clock::Clock;
+use crate::util::shared_window::SharedWindows;
 
 /// The bytes of this time may be moved at once after a pause. Also the longest turn of one user.
 const BURST_US: u64 = 20_000;
 
-/// The rate limits that the groups of a host share.
+/// The limits that the groups of a host share.
 #[derive(Debug)]
 pub(crate) struct Budgets {
     /// Snapshots that are written and verified.
@@ -16,6 +17,7 @@ pub(crate) struct Budgets {
     /// Snapshots that are sent to followers, and backups.
     pub(crate) sending: RateLimit,
     pub(crate) scrubbing: RateLimit,
+    pub(crate) windows: SharedWindows,
 }
 
 impl Budgets {
@@ -28,6 +30,7 @@ impl Budgets {
             writing: limit(snapshot_bytes_per_second.unwrap_or(0)),
             sending: limit(snapshot_bytes_per_second.unwrap_or(0)),
             scrubbing: limit(scrub_bytes_per_second),
+            windows: SharedWindows::default(),
         }
     }
 }

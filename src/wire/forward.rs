@@ -76,6 +76,12 @@ pub(crate) fn tokens_of(body: &[u8]) -> impl Iterator<Item = u64> {
     proposals.map(|(token, ..)| token)
 }
 
+/// The messages of a body.
+pub(crate) fn messages(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let messages = commands(body).filter(|(_, what, _)| *what == Forwarded::Message);
+    messages.map(|(.., bytes)| bytes)
+}
+
 /// Appends the tokens of all proposals in a body: the body of their refusal.
 pub(crate) fn push_tokens(into: &mut Vec<u8>, body: &[u8]) {
     for token in tokens_of(body) {

@@ -35,7 +35,7 @@ pub(crate) const REFUSED: u8 = 10;
 /// Messages about snapshots, and their chunks.
 const SNAPSHOT: u8 = 11;
 /// Requests for records, and the records.
-const RECORDS: u8 = 12;
+pub(crate) const RECORDS: u8 = 12;
 const TIMEOUT_NOW: u8 = 13;
 const PAUSE: u8 = 14;
 const PAUSED: u8 = 15;
@@ -76,6 +76,14 @@ impl AsRef<[u8]> for Head {
 }
 
 impl Head {
+    /// A copy of the bytes of another head.
+    pub(crate) fn copy_of(bytes: &[u8]) -> Self {
+        let mut head = Self::default();
+        head.bytes[..bytes.len()].copy_from_slice(bytes);
+        head.len = bytes.len();
+        head
+    }
+
     fn put(&mut self, bytes: &[u8]) {
         self.bytes[self.len..self.len + bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();

@@ -12,7 +12,7 @@ pub(crate) enum TransferMessage {
     Offer { id: SnapshotId },
     /// The follower requests it from `offset` on, whatever was sent before.
     Fetch { id: SnapshotId, offset: u64 },
-    /// A part of the snapshot's file, from `offset` on.
+    /// A part of the snapshot's file, from `offset` on. Without bytes it is a probe: has everything before `offset` arrived?
     Chunk { id: SnapshotId, offset: u64 },
     /// The follower has written everything before `offset`.
     Written { id: SnapshotId, offset: u64 },
@@ -49,8 +49,12 @@ impl Refusal {
 }
 
 impl TransferMessage {
-    /// Whether it has a body, and so uses the bulk lane.
+    /// Whether it uses the bulk lane. An offer does, because its answer has to cover the chunks that were sent before it.
     pub(crate) fn is_bulk(self) -> bool {
+        self.has_body() || matches!(self, TransferMessage::Offer { .. })
+    }
+
+    pub(crate) fn has_body(self) -> bool {
         matches!(
             self,
             TransferMessage::Chunk { .. } | TransferMessage::Records { .. }

@@ -53,8 +53,8 @@ macro_rules! duties {
 }
 
 duties! {
-    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, TrimTimer, ReviewTimer, Pacing;
-    with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, BulkMessages, Proposals,
+    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, TrimTimer, ReviewTimer, Pacing;
+    with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, BulkMessages, Proposals,
         JointChange, Reset, MemberReview, LeadershipTransfer, Trimming, Status;
 }
 
@@ -142,6 +142,23 @@ impl Duty for LostForwards {
 
     fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
         engine.give_up_lost_forwards(now_us)
+    }
+}
+
+/// Answers the commands that were refused for overload, after their pause.
+struct BusyAnswers;
+
+impl Duty for BusyAnswers {
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine.overload.answer_us()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        let is_due = Self::deadline_us(engine) <= now_us;
+        if is_due {
+            engine.answer_busy();
+        }
+        is_due.into()
     }
 }
 
@@ -312,6 +329,21 @@ impl Duty for Compaction {
 
     fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
         engine.compact(now_us)
+    }
+}
+
+/// Adapts the limit on uncommitted bytes. While there are any, the leader's heartbeats cause turns.
+struct LoadReview;
+
+impl Duty for LoadReview {
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        if engine
+            .overload
+            .needs_review(now_us, engine.core.uncommitted_bytes())
+        {
+            engine.review_load(now_us);
+        }
+        0
     }
 }
 

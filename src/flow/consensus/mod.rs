@@ -8,7 +8,7 @@
 //! Small messages and reads still find room on ring 3 when entries and proposals do not: a slow disk holds up no read.
 //!
 //! `duties.rs` lists the work of a turn, this file handles the inputs, and `outputs.rs` carries out the decisions.
-//! `proposals.rs` makes batches, `pacing.rs` times them, `reads.rs` finds the index of each read,
+//! `proposals.rs` makes batches, `pacing.rs` times them, `overload.rs` limits them, `reads.rs` finds the index of each read,
 //! `members.rs` changes the members, `seats.rs` and `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
 //! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened.
@@ -23,6 +23,7 @@ mod lost_forwards;
 mod member_list;
 mod members;
 mod outputs;
+mod overload;
 mod pacing;
 mod proposals;
 mod publish;
@@ -49,6 +50,7 @@ use crate::flow::consensus::log_sizes::LogSizes;
 use crate::flow::consensus::lost_forwards::LostForwards;
 use crate::flow::consensus::member_list::MemberList;
 use crate::flow::consensus::members::KnownMembers;
+use crate::flow::consensus::overload::Overload;
 use crate::flow::consensus::pacing::{Appended, Pacer};
 use crate::flow::consensus::publish::Publisher;
 use crate::flow::consensus::reads::Unconfirmed;
@@ -137,6 +139,7 @@ struct Engine {
     /// All members read runs of commands.
     writes_runs: bool,
     pacer: Pacer,
+    overload: Overload,
     /// The commands of this turn; none between two turns.
     appended: Appended,
     /// Proposals being gathered for the leader; likewise.
@@ -255,6 +258,7 @@ impl Consensus {
                 &config.group,
                 micros(batch_interval).min(limits.heartbeat_us),
             ),
+            overload: Overload::new(&config.group),
             appended: Appended::default(),
             forwards: Vec::new(),
             lost_forwards: None,
@@ -336,6 +340,7 @@ impl Consensus {
 
     /// Refuses the requests that are left: none of them was appended.
     pub(crate) fn close(&mut self) {
+        self.engine.answer_busy();
         self.engine.shared.end_consensus();
         let table = &self.engine.shared.table;
         let stop = |token| table.fail(Token(token), Failure::Stopped);
@@ -391,7 +396,10 @@ impl Engine {
         if !self.has_room() {
             return Take::Stop;
         }
-        self.list.is_due |= !matches!(slot.event, PeerEvent::Message(_) | PeerEvent::Time(_));
+        self.list.is_due |= !matches!(
+            slot.event,
+            PeerEvent::Message(_) | PeerEvent::Time(_) | PeerEvent::Sending | PeerEvent::Congested
+        );
         if let Some(reset) = &mut self.reset
             && !matches!(
                 slot.event,
@@ -462,6 +470,11 @@ impl Engine {
             PeerEvent::Silent { silent_us } => {
                 self.core.peer_silent(now_us, slot.from, silent_us);
             }
+            PeerEvent::Sending => self.core.peer_sending(now_us, slot.from),
+            PeerEvent::Congested => {
+                self.core.peer_congested(now_us, slot.from);
+                self.review_load(now_us);
+            }
             PeerEvent::Time(message) => self.exchange_time(slot.from, message),
             PeerEvent::Excluded => self.core.exclude(now_us),
             // The answer would be that the log may not stay empty, which excludes the node permanently.
@@ -503,7 +516,7 @@ impl Engine {
                 // At the limit of uncommitted entries they are refused: if they waited here, their callers would get no answer, and
                 // later messages no room.
                 let leads = self.core.term() == term && self.core.takes_forwarded();
-                if leads && self.has_room_for_proposals() {
+                if leads && self.has_room_for_proposals() && !self.is_overloaded() {
                     self.append_forwarded(now_us, origin, &slot.body);
                 } else {
                     self.refuse_forwarded(slot.from, term, &slot.body);
@@ -514,7 +527,7 @@ impl Engine {
                     .receive(now_us, slot.from, &message, &[], &self.sizes);
                 self.act(now_us, None);
             }
-            InBulkMessage::Refused { limit } => self.refused(slot.from, limit, &slot.body),
+            InBulkMessage::Refused { limit } => self.refused(now_us, slot.from, limit, &slot.body),
             InBulkMessage::Nothing | InBulkMessage::Reset => {}
         }
         Take::Taken

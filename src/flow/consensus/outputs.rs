@@ -230,7 +230,7 @@ impl Engine {
 
     /// Sends a message of the core. Without room, which the clock does not check, it is lost as any message may be.
     pub(super) fn send(&mut self, to: u64, message: raft::Message) {
-        if message.carries_entries() {
+        if let Message::Append(_) = message {
             self.try_send_bulk(to, BulkMessage::Append(message), |_| {});
         } else if let Message::Paused { .. } = message {
             self.try_send_bulk(to, BulkMessage::Paused(message), |_| {});

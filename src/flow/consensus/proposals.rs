@@ -6,6 +6,7 @@ use storage::record;
 
 use crate::config::group::MAX_FRAME_BATCH;
 use crate::entry::{KIND_COMMAND, KIND_QUERY, KIND_TIMER};
+use crate::flow::consensus::overload::Load;
 use crate::flow::consensus::pacing::FULL_BYTES;
 use crate::flow::consensus::{Engine, TURN};
 use crate::flow::rings::{BulkMessage, Proposal, ProposalKind, batch_bytes_of_run};
@@ -22,6 +23,7 @@ struct Batch {
     /// Encodes the entries, if this node leads.
     writer: EntryWriter,
     leads: bool,
+    is_overloaded: bool,
     forward_to: Option<u64>,
     max_bytes: usize,
     /// The members were changed: indexes and leadership may not be these any more.
@@ -35,6 +37,9 @@ impl Engine {
         let is_leader = self.core.is_leader();
         let may_append =
             || self.has_room_for_proposals() && self.core.votes() && !self.holds_proposals();
+        if self.overload.holds(self.core.uncommitted_bytes()) {
+            return false;
+        }
         !self.core.is_paused() && (!is_leader || may_append())
     }
 
@@ -69,6 +74,27 @@ impl Engine {
         self.core.uncommitted_bytes() < self.limits.uncommitted_bytes
     }
 
+    /// Whether a leader answers commands with `Busy`, because it could not commit them in time.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.overload.refuses(self.core.uncommitted_bytes())
+    }
+
+    /// Answers the commands that were refused for overload.
+    pub(super) fn answer_busy(&mut self) {
+        for token in self.overload.take_refused() {
+            self.shared.table.fail(token, Failure::Busy);
+        }
+    }
+
+    pub(super) fn review_load(&mut self, now_us: u64) {
+        let load = Load {
+            committed_bytes: self.core.committed_bytes(),
+            oldest_us: self.core.uncommitted_since_us(),
+            is_congested: self.core.is_congested(now_us),
+        };
+        self.overload.review(now_us, load);
+    }
+
     /// Whether this node was removed from the group, and hears no more of what becomes of a request.
     pub(super) fn is_out(&self) -> bool {
         self.shared.is_removed() && !self.core.is_leader()
@@ -89,6 +115,7 @@ impl Engine {
             term: self.core.term(),
             writer: self.writer(time_us, self.shared.origin),
             leads,
+            is_overloaded: self.is_overloaded() || !leads && self.overload.is_leader_busy(now_us),
             forward_to: self.core.leader().filter(|_| !leads && !self.is_out()),
             max_bytes: match leads {
                 true => self.limits.batch_bytes,
@@ -194,6 +221,10 @@ impl Engine {
             if batch.leads {
                 self.shared.messages.push(self.shared.id.0, command);
             }
+        } else if batch.is_overloaded
+            && !matches!(slot.kind, ProposalKind::Setting | ProposalKind::Message)
+        {
+            self.overload.refuse(now_us, token);
         } else if batch.leads {
             self.shared.table.sent(token, batch.term);
             if self.batch.is_empty() && self.shared.hops.is_free(now_us) {
@@ -285,6 +316,10 @@ impl Engine {
 
     /// Returns the tokens of forwarded proposals to their node: this one does not lead in `term`, or takes no proposals now.
     pub(super) fn refuse_forwarded(&mut self, to: u64, term: u64, body: &[u8]) {
+        if self.core.is_leader() && self.core.term() == term {
+            // Messages carry the liveness of clients, which overload must not stop.
+            forward::messages(body).for_each(|bytes| self.shared.messages.push(to as u32, bytes));
+        }
         let mut refused = std::mem::take(&mut self.refused);
         refused.clear();
         forward::push_tokens(&mut refused, body);
@@ -296,13 +331,16 @@ impl Engine {
 
     /// Answers forwarded proposals that a peer did not take. One that still leads takes none for now, unless it lets another node lead.
     /// `limit`: they are longer than that, unless it is 0.
-    pub(super) fn refused(&self, by: u64, limit: u64, tokens: &[u8]) {
+    pub(super) fn refused(&mut self, now_us: u64, by: u64, limit: u64, tokens: &[u8]) {
         let leads = self.core.leader() == Some(by) && !self.core.is_paused();
         let failure = match leads {
             _ if limit > 0 => Failure::TooLarge {
                 max: limit as usize,
             },
-            true => Failure::Busy,
+            true => {
+                self.overload.note_busy_leader(now_us);
+                Failure::Busy
+            }
             false => self.not_leading(),
         };
         for token in forward::tokens(tokens).map(Token) {

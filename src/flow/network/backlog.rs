@@ -69,7 +69,11 @@ impl Backlog {
             let is_message = |slot: &InSmall| {
                 matches!(
                     slot.event,
-                    PeerEvent::Message(_) | PeerEvent::Time(_) | PeerEvent::Silent { .. }
+                    PeerEvent::Message(_)
+                        | PeerEvent::Time(_)
+                        | PeerEvent::Silent { .. }
+                        | PeerEvent::Sending
+                        | PeerEvent::Congested
                 )
             };
             let oldest = self.waiting_small.iter().position(is_message);

@@ -23,6 +23,8 @@ struct Peer {
     silent_us: u64,
     /// The host's silence is reported when it is this long.
     report_us: u64,
+    /// `Lanes::received` in the last interval.
+    received: (u64, usize),
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +96,20 @@ impl HostHeartbeats {
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = u64> {
         self.peers.keys().copied()
+    }
+
+    /// The peers of which one frame has been arriving for the whole last interval. Their heartbeats wait behind it, so they are not silent.
+    pub(crate) fn sending(&mut self, received: impl Fn(u64) -> (u64, usize)) -> Vec<u64> {
+        let mut sending = Vec::new();
+        for (&id, peer) in &mut self.peers {
+            let (frames, bytes) = received(id);
+            if frames == peer.received.0 && peer.received.1 < bytes {
+                peer.silent_us = 0;
+                sending.push(id);
+            }
+            peer.received = (frames, bytes);
+        }
+        sending
     }
 
     /// A peer that is silent, and for how long. It is reported again after the same time: a group may have quiesced meanwhile.

@@ -50,6 +50,14 @@ pub(crate) enum LinkEvent<'a> {
         peer: u64,
         silent_us: u64,
     },
+    /// A long frame of the peer's host is still arriving.
+    Sending {
+        peer: u64,
+    },
+    /// Frames have waited for the link to the peer for a while.
+    Congested {
+        peer: u64,
+    },
     /// A frame of a peer that is up, or the member status of any connected one.
     Frame {
         peer: u64,
@@ -57,6 +65,15 @@ pub(crate) enum LinkEvent<'a> {
         head: &'a [u8],
         body: &'a [u8],
     },
+}
+
+/// The lanes of a host's connections.
+pub(crate) trait Lanes {
+    fn push(&mut self, frame: Outgoing<'_>) -> Result<(), SendError>;
+    /// The bytes in the bulk lane to a peer; `usize::MAX` if it takes no further frame.
+    fn bulk_bytes(&self, to: u64) -> usize;
+    /// The number of frames that have come from a peer, and the bytes of the next one so far.
+    fn received(&self, from: u64) -> (u64, usize);
 }
 
 /// Takes the frames of a group.

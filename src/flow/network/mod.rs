@@ -1,6 +1,7 @@
 //! The network stage: messages leave for the peers (`send.rs`, rings 4, 5 and 11) and arrive from them (`receive.rs`, rings 6, 7
 //! and 12). `presence.rs` knows which groups the peers have open, `multiplexer.rs` shares the connections of a host among its groups, and
-//! `link.rs` is what passes between the two. `host_heartbeats.rs` notices a host that does not run its groups any more.
+//! `link.rs` is what passes between the two. `outbox.rs` lets the groups take turns on a full link.
+//! `host_heartbeats.rs` notices a host that does not run its groups any more.
 //! `admission/` decides who takes part in the group, and `comparison/` compares state and log with those of the peers.
 
 pub(crate) mod admission;
@@ -10,6 +11,7 @@ mod comparison;
 pub(crate) mod host_heartbeats;
 pub(crate) mod link;
 pub(crate) mod multiplexer;
+pub(crate) mod outbox;
 pub(crate) mod presence;
 pub(crate) mod receive;
 mod send;
@@ -55,6 +57,8 @@ pub(crate) struct Network {
     /// `GroupConfig::rejoin_with_empty_dir`
     rejoins: bool,
     election_timeout_us: u64,
+    /// `GroupConfig::max_link_wait`
+    max_link_wait_us: u64,
     outbound: Outbound,
     inbound: Inbound,
     shared: Arc<Shared>,
@@ -87,6 +91,7 @@ impl Network {
             },
             rejoins: context.member.member_status.replaces_anywhere,
             election_timeout_us: micros(context.config.group.election_timeout),
+            max_link_wait_us: micros(context.config.group.max_link_wait()),
             outbound: Outbound::new(shared.group, inputs, context.log.reader(), shared.clone()),
             announced: (inbound.group(), inbound.generation),
             inbound,

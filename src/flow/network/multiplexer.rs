@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use net::Event;
+use net::{Event, Lane, SendError};
 
 use crate::flow::network::Network;
 use crate::flow::network::host_heartbeats::HostHeartbeats;
-use crate::flow::network::link::LinkEvent;
-use crate::flow::network::presence::Presence;
+use crate::flow::network::link::{Lanes, LinkEvent, Outgoing};
+use crate::flow::network::outbox::{LANE_BYTES, Outbox};
+use crate::flow::network::presence::{GroupEvent, Presence};
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::{Announcement, is_presence};
@@ -31,6 +32,8 @@ pub(crate) struct Multiplexer {
     heartbeats: HostHeartbeats,
     /// Member statuses that wait for room in a lane, by peer and group.
     statuses: BTreeMap<(u64, u32), Vec<u8>>,
+    /// By peer, once its link has been full.
+    outboxes: BTreeMap<u64, Outbox>,
 }
 
 impl Multiplexer {
@@ -39,6 +42,7 @@ impl Multiplexer {
             presence: Presence::new(node),
             heartbeats: HostHeartbeats::default(),
             statuses: BTreeMap::new(),
+            outboxes: BTreeMap::new(),
         }
     }
 
@@ -53,13 +57,21 @@ impl Multiplexer {
     pub(crate) fn close(&mut self, group: u32) {
         self.heartbeats.close(group);
         self.statuses.retain(|&(_, of), _| of != group);
-        self.presence.close(group);
+        self.withdraw(group);
     }
 
     /// See `Link::announce_anew`.
     pub(crate) fn reopen(&mut self, announcement: Announcement) {
-        self.presence.close(announcement.group);
+        self.withdraw(announcement.group);
         self.presence.open(announcement);
+    }
+
+    /// Ends the presence of a group, and drops its frames that wait.
+    fn withdraw(&mut self, group: u32) {
+        self.presence.close(group);
+        for outbox in self.outboxes.values_mut() {
+            outbox.close(group);
+        }
     }
 
     /// See `Link::amend`.
@@ -68,9 +80,38 @@ impl Multiplexer {
     }
 
     /// Whether a frame of the group may pass to and from the peer. A member status also passes between members that refuse each other.
-    pub(crate) fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
+    fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
         self.presence.is_up(peer, group)
             || kind == MEMBER_STATUS && self.presence.shares_generation(peer, group)
+    }
+
+    /// Queues a frame of a group in its lane. On a full link, a bulk frame waits for [`Multiplexer::release`].
+    #[inline]
+    pub(crate) fn send(
+        &mut self,
+        frame: Outgoing<'_>,
+        lanes: &mut impl Lanes,
+    ) -> Result<(), SendError> {
+        let to = frame.to;
+        if !self.passes(to, frame.group, frame.kind) {
+            return Err(SendError::Down);
+        }
+        let is_first = || self.outboxes.get(&to).is_none_or(Outbox::is_empty);
+        if frame.lane == Lane::Small || lanes.bulk_bytes(to) < LANE_BYTES && is_first() {
+            lanes.push(frame)
+        } else {
+            self.outboxes.entry(to).or_default().push(frame)
+        }
+    }
+
+    /// Moves waiting frames to the lanes that have room. Returns how many.
+    #[inline]
+    pub(crate) fn release(&mut self, lanes: &mut impl Lanes) -> usize {
+        if self.outboxes.is_empty() {
+            return 0;
+        }
+        let waiting = self.outboxes.iter_mut().filter(|(_, it)| !it.is_empty());
+        waiting.map(|(to, outbox)| outbox.release(*to, lanes)).sum()
     }
 
     /// Queues a group's member status for [`Multiplexer::announce`], in place of an earlier one.
@@ -120,6 +161,7 @@ impl Multiplexer {
                     note(groups, group, LinkEvent::Disconnected { peer });
                 }
                 self.heartbeats.disconnected(peer);
+                self.outboxes.remove(&peer);
                 self.statuses.retain(|&(to, _), _| to != peer);
             }
             Event::Refused {
@@ -204,23 +246,37 @@ impl Multiplexer {
         self.heartbeats.deadline_us()
     }
 
-    /// Sends each connected host a heartbeat if one is due, and tells the groups which hosts are silent. `is_running`: the thread of the
-    /// consensus stages has had a turn since the last call that found something due. `send` gets the peer, the kind and the head of a
-    /// frame for the small lane. Returns whether anything was due.
+    /// Sends each connected host a heartbeat if one is due, and tells the groups which hosts are silent and which links are slow.
+    /// `is_running`: the thread of the consensus stages has had a turn since the last call that found something due. Returns whether
+    /// anything was due.
     pub(crate) fn exchange_heartbeats(
         &mut self,
         now_us: u64,
         is_running: impl FnOnce() -> bool,
         groups: &mut impl OpenGroups,
-        mut send: impl FnMut(u64, u8, &[u8]),
+        lanes: &mut impl Lanes,
     ) -> bool {
         let Some(interval_us) = self.heartbeats.next(now_us) else {
             return false;
         };
         if is_running() {
             let head = host_heartbeat::encode(interval_us);
-            for peer in self.heartbeats.peers() {
-                send(peer, HOST_HEARTBEAT, head.as_ref());
+            for to in self.heartbeats.peers() {
+                // Without room, the peer does not even take small messages.
+                let _ = lanes.push(Outgoing {
+                    to,
+                    group: 0,
+                    lane: Lane::Small,
+                    kind: HOST_HEARTBEAT,
+                    head: head.as_ref(),
+                    body: None,
+                });
+            }
+        }
+        self.review_outboxes(now_us, groups);
+        for peer in self.heartbeats.sending(|peer| lanes.received(peer)) {
+            for group in self.presence.groups_up(peer) {
+                deliver(groups, group, LinkEvent::Sending { peer });
             }
         }
         while let Some((peer, silent_us)) = self.heartbeats.take_silent() {
@@ -233,6 +289,19 @@ impl Multiplexer {
         true
     }
 
+    /// Tells the groups that wait for a full link, and refuses the proposals that have waited too long.
+    fn review_outboxes(&mut self, now_us: u64, groups: &mut impl OpenGroups) {
+        for (&peer, outbox) in &mut self.outboxes {
+            for group in outbox.review(now_us) {
+                groups.with(group, |network| {
+                    let before_us = now_us.saturating_sub(network.max_link_wait_us);
+                    outbox.take_back(group, before_us, |body| network.outbound.take_back(body));
+                });
+                deliver(groups, group, LinkEvent::Congested { peer });
+            }
+        }
+    }
+
     /// Whether [`Multiplexer::deliver_events`] has something to do.
     pub(crate) fn has_events(&self) -> bool {
         self.presence.has_events()
@@ -243,6 +312,11 @@ impl Multiplexer {
         let mut count = 0;
         while let Some((group, event)) = self.presence.next_event() {
             count += 1;
+            if let GroupEvent::Down { peer } = event
+                && let Some(outbox) = self.outboxes.get_mut(&peer)
+            {
+                outbox.close(group);
+            }
             deliver(groups, group, LinkEvent::Group(event));
             let refused = groups.with(group, Network::take_refused);
             if let Some(Some((peer, refusal))) = refused {

@@ -187,11 +187,10 @@ impl Inbound {
                 ..
             } => self.on_member_status(peer, head),
             LinkEvent::Silent { peer, silent_us } => {
-                if self.peers.is_up(peer) {
-                    self.backlog
-                        .small(peer, PeerEvent::Silent { silent_us }, &[]);
-                }
+                self.report(peer, PeerEvent::Silent { silent_us })
             }
+            LinkEvent::Sending { peer } => self.report(peer, PeerEvent::Sending),
+            LinkEvent::Congested { peer } => self.report(peer, PeerEvent::Congested),
             LinkEvent::Frame {
                 peer,
                 kind,
@@ -214,6 +213,13 @@ impl Inbound {
         }
     }
 
+    /// Tells the consensus stage the state of the link to a peer that counts.
+    fn report(&mut self, peer: u64, event: PeerEvent) {
+        if self.peers.is_up(peer) {
+            self.backlog.small(peer, event, &[]);
+        }
+    }
+
     fn frame(&mut self, peer: u64, (kind, head): (u8, &[u8]), body: &[u8], log: &Reader) {
         match wire::decode(kind, head) {
             Ok(wire::Frame::Message {
@@ -221,15 +227,13 @@ impl Inbound {
                 ..
             }) if !self.may_follow(peer) => {}
             Ok(wire::Frame::Message {
-                message: message @ Message::Append(append),
-                attached,
+                message: Message::Append(append),
+                ..
             }) => {
                 self.term_check.on_append(peer, &append, log);
-                if append.last > append.prev_index {
+                // A probe takes no room from entries that wait: its sender repeats it.
+                if append.last > append.prev_index || self.backlog.has_free_slots(1) {
                     self.append(peer, append, body);
-                } else {
-                    self.backlog
-                        .small(peer, PeerEvent::Message(message), attached);
                 }
             }
             Ok(wire::Frame::Message {

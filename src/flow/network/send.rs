@@ -166,15 +166,29 @@ impl Outbound {
         send_refusal(link, (refused.to, self.group), head, tokens);
     }
 
+    /// Answers forwarded proposals with `Busy`: they have waited too long for the link. Returns the messages among them, if there are
+    /// any. These carry the liveness of clients, which overload must not stop.
+    pub(super) fn take_back(&self, forwarded: &[u8]) -> Option<Body> {
+        refuse(&self.shared, forwarded, SendError::Full);
+        let mut kept = Vec::new();
+        for message in forward::messages(forwarded) {
+            forward::push(&mut kept, 0, forward::Forwarded::Message, message);
+        }
+        (!kept.is_empty()).then(|| Body::Pooled(Pooled::copy_of(&kept, &self.pool)))
+    }
+
     pub(super) fn transfer(&mut self, link: &mut impl Link) -> usize {
         let group = self.group;
         let send = |slot: &SendTransfer| {
             let (kind, head) = wire::transfer::encode(slot.message);
-            let (lane, body) = match slot.message.is_bulk() {
-                true => (Lane::Bulk, Some(Body::Transfer(slot.bytes.clone()))),
-                false => (Lane::Small, None),
+            let lane = if slot.message.is_bulk() {
+                Lane::Bulk
+            } else {
+                Lane::Small
             };
-            // A lost message is repeated by the transfer stage of either side.
+            let has_body = slot.message.has_body() && !slot.bytes.is_empty();
+            let body = has_body.then(|| Body::Transfer(slot.bytes.clone()));
+            // The transfer stage of either side finds out about a lost message.
             let _ = link.send(Outgoing {
                 to: slot.to,
                 group,
@@ -246,7 +260,23 @@ fn state_of(message: &Message, reader: &Reader, shared: &Shared) -> AppendState 
 
 /// Sends an append; as several ones if its entries lie in more than one segment, or are too many for a frame.
 fn send_append(link: &mut impl Link, reader: &Reader, (to, group): (u64, u32), mut append: Append) {
+    let mut send = |append: Append, body: Option<Body>| {
+        let mut head = wire::Head::default();
+        let kind = wire::encode(&Message::Append(append), &mut head);
+        // An append waits for its turn (`outbox.rs`), so it is lost only with its connection.
+        let _ = link.send(Outgoing {
+            to,
+            group,
+            lane: Lane::Bulk,
+            kind,
+            head: head.as_ref(),
+            body,
+        });
+    };
     let last = append.last;
+    if append.prev_index == last {
+        send(append, None); // A probe, which must not overtake the entries before it.
+    }
     while append.prev_index < last {
         // SAFETY: a leader truncates nothing, and the slice reaches no user code. A frame can wait in its connection beyond the end of the
         // term or of the group, but its bytes are borrowed only for the moment in which they are passed to the socket or the guard. A
@@ -255,24 +285,13 @@ fn send_append(link: &mut impl Link, reader: &Reader, (to, group): (u64, u32), m
         let slice =
             unsafe { reader.slice_in_place(append.prev_index + 1, last, MAX_FRAME_BATCH as u64) };
         let Some(slice) = slice else {
-            return; // Compacted or truncated meanwhile: without an answer the core sends again.
+            return; // Compacted or truncated meanwhile: the core finds out by a probe.
         };
         append.last = slice.last();
         let next_prev = (slice.last() < last)
             .then(|| slice.records().last().map(|record| record.header.term))
             .flatten();
-        let mut head = wire::Head::default();
-        let kind = wire::encode(&Message::Append(append), &mut head);
-        // An error loses the message, as for small ones. The window of one group stays within what the lane takes, but all groups
-        // share the lane.
-        let _ = link.send(Outgoing {
-            to,
-            group,
-            lane: Lane::Bulk,
-            kind,
-            head: head.as_ref(),
-            body: Some(Body::Log(slice)),
-        });
+        send(append, Some(Body::Log(slice)));
         append.prev_index = append.last;
         append.prev_term = next_prev.unwrap_or(append.prev_term);
     }

@@ -286,6 +286,10 @@ pub(crate) enum PeerEvent {
     Silent {
         silent_us: u64,
     },
+    /// A long frame of the peer's host is still arriving.
+    Sending,
+    /// Frames have waited for the link to the peer for a while.
+    Congested,
     /// A peer has refused this node's directory.
     Excluded,
     /// A peer with history outranks this node, which waits to join if its log is empty, and is excluded otherwise.

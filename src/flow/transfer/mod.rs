@@ -19,7 +19,7 @@
 //!
 //! The id names the bytes, not the sender: after a lost connection, a restart or a change of leader a follower resumes where it
 //! was, if the new sender has the same snapshot. A transfer that makes progress is never abandoned for a newer snapshot,
-//! however long it takes; one that makes none is.
+//! however long it takes. One that makes none is, if the follower answers no heartbeat either.
 //!
 //! A follower that refuses a snapshot says why. If its bytes do not match their checksums, or if the leader cannot read its own
 //! file, the leader's background worker verifies the snapshot; a bad one is set aside and replaced by a new one.
@@ -27,7 +27,7 @@
 //! The stage also writes the files about the peers (`flow/handoff/peer_files.rs`), because it runs no user code and may wait for the disk.
 //!
 //! Chunks use the bulk lane, so a heartbeat waits for one of them at most. This stage never holds a connection back: a message
-//! without room is dropped, and its sender repeats it.
+//! without room is dropped, and a probe finds that out (`sending.rs`).
 
 mod receiving;
 mod records;
@@ -91,11 +91,11 @@ struct Tools<D: Dir> {
 
 #[derive(Clone, Copy)]
 struct Times {
-    /// Without progress for this long an offer is repeated, and a follower may drop the transfer for another one.
+    /// Without progress for this long the leader asks the follower, and a follower may drop the transfer for another one.
     repeat_us: u64,
-    /// Without progress for this long the leader gives up.
+    /// Without progress for this long the leader offers the snapshot anew, or gives up on a silent follower.
     give_up_us: u64,
-    /// How long a peer may take to send records.
+    /// How long a repair waits for a peer before it asks the next one too.
     records_us: u64,
 }
 
@@ -253,11 +253,14 @@ impl<D: Dir> Tools<D> {
         self.shared.handoff.doubt(id);
     }
 
-    /// Sends a message. Without room, which the caller checks where it matters, the message is lost.
+    /// Sends a message without bytes. Without room, which the caller checks where it matters, the message is lost.
     fn send(&mut self, to: u64, message: TransferMessage) {
         let _ = self.outputs.send.try_send(|slot| {
             slot.to = to;
             slot.message = message;
+            if message.has_body() {
+                slot.bytes = Arc::default();
+            }
         });
     }
 

@@ -125,12 +125,15 @@ impl<D: Dir> Receiving<D> {
             .as_mut()
             .filter(|download| download.id == id && download.from == from)
         else {
+            if bytes.is_empty() {
+                self.offered(tools, now_us, from, id); // A probe gets an answer in any case.
+            }
             return;
         };
         let written = download.incoming.offset();
         if offset > written {
-            // A chunk was lost. It is requested once, however many later chunks arrive.
-            if download.gap != Some(written) {
+            // A chunk was lost. It is requested once, however many later chunks arrive, and again for a probe.
+            if download.gap != Some(written) || bytes.is_empty() {
                 download.gap = Some(written);
                 let offset = written;
                 tools.send(from, TransferMessage::Fetch { id, offset });
@@ -141,7 +144,7 @@ impl<D: Dir> Receiving<D> {
             .get((written - offset) as usize..)
             .filter(|new| !new.is_empty())
         else {
-            download.owes_ack = true; // A repetition: the acknowledgement may have been lost.
+            download.owes_ack = true; // A probe or a repetition: the acknowledgement may have been lost.
             return;
         };
         let stored = download.incoming.write(written, new);

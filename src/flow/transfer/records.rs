@@ -14,6 +14,8 @@ use crate::wire::transfer::TransferMessage;
 
 /// Maximum requests of peers answered in one turn; their senders repeat the others.
 const MAX_ANSWERS: usize = 2;
+/// A repair waits this many times as long after its last request. On a full link the records queue behind entries.
+const LAST_WAIT_FACTOR: u64 = 10;
 
 pub(super) struct Records<D: Dir> {
     record_source: RecordSource<D>,
@@ -87,7 +89,12 @@ impl<D: Dir> Records<D> {
         answer: TransferMessage,
         bytes: &[u8],
     ) {
-        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.asked == from) else {
+        // The records of a peer that was asked earlier are as good: they were slow, not lost.
+        let Some(fetch) = self
+            .fetch
+            .as_mut()
+            .filter(|fetch| !fetch.wanted.not_from.contains(&from))
+        else {
             return; // Too late.
         };
         let wanted = fetch.wanted.records.first;
@@ -96,7 +103,7 @@ impl<D: Dir> Records<D> {
                 self.fetch = None;
                 self.repair_request.answer(Ok((from, bytes.to_vec())));
             }
-            TransferMessage::NoRecords { first, why } if first == wanted => {
+            TransferMessage::NoRecords { first, why } if first == wanted && fetch.asked == from => {
                 let why = match why {
                     NotFetched::Purged => "its log begins after them",
                     NotFetched::Ahead => "it has not applied them",
@@ -169,9 +176,11 @@ impl<D: Dir> Records<D> {
             self.repair_request.answer(Err(why));
             return;
         };
+        let is_last = fetch.left.iter().all(|peer| has_failed(*peer));
         let records = fetch.wanted.records;
         fetch.asked = peer;
-        fetch.until_us = now_us + tools.times.records_us;
+        let factor = if is_last { LAST_WAIT_FACTOR } else { 1 };
+        fetch.until_us = now_us + factor * tools.times.records_us;
         let (first, last, bytes) = (records.first, records.last, records.bytes);
         tools.send(peer, TransferMessage::FetchRecords { first, last, bytes });
     }

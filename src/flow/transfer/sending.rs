@@ -1,6 +1,9 @@
 //! The leader's half of the transfer stage: tracks which snapshot each follower gets, and how much of it has arrived.
 //!
 //! The bytes `written .. sent` are in the window. A file that is being sent stays readable when the store removes its name.
+//!
+//! Only a `Fetch` makes the leader send bytes again. Without progress it asks a *question*: an offer, or a probe, which is a chunk
+//! without bytes. Both travel behind the chunks, so the answer covers all that were sent.
 
 use std::sync::Arc;
 
@@ -9,10 +12,16 @@ use storage::{Dir, SnapshotId, SnapshotSource, StorageError};
 use crate::flow::rings::TransferEvent;
 use crate::flow::transfer::{Tools, status};
 use crate::status::{Role, TransferStatus};
+use crate::util::shared_window::Share;
 use crate::wire::transfer::{Refusal, TransferMessage};
 
 /// Maximum chunks sent to one follower in one turn.
 const BURST: usize = 16;
+/// The bytes that all groups may have in flight to one follower, unless the window of one is larger. That is four times what Linux
+/// lets a connection have in flight by default.
+const SHARED_WINDOW_BYTES: u64 = 16 << 20;
+/// The window of a transfer when the others have taken all of that. Its acknowledgements make it look for more.
+const MIN_WINDOW_BYTES: u64 = 4 << 10;
 
 /// The snapshots in flight to followers.
 pub(super) struct Sending<D: Dir> {
@@ -30,13 +39,22 @@ struct Upload<D: Dir> {
     source: SnapshotSource<D>,
     /// The offset that the follower requested first; `None` until it answers the offer.
     began_at: Option<u64>,
+    /// The snapshot was offered, and no chunk is sent before the answer.
+    awaits_fetch: bool,
+    /// The questions since the last `Fetch` or progress.
+    questions: u32,
+    /// The questions that were in flight at the last `Fetch`. Their answers repeat it, though the bytes are on their way.
+    outdated: u32,
+    share: Share,
+    /// The limit on the bytes in flight, as of the last turn.
+    window: u64,
     sent: u64,
     /// The follower has written everything before this offset.
     written: u64,
     began_us: u64,
     /// When `written` last advanced.
     progress_us: u64,
-    offered_us: u64,
+    asked_us: u64,
 }
 
 impl<D: Dir> Default for Sending<D> {
@@ -84,11 +102,16 @@ impl<D: Dir> Sending<D> {
                     id,
                     source,
                     began_at: None,
+                    awaits_fetch: true,
+                    questions: 0,
+                    outdated: 0,
+                    share: tools.shared.budgets.windows.join(to),
+                    window: tools.window,
                     sent: 0,
                     written: 0,
                     began_us: now_us,
                     progress_us: now_us,
-                    offered_us: now_us,
+                    asked_us: now_us,
                 };
                 upload.offer(tools, now_us);
                 self.uploads.push(upload);
@@ -120,11 +143,7 @@ impl<D: Dir> Sending<D> {
         let upload = &mut self.uploads[at];
         match answer {
             TransferMessage::Fetch { id, offset } if id == upload.id && offset <= id.bytes => {
-                upload.began_at.get_or_insert(offset);
-                upload.note_written(now_us, offset);
-                upload.sent = offset;
-                // A restarted follower may have less than before.
-                upload.written = offset;
+                upload.fetch(now_us, offset);
             }
             TransferMessage::Written { id, offset } if id == upload.id && offset <= upload.sent => {
                 upload.note_written(now_us, offset);
@@ -205,14 +224,14 @@ impl<D: Dir> Sending<D> {
     }
 
     pub(super) fn has_work(&self, tools: &Tools<D>, now_us: u64) -> bool {
-        let can_send = || self.uploads.iter().any(|upload| upload.can_send(tools));
+        let can_send = || self.uploads.iter().any(Upload::can_send);
         self.has_waited(tools) || now_us >= tools.pause_until_us && can_send()
     }
 
     pub(super) fn deadline_us(&self, tools: &Tools<D>) -> u64 {
         let due = |upload: &Upload<D>| {
             let next = upload.repeat_at(tools);
-            if upload.can_send(tools) {
+            if upload.can_send() {
                 next.min(tools.pause_until_us)
             } else {
                 next
@@ -243,7 +262,11 @@ struct Failed;
 impl<D: Dir> Upload<D> {
     fn turn(&mut self, tools: &mut Tools<D>, now_us: u64) -> Result<usize, Failed> {
         let idle_us = now_us.saturating_sub(self.progress_us);
-        if idle_us >= tools.times.give_up_us {
+        if idle_us >= tools.times.give_up_us && self.is_heard(tools) {
+            // The follower or its link is slow, or it has dropped the download. An offer fits both.
+            self.progress_us = now_us;
+            self.offer(tools, now_us);
+        } else if idle_us >= tools.times.give_up_us {
             let (node, group) = tools.shared.ids();
             let (peer, id) = (self.to, self.id);
             if let Some(suppressed) = tools.failed_log.allow(now_us, peer) {
@@ -259,10 +282,15 @@ impl<D: Dir> Upload<D> {
         }
         let mut work = 0;
         if now_us >= self.repeat_at(tools) {
-            self.offer(tools, now_us);
+            self.ask(tools, now_us);
             work += 1;
         }
-        match self.send_chunks(tools, now_us) {
+        let shared_bytes = SHARED_WINDOW_BYTES.max(tools.window);
+        let left = shared_bytes.saturating_sub(self.share.of_others());
+        self.window = left.max(MIN_WINDOW_BYTES).min(tools.window);
+        let sent = self.send_chunks(tools, now_us);
+        self.share.set(self.sent - self.written);
+        match sent {
             Ok(sent) => Ok(work + sent),
             Err(error) => {
                 tools.doubt(self.id, &error);
@@ -271,26 +299,67 @@ impl<D: Dir> Upload<D> {
         }
     }
 
+    /// Whether the follower answers heartbeats.
+    fn is_heard(&self, tools: &Tools<D>) -> bool {
+        let peers = tools.shared.report.peers();
+        peers
+            .iter()
+            .any(|peer| u64::from(peer.id.0) == self.to && peer.active)
+    }
+
+    /// Pauses the transfer until the follower has said where it continues.
     fn offer(&mut self, tools: &mut Tools<D>, now_us: u64) {
-        self.offered_us = now_us;
-        tools.send(self.to, TransferMessage::Offer { id: self.id });
+        self.awaits_fetch = true;
+        self.ask(tools, now_us);
+    }
+
+    fn ask(&mut self, tools: &mut Tools<D>, now_us: u64) {
+        self.asked_us = now_us;
+        self.questions = self.questions.saturating_add(1);
+        let (id, offset) = (self.id, self.sent);
+        if self.awaits_fetch || self.written == id.bytes {
+            tools.send(self.to, TransferMessage::Offer { id });
+        } else {
+            tools.send(self.to, TransferMessage::Chunk { id, offset });
+        }
+    }
+
+    /// Continues at `offset`, because the follower lacks the bytes from there on.
+    fn fetch(&mut self, now_us: u64, offset: u64) {
+        if offset == self.written && self.outdated > 0 && !self.awaits_fetch {
+            self.outdated -= 1;
+            return;
+        }
+        let unanswered =
+            std::mem::take(&mut self.questions).saturating_sub(self.awaits_fetch.into());
+        self.note_written(now_us, offset);
+        self.outdated = unanswered;
+        self.awaits_fetch = false;
+        self.asked_us = now_us;
+        self.began_at.get_or_insert(offset);
+        self.sent = offset;
+        // A restarted follower may have less than before.
+        self.written = offset;
     }
 
     fn note_written(&mut self, now_us: u64, offset: u64) {
         if offset > self.written {
             self.written = offset;
             self.progress_us = now_us;
+            // Answers come in order, so none of the outdated ones is left.
+            self.outdated = 0;
+            if !self.awaits_fetch {
+                self.questions = 0;
+            }
         }
     }
 
     fn repeat_at(&self, tools: &Tools<D>) -> u64 {
-        self.progress_us.max(self.offered_us) + tools.times.repeat_us
+        self.progress_us.max(self.asked_us) + tools.times.repeat_us
     }
 
-    fn can_send(&self, tools: &Tools<D>) -> bool {
-        self.began_at.is_some()
-            && self.sent < self.id.bytes
-            && self.sent - self.written < tools.window
+    fn can_send(&self) -> bool {
+        !self.awaits_fetch && self.sent < self.id.bytes && self.sent - self.written < self.window
     }
 
     /// Sends as much as window, pace and ring allow.
@@ -298,11 +367,11 @@ impl<D: Dir> Upload<D> {
         let mut chunks = 0;
         while chunks < BURST
             && now_us >= tools.pause_until_us
-            && self.can_send(tools)
+            && self.can_send()
             && tools.has_room()
         {
             let (id, offset) = (self.id, self.sent);
-            let len = (id.bytes - offset).min(tools.chunk);
+            let len = (id.bytes - offset).min(tools.chunk).min(self.window);
             let source = &mut self.source;
             let mut read = Ok(());
             let sent = tools.outputs.send.try_send(|slot| {

@@ -86,6 +86,7 @@ pub(crate) struct Pipe {
     taken: VecDeque<(u64, Frame)>,
     /// When the last of their bytes passes the bottleneck.
     drained_us: u64,
+    arrived_frames: u64,
     cut_since_us: Option<u64>,
     /// The kernel has made room in a lane, which wakes the sender's network thread.
     is_writable: bool,
@@ -110,6 +111,7 @@ impl Pipe {
             unsent_bytes: limits.unsent_bytes.into(),
             taken: VecDeque::new(),
             drained_us: 0,
+            arrived_frames: 0,
             cut_since_us: None,
             is_writable: false,
             repeats: Repeats::default(),
@@ -163,8 +165,18 @@ impl Pipe {
         }
         let (_, frame) = self.taken.pop_front()?;
         self.traffic.arrived_body_bytes += frame.body.len() as u64;
+        self.arrived_frames += 1;
         self.repeats.note_arrival(&frame);
         Some(frame)
+    }
+
+    /// The bytes of the next frame that have arrived.
+    fn arriving_bytes(&self, now_us: u64) -> usize {
+        self.taken.front().map_or(0, |(arrival_us, frame)| {
+            let left_us = arrival_us.saturating_sub(self.cut_since_us.unwrap_or(now_us));
+            let left = left_us * self.speed.bytes_per_second / 1_000_000;
+            length(frame).saturating_sub(left as usize)
+        })
     }
 
     pub(super) fn set_cut(&mut self, is_cut: bool, now_us: u64) {
@@ -201,6 +213,27 @@ impl State {
     /// The pipe to `to` from `from`.
     pub(crate) fn pipe(&mut self, to: usize, from: usize) -> &mut Pipe {
         &mut self.pipes[to * self.hosts + from]
+    }
+
+    /// See `Lanes::bulk_bytes`. Without pipes no frame waits in a lane.
+    pub(crate) fn bulk_bytes(&self, from: usize, id: u64) -> usize {
+        let to = self.host_of(from, id);
+        match to
+            .and_then(|to| self.pipes.get(to * self.hosts + from))
+            .map(|pipe| &pipe.lanes[1])
+        {
+            Some(lane) if lane.frames.len() == lane.max_frames => usize::MAX,
+            lane => lane.map_or(0, |lane| lane.bytes),
+        }
+    }
+
+    /// See `Lanes::received`. Without pipes a frame arrives at once.
+    pub(crate) fn received(&self, to: usize, id: u64) -> (u64, usize) {
+        let from = self.host_of(to, id);
+        let pipe = from.and_then(|from| self.pipes.get(to * self.hosts + from));
+        pipe.map_or((0, 0), |pipe| {
+            (pipe.arrived_frames, pipe.arriving_bytes(self.now_us))
+        })
     }
 
     /// Whether a lane of the host has got room since the last call.
