@@ -14,6 +14,7 @@ use crate::guard::{Guard, KeyExchange, Loaded, Next};
 use crate::hello::{
     CLIENT_HELLO, Hello, MESSAGE, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal,
 };
+use crate::keepalive::set_client_options;
 use crate::receive_buffer::ReceiveBuffer;
 use crate::tls::Session;
 
@@ -23,7 +24,7 @@ const BUFFER_BYTES: usize = 4 << 10;
 /// A connection between a client and a node, on either side. Both send messages of any bytes.
 #[derive(Debug)]
 pub struct Client {
-    socket: TcpStream,
+    pub(crate) socket: TcpStream,
     tls: Option<Box<Session>>,
     buffer: ReceiveBuffer,
 }
@@ -53,7 +54,7 @@ impl Client {
     ) -> io::Result<(Self, Greeting)> {
         let deadline = Instant::now() + limit;
         let socket = TcpStream::connect_timeout(&addr, limit)?;
-        socket.set_nodelay(true)?;
+        set_client_options(&socket)?;
         let guard = guard.for_dialing();
         let tls = match &guard {
             Loaded::Tls(tls) => Some(Box::new(tls.dial())),
@@ -78,6 +79,7 @@ impl Client {
         let (socket, tls) = stream.into_parts();
         let socket = TcpStream::from(socket);
         socket.set_nonblocking(false)?;
+        set_client_options(&socket)?;
         buffer.resize(BUFFER_BYTES, HEADER_BYTES + max_bytes);
         Ok(Self {
             socket,

@@ -88,6 +88,7 @@ mod gather;
 mod guard;
 mod hello;
 mod identify;
+mod keepalive;
 mod lifecycle;
 mod listener;
 mod local;
@@ -120,6 +121,8 @@ pub use crate::guard::Guard;
 #[cfg(feature = "tls")]
 pub use crate::guard::TlsMode;
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
+#[doc(hidden)]
+pub use crate::keepalive::set_client_options;
 #[doc(hidden)]
 pub use crate::listener::Listener;
 pub use crate::local::{all_addresses, wait_for_own_address};

@@ -9,6 +9,7 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use socket2::SockRef;
 
+use crate::keepalive::set_client_options;
 use crate::listener::Listener;
 use crate::waker::Waker;
 
@@ -92,12 +93,31 @@ impl Registry {
 
     fn add(&self, mut socket: TcpStream, number: usize) -> io::Result<Socket> {
         // It fails only for a connection that has ended, which the first read reports.
-        let _ = socket.set_nodelay(true);
+        let _ = set_client_options(&socket);
         self.registry.register(
             &mut socket,
             Token(number),
             Interest::READABLE | Interest::WRITABLE,
         )?;
         Ok(Socket(socket))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_support::wait::until_some;
+
+    use super::*;
+    use crate::keepalive::assert_probed;
+
+    #[test]
+    fn both_ends_of_a_channel_notice_that_the_other_has_vanished() {
+        let (_poller, registry) = Poller::new().expect("a poll");
+        let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+        let addr = listener.local_addr().expect("it is bound");
+        let dialed = registry.dial(addr, 0).expect("it listens");
+        let (accepted, _) = until_some("it connects", || registry.accept(&listener, 1).ok());
+        assert_probed(&dialed.0);
+        assert_probed(&accepted.0);
     }
 }

@@ -9,6 +9,7 @@ use super::harness::{CLUSTER, World, frame};
 use crate::client;
 use crate::guard::Loaded;
 use crate::hello::{CLIENT_HELLO, Hello, MESSAGE};
+use crate::keepalive::assert_probed;
 use crate::{Client, Config, Guard};
 
 const MAX_BYTES: usize = 10_000;
@@ -52,6 +53,13 @@ fn a_client_and_a_node_exchange_messages() {
     drop(client);
     assert_eq!(node.receive(soon()).expect("no error"), None, "it has left");
     assert_eq!((world.node(1).ups(2), world.node(2).ups(1)), (1, 1));
+}
+
+#[test]
+fn a_client_and_a_node_notice_that_the_other_has_vanished() {
+    let (client, node) = connected(&mut World::connected(2, accept));
+    assert_probed(&client.socket);
+    assert_probed(&node.socket);
 }
 
 #[test]

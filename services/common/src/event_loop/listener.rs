@@ -184,7 +184,7 @@ impl Acceptor {
 }
 
 fn register(stream: &mut TcpStream, slot: usize, registry: &Registry) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+    net::set_client_options(stream)?;
     registry.register(stream, Token(slot), Interest::READABLE | Interest::WRITABLE)
 }
 

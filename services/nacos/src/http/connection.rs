@@ -25,7 +25,6 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::Watcher;
 use hyper_util::service::TowerToHyperService;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
@@ -44,14 +43,9 @@ const REST_LIMIT: Duration = Duration::from_secs(30);
 
 /// Sets the limits that the operating system keeps: for clients that are gone without a word, or do not read.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<Peer> {
-    stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new()
-        .with_time(SILENCE_LIMIT)
-        .with_interval(SILENCE_LIMIT / 3);
-    socket.set_tcp_keepalive(&keepalive)?;
+    net::set_client_options(stream)?;
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(SILENCE_LIMIT))?;
+    socket2::SockRef::from(stream).set_tcp_user_timeout(Some(SILENCE_LIMIT))?;
     Ok(Peer(stream.peer_addr()?.ip()))
 }
 
