@@ -10,6 +10,7 @@
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.
 //! - [`monitor`]: `/metrics`, `/healthz` and `/readyz`.
 //! - [`start`]: opens the port for them, and waits for the server's own names.
+//! - `timing`: the election timeout and the rate of snapshots.
 //! - [`pod`]: the id and the list of a server that is a pod of a StatefulSet.
 //! - [`properties`]: reads Java's properties files.
 //! - [`java`]: reads the options of Java's command line from variables.
@@ -30,3 +31,5 @@ pub mod properties;
 mod queue;
 pub mod secrets;
 pub mod start;
+#[doc(hidden)]
+pub mod timing;

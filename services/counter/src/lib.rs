@@ -53,6 +53,7 @@ use common::pod::{Pod, PodOptions};
 use common::process;
 use common::secrets::Secrets;
 use common::start::{open_endpoint, wait_for_names};
+use common::timing::Timing;
 use ringraft::session::{SessionLimits, Sessions};
 use ringraft::{Config, Flush, Lease, Member, NodeId, StartError, StartOptions, Threads};
 use tracing::Level;
@@ -234,9 +235,12 @@ impl ServeArgs {
             config.host.cluster = pod.cluster_name();
         }
         config.host.listen = self.listen.clone();
-        config.group.election_timeout = self.election_timeout;
-        config.group.proposal_timeout =
-            Duration::from_secs(10).max(self.election_timeout.saturating_mul(4));
+        let timing = Timing {
+            election_timeout: Some(self.election_timeout),
+            snapshot_bytes_per_second: Some(self.snapshot_bytes_per_second)
+                .filter(|rate| *rate > 0),
+        };
+        timing.apply(&mut config);
         config.host.threads = match self.threads {
             ThreadsArg::Auto => Threads::Auto,
             ThreadsArg::SeparateApply => Threads::SeparateApply,
@@ -256,8 +260,6 @@ impl ServeArgs {
             (self.snapshot_every_bytes > 0).then_some(self.snapshot_every_bytes);
         config.group.snapshot_every =
             (!self.snapshot_every.is_zero()).then_some(self.snapshot_every);
-        config.host.snapshot_bytes_per_second =
-            (self.snapshot_bytes_per_second > 0).then_some(self.snapshot_bytes_per_second);
         config.group.trailing_entries = self.trailing_entries;
         config.group.scrub_every = (!self.scrub_every.is_zero()).then_some(self.scrub_every);
         config

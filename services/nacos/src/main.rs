@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 use common::log::LogOptions;
 use common::monitor::MonitorOptions;
 use common::pod::PodOptions;
-use nacos::{ImportOptions, Options, Setup};
+use nacos::{ImportOptions, Setup};
 use net::{GuardOptions, TlsServerOptions};
 use ringraft::GuardError;
 use tracing::Level;
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
 fn setup(args: Args) -> Result<Setup, String> {
     let mut setup = match &args.config {
         Some(file) => Setup::read(file)?,
-        None => Options::from_variables()?.into(),
+        None => Setup::from_variables()?,
     };
     let options = &mut setup.options;
     if let Some(data) = args.data {

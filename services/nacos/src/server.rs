@@ -13,6 +13,7 @@ use common::monitor::{self, Endpoint, Monitor};
 use common::pod::{Pod, PodOptions};
 use common::secrets::Secrets;
 use common::start::open_endpoint;
+use common::timing::Timing;
 use common::{clients, process};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
@@ -69,6 +70,7 @@ pub struct Setup {
     pub grpc_port: Option<u16>,
     /// The server is a pod, whose name gives the ids.
     pod: Option<Pod>,
+    timing: Timing,
     /// Operators have to log in, also if clients do not.
     operators_log_in: bool,
     /// The file of settings, with its content at the start.
@@ -76,7 +78,8 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// As [`Options::read`], with the [`server_ip`](Self::server_ip) of the file.
+    /// As [`Options::read`], with the [`server_ip`](Self::server_ip) of the file, the election
+    /// timeout and the rate of snapshots.
     ///
     /// # Errors
     /// Names the file and the line.
@@ -85,7 +88,23 @@ impl Setup {
         Ok(Self {
             file: content.map(|content| (file.into(), Secret(content))),
             server_ip: Options::read_server_ip(file)?,
-            ..Options::read(file)?.into()
+            ..Self::from_sources(Some(file))?
+        })
+    }
+
+    /// As [`Options::from_variables`], with the election timeout and the rate of snapshots.
+    ///
+    /// # Errors
+    /// Names the variable.
+    pub fn from_variables() -> Result<Self, String> {
+        Self::from_sources(None)
+    }
+
+    fn from_sources(file: Option<&Path>) -> Result<Self, String> {
+        let (options, timing) = Options::read_with_timing(file)?;
+        Ok(Self {
+            timing,
+            ..options.into()
         })
     }
 
@@ -120,6 +139,7 @@ impl From<Options> for Setup {
             metrics_addr: None,
             grpc_port: None,
             pod: None,
+            timing: Timing::default(),
             operators_log_in: false,
             file: None,
         }
@@ -201,6 +221,7 @@ fn run(
     let incarnation = getrandom::u64().map_err(|error| format!("no random number: {error}"))?;
     let shared = Arc::new(Shared::default());
     let mut config = node_config(&options, listening)?;
+    setup.timing.apply(&mut config);
     let mut start = (StartOptions::new().renumber(true)).follow_list(setup.follows_list);
     if let Some(pod) = &setup.pod {
         (config.host.cluster, start) = (pod.cluster_name(), pod.start_options());

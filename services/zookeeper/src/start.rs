@@ -23,6 +23,7 @@ pub(crate) fn start_guarded(
         .wildcard_port
         .map(|port| net::all_addresses(port).to_string());
     node.host.guard = guard;
+    setup.settings.timing.apply(&mut node);
     // The directory of a node knows its cluster.
     if setup.cluster_name != config::DEFAULT_NAME || !setup.config.has_node() {
         node.host.cluster.clone_from(&setup.cluster_name);

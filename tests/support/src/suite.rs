@@ -18,6 +18,8 @@ use serde_json::Value;
 use crate::authority::Authority;
 use crate::ports::Ports;
 use crate::processes::{DEADLINE, Processes};
+use crate::skip::skip;
+use crate::tools::{missing_program, run};
 
 /// Defines a test for each function of the suite.
 #[macro_export]
@@ -30,6 +32,8 @@ macro_rules! server_suite {
             certificates_are_replaced_with_and_without_a_signal
             without_its_peers_a_server_lives_is_not_ready_and_says_why
             a_server_lives_while_it_waits_for_its_own_name
+            every_port_probes_or_disconnects_a_silent_client
+            the_election_timeout_and_the_rate_of_snapshots_can_be_set
         );
     };
     ($program:expr => $($test:ident)*) => {
@@ -43,6 +47,8 @@ pub struct Program {
     pub arguments: fn(&Places) -> Vec<String>,
     /// Bytes for which the server ends a connection, and a part of the reason that it logs.
     pub bad_request: (&'static [u8], &'static str),
+    /// Sets the election timeout in milliseconds, and the rate of snapshots in bytes per second.
+    pub set_timing: fn(&mut Command, u64, u64),
 }
 
 /// Files and loopback ports for a server.
@@ -343,4 +349,48 @@ pub fn a_server_lives_while_it_waits_for_its_own_name(program: &Program) {
     assert_eq!(server.get("/healthz"), Some((200, "ok\n".into())));
     assert_eq!(server.get("/readyz").map(|(status, _)| status), Some(503));
     server.stop(Signal::TERM);
+}
+
+/// In `tests/links` the clients really vanish, which takes a minute.
+pub fn every_port_probes_or_disconnects_a_silent_client(program: &Program) {
+    if let Some(reason) = missing_program(&["ss"]) {
+        return skip(reason);
+    }
+    let mut server = Server::prepare(1);
+    server.processes.start(0, &mut server.command(program));
+    server.until_ready();
+    let owner = format!("pid={},", server.processes.running[&0].id());
+    let listeners = run(&["ss", "-Hltnp"]).expect("the listeners");
+    let own = listeners.lines().filter(|line| line.contains(&owner));
+    let connect = |line: &str| TcpStream::connect(line.split_whitespace().nth(3)?).ok();
+    let clients: Vec<TcpStream> = own.map(|line| connect(line).expect(line)).collect();
+    assert!(clients.len() >= 3, "ports for clients, peers and metrics");
+    for client in &clients {
+        // A connection that was reset has no peer.
+        let (Ok(from), Ok(to)) = (client.local_addr(), client.peer_addr()) else {
+            continue;
+        };
+        let filter = format!("src {to} and dst {from}");
+        let is_watched = || {
+            let socket = run(&["ss", "-Htno", "state", "established", &filter]).expect("sockets");
+            (socket.is_empty() || socket.contains("keepalive")).then_some(())
+        };
+        let what = format!("{to} probes or disconnects its client");
+        server.processes.until(&what, is_watched);
+    }
+}
+
+pub fn the_election_timeout_and_the_rate_of_snapshots_can_be_set(program: &Program) {
+    let mut server = Server::prepare(1);
+    let mut command = server.command(program);
+    server.processes.start(0, command.arg("--log=info"));
+    server.until_logged("election timeout: 1s; rate of snapshots: unlimited");
+    server.until_ready();
+    server.stop(Signal::TERM);
+
+    // The library refuses this election timeout with the default timeout of requests.
+    (program.set_timing)(&mut command, 12_000, 2_000_000);
+    server.processes.start(0, &mut command);
+    server.until_logged("election timeout: 12s; rate of snapshots: 2000000 bytes per second");
+    server.until_ready();
 }

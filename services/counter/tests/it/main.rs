@@ -29,6 +29,10 @@ test_support::server_suite!(Program {
     executable: COUNTER,
     arguments,
     bad_request: (b"*x\r\n", "client disconnected: protocol error"),
+    set_timing: |command, ms, bytes| {
+        command.arg(format!("--election-timeout={ms}ms"));
+        command.arg(format!("--snapshot-bytes-per-second={bytes}"));
+    },
 });
 
 fn arguments(places: &Places) -> Vec<String> {

@@ -7,6 +7,7 @@ mod settings;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod token_key;
 
 use std::fmt;

@@ -86,7 +86,13 @@ impl Options {
     }
 
     pub(super) fn from_sources(file: Option<&Path>, variables: &Variables) -> Result<Self, String> {
-        let sources = &Sources::read(file, variables)?;
+        Self::from_settings(file, &Sources::read(file, variables)?)
+    }
+
+    pub(super) fn from_settings(
+        file: Option<&Path>,
+        sources: &Sources<'_>,
+    ) -> Result<Self, String> {
         let mut options = Self::default();
         if file.is_some() {
             options.listen.host = "0.0.0.0".into(); // As Nacos does.

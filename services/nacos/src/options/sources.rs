@@ -18,8 +18,10 @@ const SCRIPT_VARIABLES: [&str; 4] = [
     "JAVA_OPT_EXT",
 ];
 /// A variable in capitals is a setting only if its [`letters`] begin like this. Other programs use names like `SERVER_PORT`, too.
-const VARIABLE_PREFIXES: [&str; 12] = [
+const VARIABLE_PREFIXES: [&str; 14] = [
     "nacoscoreauth",
+    "nacoscoreprotocolraftdataelectiontimeout",
+    "nacoscoreprotocolraftdatasnapshotbytes",
     "nacosremote",
     "nacossecurity",
     "nacospluginauth",

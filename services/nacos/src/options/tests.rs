@@ -4,8 +4,10 @@ use std::fs;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use common::timing::Timing;
 
 use super::protection::LOGIN;
+use super::timing::{ELECTION_TIMEOUT, SNAPSHOT_RATE};
 use super::*;
 
 #[test]
@@ -589,4 +591,36 @@ fn a_variable_about_the_login_is_not_dropped() {
     .expect("they agree");
     let open = started(file, None, &[("NACOS_AUTH_TOKEN", "own")]).expect("nobody logs in");
     assert!(open.ignores("NACOS_AUTH_TOKEN"));
+}
+
+fn with_timing(text: &str) -> Result<(Options, Timing), String> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("application.properties");
+    fs::write(&file, text).expect("a file");
+    Options::read_with_timing(Some(&file))
+}
+
+#[test]
+fn a_file_sets_the_election_timeout_and_the_rate_of_snapshots() {
+    let text = format!("{ELECTION_TIMEOUT} = 5000 \r\n{SNAPSHOT_RATE}=${{UNSET_RATE:1000000}}");
+    let (options, timing) = with_timing(&text).expect("valid");
+    assert_eq!(timing.election_timeout, Some(Duration::from_secs(5)));
+    assert_eq!(timing.snapshot_bytes_per_second, Some(1_000_000));
+    assert!(options.ignored.is_empty(), "{:?}", options.ignored);
+
+    let error = with_timing(&format!("{SNAPSHOT_RATE}=10MB")).expect_err("a unit");
+    assert!(error.contains("line 1: \"10MB\" is no rate"), "{error}");
+}
+
+#[test]
+fn an_unusable_election_timeout_is_named_and_stops_no_start() {
+    for value in ["5s", "0", "-1", "99999999", "${UNSET_TIMEOUT}"] {
+        let (options, timing) = with_timing(&format!("{ELECTION_TIMEOUT}={value}")).expect(value);
+        assert_eq!(timing, Timing::default());
+        let ignored = options.ignored.concat();
+        assert!(
+            ignored.starts_with(ELECTION_TIMEOUT) && ignored.contains("line 1"),
+            "{ignored}"
+        );
+    }
 }

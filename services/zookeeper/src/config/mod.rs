@@ -15,6 +15,7 @@ mod unread;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use common::timing::Timing;
 use net::TlsMode;
 use ringraft::Guard;
 
@@ -110,6 +111,9 @@ pub(crate) struct Settings {
     pub(crate) prefers_ipv4: bool,
     /// `initLimit` and `syncLimit`, which only the word `conf` shows.
     pub(crate) limits: [i32; 2],
+    /// `electionTimeoutMs` and `snapshotBytesPerSecond`. The timeout is not `syncLimit` ticks,
+    /// because the files of distributions would then make a failover many times slower.
+    pub(crate) timing: Timing,
     /// How long a container stays that never had a child (`znode.container.maxNeverUsedIntervalMs`).
     pub(crate) max_unused_container_ms: Option<i64>,
     /// An import needs no snapshot (`snapshot.trust.empty`).
@@ -128,6 +132,7 @@ impl Default for Settings {
             audits: false,
             prefers_ipv4: false,
             limits: [0; 2],
+            timing: Timing::default(),
             max_unused_container_ms: None,
             trusts_log_alone: false,
         }

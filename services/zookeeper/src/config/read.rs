@@ -288,6 +288,14 @@ impl Settings {
             let ticks = options.get(key).and_then(|ticks| ticks.parse().ok());
             ticks.unwrap_or(0)
         });
+        if let Some(text) = options.take("electionTimeoutMs") {
+            let set = self.timing.set_election_timeout(&text);
+            set.map_err(|why| format!("electionTimeoutMs: {why}"))?;
+        }
+        if let Some(text) = options.take("snapshotBytesPerSecond") {
+            let set = self.timing.set_snapshot_rate(&text);
+            set.map_err(|why| format!("snapshotBytesPerSecond: {why}"))?;
+        }
         let admin = &mut self.admin;
         let prefix = options.take("admin.commandURL");
         admin.prefix = prefix.map(|prefix| prefix.trim_end_matches('/').to_owned());
