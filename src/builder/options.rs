@@ -221,7 +221,8 @@ impl<T: HasGroup> Builder<T> {
     /// an answer by then ends with `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun) within another
     /// 10 ms, even if the state machine or the disk hangs.
     ///
-    /// Under overload, commands get `Busy` once the leader needs about three tenths of this time to commit those before them.
+    /// Under overload, a command gets `Busy` if those before it would take more than about six tenths of this time; on a
+    /// follower, three tenths.
     ///
     /// Threads in [`Pending::wait`](crate::Pending::wait) are always woken in time. Callbacks, wakers and `notify` run on the
     /// reply stage. With [`Threads::Shared`] and in a driven node they wait for other user code to

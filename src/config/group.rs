@@ -193,10 +193,10 @@ impl GroupConfig {
         self.heartbeat.unwrap_or(self.election_timeout / 10)
     }
 
-    /// How long a command may wait for a full link before it gets `Busy`. A forwarded command can wait so twice, and then for the
-    /// leader's backlog (`flow/consensus/overload.rs`); all of that has to fit into its timeout.
+    /// How long a command may wait for a full link before it gets `Busy`. It then waits for the
+    /// leader's backlog (`flow/consensus/overload.rs`); both have to fit into its timeout.
     pub(crate) fn max_link_wait(&self) -> Duration {
-        self.proposal_timeout / 5
+        self.proposal_timeout * 3 / 10
     }
 
     /// Checks each option and how they relate, for the member on node `own`.

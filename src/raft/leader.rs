@@ -197,9 +197,8 @@ impl Core {
         }
     }
 
-    /// An append without entries, which follows the entry before the peer's next one.
-    pub(super) fn empty_append(&self, at: usize) -> Append {
-        let prev_index = self.peers[at].next - 1;
+    /// An append without entries, which follows an entry of the log.
+    pub(super) fn empty_append(&self, prev_index: u64) -> Append {
         let prev_term = self
             .log
             .term(prev_index)
@@ -219,7 +218,7 @@ impl Core {
     /// The next append for a peer, without entries if it lacks none. `None` if a long entry must wait for an empty window.
     fn next_append(&self, at: usize, sizes: &impl EntrySizes) -> Option<Append> {
         let (peer, last) = (&self.peers[at], self.log.last());
-        let mut append = self.empty_append(at);
+        let mut append = self.empty_append(peer.next - 1);
         if peer.next <= last {
             let room = peer.window.room().min(self.config.max_append_bytes);
             let (_, cut) = self.log.runs_from(peer.next, last);
@@ -303,7 +302,7 @@ impl Core {
                 hint_index,
                 hint_term,
             } => {
-                if self.peers[at].is_new_conflict(prev) {
+                if self.peers[at].is_new_conflict(prev) && !self.asks_again(at, prev, hint_index) {
                     self.probe_below(at, prev, (hint_index, hint_term));
                     self.replicate(at, sizes);
                 }

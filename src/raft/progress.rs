@@ -84,6 +84,15 @@ pub(crate) enum Mode {
     Snapshot { base: u64 },
 }
 
+/// The long frames of a peer that have stood for its heartbeats since its last message (`slow_links.rs`).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LongFrames {
+    pub(crate) count: u32,
+    /// The number of the last one, and when it last counted as a contact.
+    pub(crate) last: u64,
+    pub(crate) contact_us: u64,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) id: u64,
@@ -104,6 +113,11 @@ pub(crate) struct Progress {
     pub(crate) progress_us: u64,
     /// Until then the link to the peer counts as full ([`Core::peer_congested`](crate::raft::Core::peer_congested)).
     pub(crate) congested_until_us: u64,
+    /// The entry for which the last probe behind entries has asked.
+    pub(crate) probed: u64,
+    /// The hint of the last conflict that such a probe has met.
+    pub(crate) doubted_hint: Option<u64>,
+    pub(crate) long_frames: LongFrames,
     /// Latest read round that the peer has answered.
     pub(crate) round: u64,
     /// Highest commit index sent to the peer.
@@ -133,6 +147,9 @@ impl Progress {
             contact_us: 0,
             progress_us: 0,
             congested_until_us: 0,
+            probed: 0,
+            doubted_hint: None,
+            long_frames: LongFrames::default(),
             round: 0,
             sent_commit: 0,
             commit_due_us: u64::MAX,

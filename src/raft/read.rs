@@ -279,6 +279,12 @@ impl Core {
         }
     }
 
+    /// Takes the request of a peer whose promises do not count, even if they did earlier on its connection.
+    pub(crate) fn read_by_round(&mut self, now_us: u64, from: u64, term: u64, request_id: u64) {
+        self.wake(now_us);
+        self.lead_peer_read(Reader::Peer(from), term, request_id);
+    }
+
     /// Whether this node and the peer at this place are a quorum. A directory that does not count may request reads too, but the caller
     /// passes on none of its acknowledgements, so the peer has to have acknowledged an entry on its present connection.
     fn is_quorum_with(&self, at: usize) -> bool {

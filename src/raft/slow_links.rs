@@ -9,8 +9,12 @@
 //!
 //! Tests: `tests/slow.rs`, `testdata/lost_appends.txt`.
 
-use crate::raft::progress::{Mode, Progress};
+use crate::raft::progress::{LongFrames, Mode, Progress};
 use crate::raft::{Core, Message, Role};
+
+/// A small message overtakes the frames that the kernel has not taken, so it waits for this many at
+/// most. A peer that sends more of them, for other groups, has nothing to say to this one.
+const MAX_LONG_FRAMES: u32 = 2;
 
 /// Probes. Peers are named by their place in `peers`.
 impl Core {
@@ -40,8 +44,25 @@ impl Core {
         if self.peers[at].next <= self.log.base_index() {
             return self.begin_snapshot(at);
         }
-        self.peers[at].progress_us = self.now_us;
-        self.send(self.peers[at].id, Message::Append(self.empty_append(at)));
+        let peer = &mut self.peers[at];
+        peer.progress_us = self.now_us;
+        peer.probed = peer.next - 1;
+        let (to, prev) = (peer.id, peer.probed);
+        self.send(to, Message::Append(self.empty_append(prev)));
+    }
+
+    /// Repeats a probe that has met a conflict, unless the hint confirms the last one. Returns
+    /// whether it has. Releases up to 0.1.1 answer a probe before the entries that arrive with it.
+    pub(super) fn asks_again(&mut self, at: usize, prev: u64, hint_index: u64) -> bool {
+        let peer = &mut self.peers[at];
+        let is_doubtful = peer.mode == Mode::Replicate
+            && prev <= peer.probed
+            && self.log.term(prev).is_some()
+            && peer.doubted_hint.replace(hint_index) != Some(hint_index);
+        if is_doubtful {
+            self.send(self.peers[at].id, Message::Append(self.empty_append(prev)));
+        }
+        is_doubtful
     }
 }
 
@@ -49,9 +70,9 @@ impl Core {
 impl Core {
     /// A long frame of the peer is arriving, and its heartbeats or replies wait behind it. The
     /// arriving bytes stand for them, but confirm no read and no lease.
-    pub(crate) fn peer_sending(&mut self, now_us: u64, id: u64) {
+    pub(crate) fn peer_sending(&mut self, now_us: u64, id: u64, frame: u64) {
         self.now_us = now_us;
-        if self.is_resting() || self.excluded {
+        if self.is_resting() || self.excluded || !self.excuses_silence(id, frame) {
             return;
         }
         if self.role == Role::Leader {
@@ -59,6 +80,31 @@ impl Core {
         } else if self.leader == Some(id) && self.accept_leader(id, self.term) {
             self.reply_to_heartbeat(id, 0);
         }
+    }
+
+    /// Counts a long frame of the peer, and returns whether a message may still wait behind it.
+    fn excuses_silence(&mut self, id: u64, frame: u64) -> bool {
+        let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) else {
+            return false;
+        };
+        let contact_us = match self.role {
+            Role::Leader => Some(peer.contact_us),
+            _ => self.leader_contact_us,
+        };
+        let frames = &mut peer.long_frames;
+        let count = if contact_us > Some(frames.contact_us) {
+            1 // A message has come since.
+        } else {
+            frames.count + u32::from(frames.last != frame)
+        };
+        if count <= MAX_LONG_FRAMES {
+            *frames = LongFrames {
+                count,
+                last: frame,
+                contact_us: self.now_us,
+            };
+        }
+        count <= MAX_LONG_FRAMES
     }
 
     /// Frames wait for the link to the peer. The caller repeats this while it lasts.

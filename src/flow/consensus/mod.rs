@@ -398,7 +398,10 @@ impl Engine {
         }
         self.list.is_due |= !matches!(
             slot.event,
-            PeerEvent::Message(_) | PeerEvent::Time(_) | PeerEvent::Sending | PeerEvent::Congested
+            PeerEvent::Message(_)
+                | PeerEvent::Time(_)
+                | PeerEvent::Sending { .. }
+                | PeerEvent::Congested
         );
         if let Some(reset) = &mut self.reset
             && !matches!(
@@ -420,6 +423,11 @@ impl Engine {
         match slot.event {
             PeerEvent::Message(message)
                 if self.seats.open.contains(&slot.from) && message.is_promise() => {}
+            PeerEvent::Message(Message::ReadIndex { term, request_id })
+                if self.seats.open.contains(&slot.from) && self.core.is_leader() =>
+            {
+                self.core.read_by_round(now_us, slot.from, term, request_id);
+            }
             PeerEvent::Message(mut message) => {
                 self.ask_for_unknown_time(now_us, slot.from, false);
                 // The entries that name the founders' directories change no voter, so the peer asks the right ones.
@@ -470,7 +478,8 @@ impl Engine {
             PeerEvent::Silent { silent_us } => {
                 self.core.peer_silent(now_us, slot.from, silent_us);
             }
-            PeerEvent::Sending => self.core.peer_sending(now_us, slot.from),
+            PeerEvent::Sending { .. } if self.seats.open.contains(&slot.from) => {}
+            PeerEvent::Sending { frame } => self.core.peer_sending(now_us, slot.from, frame),
             PeerEvent::Congested => {
                 self.core.peer_congested(now_us, slot.from);
                 self.review_load(now_us);
@@ -516,7 +525,7 @@ impl Engine {
                 // At the limit of uncommitted entries they are refused: if they waited here, their callers would get no answer, and
                 // later messages no room.
                 let leads = self.core.term() == term && self.core.takes_forwarded();
-                if leads && self.has_room_for_proposals() && !self.is_overloaded() {
+                if leads && self.admits_forwarded(&slot.body) {
                     self.append_forwarded(now_us, origin, &slot.body);
                 } else {
                     self.refuse_forwarded(slot.from, term, &slot.body);

@@ -6,11 +6,13 @@
 //! tenths of that timeout. Unless the links are full, it may also fill the window of a follower: a
 //! slow disk or a far link needs that much to reach its rate.
 //!
-//! Beyond this limit commands wait in their ring, so that a burst meets no refusal. Once the backlog
-//! is also old, they get `Busy`, and so do forwarded ones.
+//! Beyond this limit the leader's own commands wait in their ring, which slows down a caller with a
+//! window of its own. A command gets `Busy` only when it has waited for another three tenths of the
+//! timeout. Forwarded commands cannot wait here. They get `Busy` if the backlog is also old, and if
+//! they have had as many bytes as the leader's own, which would otherwise take all the room.
 //!
-//! Many callers repeat a refused command at once, which must not add load. So the answer comes after
-//! a short pause, and a follower whose leader has refused commands forwards none for as long.
+//! Many callers repeat a refused command at once, which must not add load. So a follower whose leader
+//! has refused commands forwards none for a short pause, and answers `Busy` at the end of it.
 
 use crate::config::group::GroupConfig;
 use crate::request::token::Token;
@@ -18,6 +20,8 @@ use crate::util::clock::micros;
 
 /// The committed bytes are sampled this often in the time that they cover.
 const SAMPLES: usize = 6;
+/// A backlog is old after so many of these intervals. A younger one may be a short burst.
+const OLD_INTERVALS: u64 = 4;
 
 /// The facts of a leader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,6 +45,11 @@ pub(super) struct Overload {
     /// The limit of the backlog, and whether that was old, as of the last review.
     max_bytes: u64,
     is_old: bool,
+    /// The bytes that forwarded commands may add beyond the limit; negative if they were ahead.
+    forward_credit: i64,
+    /// A *sweep* is due: it refuses the commands in the ring that have waited too long.
+    is_sweep_due: bool,
+    next_sweep_us: u64,
     pause_us: u64,
     /// As a follower: it refuses commands until then.
     leader_busy_until_us: u64,
@@ -60,6 +69,9 @@ impl Overload {
             due_us: 0,
             max_bytes: window_bytes,
             is_old: false,
+            forward_credit: 0,
+            is_sweep_due: false,
+            next_sweep_us: 0,
             pause_us: micros(config.heartbeat_interval()) / 2,
             leader_busy_until_us: 0,
             refused: Vec::new(),
@@ -80,6 +92,7 @@ impl Overload {
             self.samples.copy_within(ended.., 0);
             self.samples[SAMPLES - ended..].fill(load.committed_bytes);
         }
+        self.is_sweep_due = self.next_sweep_us <= now_us;
         let least = if load.is_congested {
             0
         } else {
@@ -88,17 +101,43 @@ impl Overload {
         self.max_bytes = least.max(load.committed_bytes - self.samples[0]);
         self.is_old = load
             .oldest_us
-            .is_some_and(|since_us| since_us + self.max_wait_us <= now_us);
+            .is_some_and(|since_us| since_us + OLD_INTERVALS * self.interval_us <= now_us);
     }
 
-    /// Whether this node's commands wait in their ring.
+    /// The bytes that the backlog may grow by; `None` beyond the limit.
+    pub(super) fn room(&self, backlog_bytes: u64) -> Option<u64> {
+        self.max_bytes.checked_sub(backlog_bytes)
+    }
+
+    /// Whether all proposals of this node wait in their ring.
     pub(super) fn holds(&self, backlog_bytes: u64) -> bool {
-        self.max_bytes < backlog_bytes && !self.is_old
+        self.max_bytes < backlog_bytes && !self.is_sweep_due
     }
 
-    /// Whether commands get `Busy`.
-    pub(super) fn refuses(&self, backlog_bytes: u64) -> bool {
-        self.max_bytes < backlog_bytes && self.is_old
+    /// Whether a sweep refuses a command that was proposed at this time. If not, the sweep ends.
+    pub(super) fn sweeps(&mut self, now_us: u64, proposed_us: u64) -> bool {
+        self.is_sweep_due = proposed_us + self.max_wait_us <= now_us;
+        if !self.is_sweep_due {
+            self.next_sweep_us = now_us + self.pause_us;
+        }
+        self.is_sweep_due
+    }
+
+    /// The leader has appended so many bytes of its own commands.
+    pub(super) fn note_own(&mut self, bytes: usize) {
+        self.forward_credit = (self.forward_credit + bytes as i64).min((self.max_bytes / 8) as i64);
+    }
+
+    /// Decides whether the leader appends so many bytes of forwarded commands.
+    pub(super) fn admits_forwarded(&mut self, backlog_bytes: u64, bytes: usize) -> bool {
+        if backlog_bytes <= self.max_bytes || !self.is_old {
+            return true;
+        }
+        let has_credit = 0 < self.forward_credit;
+        if has_credit {
+            self.forward_credit -= bytes as i64;
+        }
+        has_credit
     }
 
     /// The leader has refused forwarded commands.
@@ -112,8 +151,8 @@ impl Overload {
 
     /// Keeps the token of a refused command or run until [`Overload::answer_us`].
     #[cold]
-    pub(super) fn refuse(&mut self, now_us: u64, token: Token) {
-        self.answer_us = self.answer_us.min(now_us + self.pause_us);
+    pub(super) fn refuse(&mut self, token: Token) {
+        self.answer_us = self.answer_us.min(self.leader_busy_until_us);
         self.refused.push(token);
     }
 
@@ -149,7 +188,7 @@ mod tests {
 
     #[test]
     fn only_a_backlog_that_would_outlast_its_callers_is_refused() {
-        for (case, overload, backlog, holds, refuses) in [
+        for (case, mut overload, backlog, holds, refuses) in [
             (
                 "a full link that keeps up",
                 after(MB, 2000, true),
@@ -161,7 +200,7 @@ mod tests {
                 "a full link that does not",
                 after(MB, 3000, true),
                 4 * MB,
-                false,
+                true,
                 true,
             ),
             ("a slow disk", after(MB, 6000, false), 6 * MB, false, false),
@@ -169,7 +208,7 @@ mod tests {
                 "a slow disk, overloaded",
                 after(MB, 6000, false),
                 9 * MB,
-                false,
+                true,
                 true,
             ),
             (
@@ -195,10 +234,30 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                (overload.holds(backlog), overload.refuses(backlog)),
+                (
+                    overload.room(backlog).is_none(),
+                    !overload.admits_forwarded(backlog, 1)
+                ),
                 (holds, refuses),
                 "{case}"
             );
         }
+    }
+
+    #[test]
+    fn a_command_of_the_leader_waits_before_it_is_refused() {
+        let mut overload = after(MB, 3000, true);
+        assert!(!overload.holds(4 * MB), "a sweep is due");
+        assert!(overload.sweeps(10_000_000, 7_000_000));
+        assert!(!overload.sweeps(10_000_000, 7_100_000));
+        assert!(overload.holds(4 * MB));
+    }
+
+    #[test]
+    fn forwarded_commands_get_as_many_bytes_as_those_of_the_leader() {
+        let mut overload = after(MB, 3000, true);
+        overload.note_own(3000);
+        let admitted = (0..9).filter(|_| overload.admits_forwarded(4 * MB, 1000));
+        assert_eq!(admitted.count(), 3);
     }
 }

@@ -23,6 +23,7 @@ struct Batch {
     /// Encodes the entries, if this node leads.
     writer: EntryWriter,
     leads: bool,
+    /// The leader, this node or another, has no room for commands.
     is_overloaded: bool,
     forward_to: Option<u64>,
     max_bytes: usize,
@@ -74,16 +75,17 @@ impl Engine {
         self.core.uncommitted_bytes() < self.limits.uncommitted_bytes
     }
 
-    /// Whether a leader answers commands with `Busy`, because it could not commit them in time.
-    pub(super) fn is_overloaded(&self) -> bool {
-        self.overload.refuses(self.core.uncommitted_bytes())
-    }
-
     /// Answers the commands that were refused for overload.
     pub(super) fn answer_busy(&mut self) {
         for token in self.overload.take_refused() {
             self.shared.table.fail(token, Failure::Busy);
         }
+    }
+
+    /// Whether the leader has room for these forwarded proposals.
+    pub(super) fn admits_forwarded(&mut self, body: &[u8]) -> bool {
+        let backlog_bytes = self.core.uncommitted_bytes();
+        self.has_room_for_proposals() && self.overload.admits_forwarded(backlog_bytes, body.len())
     }
 
     pub(super) fn review_load(&mut self, now_us: u64) {
@@ -111,14 +113,15 @@ impl Engine {
         // A draining node takes what is in the ring, too: its handles refuse new requests.
         let leads = self.core.is_leader();
         let time_us = if leads { self.stamp(now_us) } else { 0 };
+        let room = self.overload.room(self.core.uncommitted_bytes());
         let mut batch = Batch {
             term: self.core.term(),
             writer: self.writer(time_us, self.shared.origin),
             leads,
-            is_overloaded: self.is_overloaded() || !leads && self.overload.is_leader_busy(now_us),
+            is_overloaded: room.is_none() || !leads && self.overload.is_leader_busy(now_us),
             forward_to: self.core.leader().filter(|_| !leads && !self.is_out()),
             max_bytes: match leads {
-                true => self.limits.batch_bytes,
+                true => room.unwrap_or(u64::MAX).min(self.limits.batch_bytes as u64) as usize,
                 false => self.limits.batch_bytes.min(MAX_FRAME_BATCH),
             },
             is_over: false,
@@ -127,6 +130,7 @@ impl Engine {
         self.forwards.clear();
         let first = batch.writer.next_index();
         let taken = propose.drain_while(8 * TURN, |slot| self.proposal(now_us, &mut batch, slot));
+        self.overload.note_own(self.batch.len());
         self.append(now_us, first, batch.writer);
         if let Some(leader) = batch.forward_to.filter(|_| !self.forwards.is_empty()) {
             let mut forwards = std::mem::take(&mut self.forwards);
@@ -177,6 +181,16 @@ impl Engine {
         if slot.kind == ProposalKind::Timer {
             return self.timer(batch, slot.token);
         }
+        let is_refused = batch.is_overloaded && is_load(slot);
+        let token = Token(slot.token);
+        if is_refused
+            && batch.leads
+            && !self
+                .overload
+                .sweeps(now_us, self.shared.table.since_us(token))
+        {
+            return Take::Stop;
+        }
         let large = slot.take_large();
         let command = large.as_deref().unwrap_or(&slot.inline);
         let gathered = self.batch.len() + self.forwards.len();
@@ -192,7 +206,13 @@ impl Engine {
             self.appended.is_long = true;
             return Take::Stop;
         }
-        self.dispatch(now_us, batch, slot, command);
+        if !is_refused {
+            self.dispatch(now_us, batch, slot, command);
+        } else if batch.leads {
+            self.shared.table.fail(token, Failure::Busy);
+        } else {
+            self.overload.refuse(token);
+        }
         if let ProposalKind::Run { count } = slot.kind {
             self.shared.intake.remove_run(count.into());
             large
@@ -221,10 +241,6 @@ impl Engine {
             if batch.leads {
                 self.shared.messages.push(self.shared.id.0, command);
             }
-        } else if batch.is_overloaded
-            && !matches!(slot.kind, ProposalKind::Setting | ProposalKind::Message)
-        {
-            self.overload.refuse(now_us, token);
         } else if batch.leads {
             self.shared.table.sent(token, batch.term);
             if self.batch.is_empty() && self.shared.hops.is_free(now_us) {
@@ -360,6 +376,15 @@ impl Engine {
             true => Failure::Removed,
             false => Failure::NotLeader { leader },
         }
+    }
+}
+
+/// Whether overload refuses the proposal. Short decisions of a leader, such as the expiry of a session, have to go on.
+fn is_load(slot: &Proposal) -> bool {
+    match slot.kind {
+        ProposalKind::Command | ProposalKind::Query | ProposalKind::Run { .. } => true,
+        ProposalKind::LeaderCommand => slot.is_large,
+        _ => false,
     }
 }
 

@@ -72,7 +72,7 @@ impl Backlog {
                     PeerEvent::Message(_)
                         | PeerEvent::Time(_)
                         | PeerEvent::Silent { .. }
-                        | PeerEvent::Sending
+                        | PeerEvent::Sending { .. }
                         | PeerEvent::Congested
                 )
             };

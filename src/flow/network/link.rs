@@ -50,9 +50,10 @@ pub(crate) enum LinkEvent<'a> {
         peer: u64,
         silent_us: u64,
     },
-    /// A long frame of the peer's host is still arriving.
+    /// A long frame of the peer's host is still arriving. `frame` tells it from the others.
     Sending {
         peer: u64,
+        frame: u64,
     },
     /// Frames have waited for the link to the peer for a while.
     Congested {

@@ -275,8 +275,9 @@ impl Multiplexer {
         }
         self.review_outboxes(now_us, groups);
         for peer in self.heartbeats.sending(|peer| lanes.received(peer)) {
+            let (frame, _) = lanes.received(peer);
             for group in self.presence.groups_up(peer) {
-                deliver(groups, group, LinkEvent::Sending { peer });
+                deliver(groups, group, LinkEvent::Sending { peer, frame });
             }
         }
         while let Some((peer, silent_us)) = self.heartbeats.take_silent() {
@@ -289,13 +290,16 @@ impl Multiplexer {
         true
     }
 
-    /// Tells the groups that wait for a full link, and refuses the proposals that have waited too long.
+    /// Tells the groups that wait for a full link, and takes back their frames that have waited too long.
     fn review_outboxes(&mut self, now_us: u64, groups: &mut impl OpenGroups) {
         for (&peer, outbox) in &mut self.outboxes {
             for group in outbox.review(now_us) {
                 groups.with(group, |network| {
                     let before_us = now_us.saturating_sub(network.max_link_wait_us);
-                    outbox.take_back(group, before_us, |body| network.outbound.take_back(body));
+                    let term = network.shared.term();
+                    outbox.take_back(group, term, before_us, |body| {
+                        network.outbound.take_back(body)
+                    });
                 });
                 deliver(groups, group, LinkEvent::Congested { peer });
             }

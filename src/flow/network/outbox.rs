@@ -4,7 +4,7 @@
 //! group, and the groups take turns by bytes (deficit round robin). So the snapshot or the catch-up
 //! of one group delays the entries of another by a frame, and not by its whole window.
 //!
-//! No entry and no chunk is dropped here, since it would have to be sent again. Entries stay in the
+//! No entry and no chunk is dropped for want of room, since it would have to be sent again. Entries stay in the
 //! mapped log, within the window of their group. Chunks are within the window that the transfers to
 //! the peer share (`util/shared_window.rs`). Forwarded proposals have [`MAX_COPIED_BYTES`].
 //!
@@ -16,6 +16,7 @@ use net::{Lane, SendError};
 
 use crate::flow::network::body::Body;
 use crate::flow::network::link::{Lanes, Outgoing};
+use crate::raft::Message;
 use crate::wire::{self, Head};
 
 /// The bulk lane gets a frame while it holds less than this: enough for an efficient write.
@@ -37,6 +38,16 @@ struct Waiting {
 impl Waiting {
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.body.as_ref().map_or(0, |body| body.as_ref().len())
+    }
+
+    fn is_append_before(&self, term: u64) -> bool {
+        match wire::decode(self.kind, self.head.as_ref()) {
+            Ok(wire::Frame::Message {
+                message: Message::Append(append),
+                ..
+            }) => append.term < term,
+            _ => false,
+        }
     }
 
     /// The bytes that count towards [`MAX_COPIED_BYTES`].
@@ -175,11 +186,12 @@ impl Outbox {
             .collect()
     }
 
-    /// Passes the forwarded proposals of a group that have waited since before `before_us` to
-    /// `refuse`, which returns the part of a frame that is to stay.
+    /// Drops a group's appends of terms before `term`. Passes its forwarded proposals that have waited
+    /// since before `before_us` to `refuse`, which returns the part of a frame that is to stay.
     pub(super) fn take_back(
         &mut self,
         group: u32,
+        term: u64,
         before_us: u64,
         mut refuse: impl FnMut(&[u8]) -> Option<Body>,
     ) {
@@ -192,7 +204,7 @@ impl Outbox {
         };
         queue.frames.retain_mut(|frame| {
             if frame.kind != wire::FORWARD || before_us <= frame.since_us {
-                return true;
+                return !frame.is_append_before(term);
             }
             self.copied_bytes -= frame.copied_bytes();
             frame.body = frame.body.take().and_then(|body| refuse(body.as_ref()));
@@ -220,6 +232,7 @@ mod tests {
     use super::*;
     use crate::flow::network::body::{Pool, Pooled};
 
+    /// The kind of an append.
     const DATA: u8 = 3;
 
     fn push(outbox: &mut Outbox, group: u32, kind: u8, mark: u8, len: usize) -> bool {
@@ -265,6 +278,26 @@ mod tests {
     }
 
     #[test]
+    fn the_appends_of_an_ended_term_do_not_take_the_link() {
+        let mut outbox = Outbox::default();
+        for term in [4, 5] {
+            let head = [term, 1, 1, 2, 0, 0].map(u64::to_le_bytes).concat();
+            let body = Some(Body::Transfer(Arc::default()));
+            let append = Outgoing {
+                to: 2,
+                group: 1,
+                lane: Lane::Bulk,
+                kind: DATA,
+                head: &head,
+                body,
+            };
+            outbox.push(append).expect("there is room");
+        }
+        outbox.take_back(1, 5, 0, |_| None);
+        assert_eq!(marks(&mut outbox), [5]);
+    }
+
+    #[test]
     fn the_proposals_of_all_groups_share_one_bound() {
         let mut outbox = Outbox::default();
         let taken = (0..70).filter(|group| push(&mut outbox, *group, wire::FORWARD, 0, 1 << 20));
@@ -284,7 +317,7 @@ mod tests {
         push(&mut outbox, 1, wire::FORWARD, 3, 1);
         assert_eq!(outbox.review(200), [1]);
         let mut refused = Vec::new();
-        outbox.take_back(1, 150, |body| {
+        outbox.take_back(1, 0, 150, |body| {
             refused.extend_from_slice(body);
             None
         });

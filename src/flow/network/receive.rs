@@ -189,7 +189,7 @@ impl Inbound {
             LinkEvent::Silent { peer, silent_us } => {
                 self.report(peer, PeerEvent::Silent { silent_us })
             }
-            LinkEvent::Sending { peer } => self.report(peer, PeerEvent::Sending),
+            LinkEvent::Sending { peer, frame } => self.report(peer, PeerEvent::Sending { frame }),
             LinkEvent::Congested { peer } => self.report(peer, PeerEvent::Congested),
             LinkEvent::Frame {
                 peer,

@@ -286,8 +286,10 @@ pub(crate) enum PeerEvent {
     Silent {
         silent_us: u64,
     },
-    /// A long frame of the peer's host is still arriving.
-    Sending,
+    /// A long frame of the peer's host is still arriving. `frame` tells it from the others.
+    Sending {
+        frame: u64,
+    },
     /// Frames have waited for the link to the peer for a while.
     Congested,
     /// A peer has refused this node's directory.

@@ -177,7 +177,7 @@ fn a_leader_stays_while_its_heartbeats_wait_behind_a_long_frame() {
         for id in [2, 3].into_iter().filter(|_| ms % 20 == 0) {
             group
                 .cluster
-                .call(id, |core, now_us, _| core.peer_sending(now_us, 1));
+                .call(id, |core, now_us, _| core.peer_sending(now_us, 1, 7));
         }
         group.step();
         assert_eq!(group.cluster.leader(), Some(1));
@@ -209,4 +209,45 @@ fn a_read_on_a_follower_outlasts_a_lost_request() {
     group.run(2 * TIMEOUT_MS);
     let core = group.cluster.node(2).core();
     assert_eq!(core.bounded_staleness_index(0, u64::MAX), Some(1));
+}
+
+#[test]
+fn the_long_frames_of_other_groups_do_not_stand_for_a_silent_leader() {
+    let mut group = Timed::new(1, 0, &[0; 3]);
+    group.cluster.crash(1, 0);
+    for frame in 0..20 {
+        for id in [2, 3] {
+            group
+                .cluster
+                .call(id, |core, now_us, _| core.peer_sending(now_us, 1, frame));
+        }
+        group.run(20);
+    }
+    assert!(group.cluster.leader().is_some());
+}
+
+#[test]
+fn a_probe_that_overtakes_entries_in_an_older_follower_repeats_none() {
+    let mut group = Timed::new(1, 0, &[0; 2]);
+    group.cluster.propose(1, &[1]);
+    let append = group.cluster.net.pop().expect("the entry is sent");
+    let is_probe = |it: &Envelope| matches!(it.message, Message::Append(_));
+    let probes = (0..2 * TIMEOUT_MS).any(|_| {
+        group.step();
+        group.cluster.net.iter().any(is_probe)
+    });
+    assert!(probes);
+    group.cluster.net.push(append);
+    group.run(TIMEOUT_MS);
+    assert_eq!((group.cluster.committed.last(), group.sent_entries), (2, 1));
+}
+
+#[test]
+fn the_read_of_an_open_seat_needs_a_round() {
+    let mut group = Timed::new(1, 0, &[0; 3]);
+    group
+        .cluster
+        .call(1, |core, now_us, _| core.read_by_round(now_us, 2, 1, 7));
+    let is_round = |it: &Envelope| matches!(it.message, Message::Heartbeat { round: 1, .. });
+    assert!(group.cluster.net.len() == 2 && group.cluster.net.iter().all(is_round));
 }
