@@ -191,6 +191,7 @@ pub enum ChangeError {
     /// The list cannot be used, for this reason.
     Invalid(String),
     /// A node votes only after it has the log. Add it as a learner, and let it vote once it has caught up: try again after a pause.
+    /// Likewise, a voter is removed only when a majority of the remaining ones can commit.
     NotCaughtUp {
         /// The node, which is no learner, does not answer, or lacks entries; or an absent founder without which the new voters have no majority.
         node: NodeId,
@@ -226,7 +227,8 @@ impl fmt::Display for ChangeError {
             Self::Invalid(problem) => write!(f, "members: {problem}"),
             Self::NotCaughtUp { node } => write!(
                 f,
-                "node {node} has not caught up: a node votes only once it is a learner that has the log"
+                "node {node} has not caught up: a node votes only once it is a learner that has the log, \
+                 and the voters change only once a majority of the new ones can commit"
             ),
             Self::TakenBack => {
                 f.write_str("change taken back: no majority of the new voters answered")
@@ -319,8 +321,13 @@ pub enum TransferError {
         /// The node that was to lead; `None` if any could, and no other voter answers.
         node: Option<NodeId>,
     },
-    /// No other node was ready, and elected, within an election timeout. This node leads as before. Try again after a pause, or with
-    /// another node.
+    /// The node answers, but its disk or its state machine is stalled, and this node's are not.
+    Stalled {
+        /// The node that was to lead. If any could, all other voters that answer are stalled.
+        node: NodeId,
+    },
+    /// No other node was ready, and elected, within an election timeout, or longer on slow disks.
+    /// This node leads as before. Try again after a pause, or with another node.
     NotElected,
     /// The outcome is unknown: no leader was known within the timeout.
     Unknown,
@@ -343,6 +350,10 @@ impl fmt::Display for TransferError {
             Self::NotVoter { node } => write!(f, "node {node} does not vote in this group"),
             Self::Unreachable { node: Some(node) } => write!(f, "node {node} does not answer"),
             Self::Unreachable { node: None } => f.write_str("no other voter answers"),
+            Self::Stalled { node } => write!(
+                f,
+                "node {node} cannot lead: its disk or its state machine is stalled"
+            ),
             Self::NotElected => f.write_str(
                 "no other node was elected within an election timeout: this one leads as before",
             ),

@@ -121,6 +121,7 @@ pub mod sim;
 mod state_machine;
 mod status;
 mod types;
+mod unfit;
 mod util;
 mod wire;
 
@@ -197,3 +198,4 @@ pub use status::{
 };
 pub use storage::StorageError;
 pub use types::{Index, Member, Members, NewLeader, NodeId, StateDigest, Term};
+pub use unfit::Unfit;

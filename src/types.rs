@@ -49,6 +49,11 @@ pub struct Member {
     pub priority: Option<u16>,
 }
 
+/// The order of priorities: a voter without one comes after 0, and before 1.
+pub(crate) fn rank(priority: Option<u16>) -> u32 {
+    priority.map_or(1, |priority| 2 * u32::from(priority))
+}
+
 impl Member {
     /// A member that votes, reached at `addr` (`host:port`).
     pub fn voter(id: NodeId, addr: impl Into<String>) -> Self {
@@ -62,6 +67,8 @@ impl Member {
 
     /// Returns this member with a priority: of the voters that are up and have the log, the one with the highest leads. The leadership goes
     /// to it after ten election timeouts, but not within [`Builder::fail_back`](crate::Builder::fail_back) after another transfer.
+    ///
+    /// The order is 0, none, 1, 2 and so on, so it is enough to give one voter a priority.
     ///
     /// A voter with priority 0 leads only while no other can. One without a priority campaigns whenever there is no leader, as all do
     /// if none has a priority. To change priorities later, change the members ([`Node::change_members`](crate::Node::change_members)).

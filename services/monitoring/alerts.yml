@@ -40,6 +40,22 @@ groups:
           summary: "Group {{ $labels.group }} of {{ $labels.job }} {{ $labels.cluster_id }} has {{ $value }} leaders"
           description: A deposed leader steps down within seconds, so these nodes form separate clusters with one name, and clients may write to both. Compare their members with `ringraft admin status`. If they are meant to be separate, give them different names or jobs.
 
+      - alert: RingraftCommitsStalled
+        expr: ringraft_stalled{reason="commits"} == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.node }} sees no commits in group {{ $labels.group }}"
+          description: The group has a leader, but no majority stores its entries. `ringraft admin status` names the voters that are stalled.
+
+      - alert: RingraftNodeStalled
+        expr: ringraft_stalled{reason!="commits"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} cannot serve group {{ $labels.group }}: {{ $labels.reason }}"
+          description: Keep the other members running. `ringraft admin status` says what to check (docs/operating.md, "A node answers and does not work").
+
       - alert: RingraftPeersRefused
         expr: ringraft_refusals > 0
         for: 2m

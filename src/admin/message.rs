@@ -199,6 +199,7 @@ impl From<TransferError> for Answer {
             TransferError::Unknown | TransferError::WouldDeadlock => Self::Unknown { why },
             TransferError::NotVoter { .. }
             | TransferError::Unreachable { .. }
+            | TransferError::Stalled { .. }
             | TransferError::NotElected
             | TransferError::Stopped => Self::Refused { why },
         }

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::types::{Member, NodeId};
+use crate::types::{Member, NodeId, rank};
 
 /// A member is ready only if it has applied what its leader had applied this long ago.
 pub(crate) const APPLY_LAG: Duration = Duration::from_millis(200);
@@ -43,8 +43,8 @@ pub(crate) struct Plan {
 /// The voters with the highest priority, in order.
 pub(crate) fn candidates(members: &[Member]) -> Vec<NodeId> {
     let voters = members.iter().filter(|member| member.votes);
-    let highest = voters.clone().map(|member| member.priority).max();
-    let preferred = voters.filter(|member| Some(member.priority) == highest);
+    let highest = voters.clone().map(|member| rank(member.priority)).max();
+    let preferred = voters.filter(|member| Some(rank(member.priority)) == highest);
     let mut ids: Vec<NodeId> = preferred.map(|member| member.id).collect();
     ids.sort_unstable();
     ids
@@ -136,6 +136,13 @@ mod tests {
             .iter()
             .map(|it| u32::from(it.leader.0 == node))
             .sum()
+    }
+
+    #[test]
+    fn no_priority_ranks_between_0_and_1() {
+        let voter = |id| Member::voter(NodeId(id), "");
+        let beside = |priority| candidates(&[voter(1), voter(2).with_priority(priority)]);
+        assert_eq!([beside(0), beside(1)], [[NodeId(1)], [NodeId(2)]]);
     }
 
     #[test]

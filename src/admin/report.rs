@@ -7,6 +7,7 @@ use crate::status::{
     HopStatus, PeerStatus, RefusalStatus, RingStatus, Role, SnapshotStatus, Status, TransferStatus,
 };
 use crate::types::{Member, Members, NodeId};
+use crate::unfit::Unfit;
 
 /// A host with its groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +69,9 @@ pub struct GroupReport {
     pub peers: Vec<PeerReport>,
     /// [`Status::snapshot`]
     pub snapshot: SnapshotReport,
+    /// The [name](Unfit::name) of [`Status::unfit`]; also `None` from a version that does not
+    /// report it.
+    pub unfit: Option<String>,
     /// [`Status::healing`]
     pub healing: bool,
     /// [`Status::removed`]
@@ -90,8 +94,8 @@ pub struct GroupReport {
     pub refusals: Vec<RefusalReport>,
     /// [`Status::rejected`]
     pub rejected: u64,
-    /// The group's problems, each with its remedy: [`Status::error`], [`Status::excluded`], [`Status::list_problem`], and
-    /// a snapshot that failed.
+    /// The group's problems, each with its remedy: [`Status::error`], [`Status::excluded`], [`Status::list_problem`],
+    /// a snapshot that failed, and a [stall](Unfit::is_stall).
     pub problems: Vec<String>,
     /// [`Status::rings`], only in detail.
     pub rings: Vec<RingReport>,
@@ -238,6 +242,12 @@ impl GroupReport {
         !["", "0"].contains(&self.founding.as_str())
     }
 
+    /// The [stall](Unfit::is_stall) that the host reports, if this version knows it.
+    pub fn stall(&self) -> Option<Unfit> {
+        let mut reasons = Unfit::ALL.iter().copied();
+        reasons.find(|it| it.is_stall() && self.unfit.as_deref() == Some(it.name()))
+    }
+
     /// Whether the host leads the group.
     pub fn leads(&self) -> bool {
         self.role == "leader"
@@ -267,6 +277,7 @@ impl GroupReport {
             change: status.change.as_ref().map(ToString::to_string),
             peers: status.peers.iter().map(PeerReport::from).collect(),
             snapshot: SnapshotReport::from(&status.snapshot),
+            unfit: status.unfit.map(|unfit| unfit.name().into()),
             healing: status.healing,
             removed: status.removed,
             is_member: Some(status.is_member),
@@ -306,7 +317,10 @@ fn problems(status: &Status) -> Vec<String> {
     let open = (status.role == Role::Leader && !open.is_empty())
         .then(|| advice::open_seats(&open.join(", ")));
     let all = error.chain(excluded).chain(list).chain(open);
-    all.chain(snapshots).collect()
+    let stall = status.unfit.filter(|unfit| unfit.is_stall());
+    all.chain(snapshots)
+        .chain(stall.map(|stall| stall.to_string()))
+        .collect()
 }
 
 impl From<&Members> for MembersReport {

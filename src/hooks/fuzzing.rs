@@ -38,6 +38,7 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
             (kind, head.as_ref().to_vec())
         }
         Frame::EntryMark(message) => (kind, wire::entry_mark::encode(message).as_ref().to_vec()),
+        Frame::Delays(delays) => (kind, wire::delays::encode(delays).as_ref().to_vec()),
         Frame::Ready(message) => (kind, wire::ready::encode(message).as_ref().to_vec()),
         Frame::Time(message) => (kind, wire::time::encode(message).as_ref().to_vec()),
         Frame::Digest(message) => (kind, wire::digest::encode(message).as_ref().to_vec()),

@@ -112,7 +112,7 @@ impl Rounds {
         }
     }
 
-    /// Lets `to` lead if it is in order, and has applied `index`.
+    /// Lets `to` lead if it is fit, and has applied `index`.
     fn attempt(&mut self, group: u32, to: NodeId, index: Index) -> Attempt {
         let answer = self.movable(group).and_then(|node| ask(&node, to, index));
         let is_ready = answer.is_some_and(|answer| answer.recv_timeout(PATIENCE) == Ok(true));
@@ -138,10 +138,8 @@ impl Rounds {
 fn ask(leader: &Node, to: NodeId, index: Index) -> Option<Receiver<bool>> {
     let shared = leader.shared();
     let peers = shared.report.peers();
-    let has_log = peers
-        .iter()
-        .any(|it| it.id == to && it.active && it.caught_up);
-    (has_log && !leader.members().changing).then(|| {
+    let is_fit = peers.iter().any(|it| it.id == to && it.fit);
+    (is_fit && !leader.members().changing).then(|| {
         let token = shared.clock.now_us();
         let answer = shared
             .readiness

@@ -39,6 +39,7 @@ use crate::runtime::group::shutdown::Ending;
 use crate::runtime::threads::HostThreads;
 use crate::status::Status;
 use crate::types::{Index, Member, Members, NewLeader, NodeId};
+use crate::unfit::Unfit;
 use crate::util::clock::{deadline, micros, time_left};
 use crate::wire::MAX_ATTACHED;
 
@@ -382,11 +383,12 @@ impl Node {
         Ok(self.pending(token))
     }
 
-    /// Lets another node lead, without an election timeout in between: `to`, or with `None` the voter that is ready first. The answer
+    /// Lets another node lead, without an election timeout in between: `to`, or with `None` the voter that can serve soonest. The answer
     /// names the new leader.
     ///
-    /// Requests go on, on every node: those that arrive meanwhile wait for the new leader, for an election timeout at most. If no
-    /// other node is elected by then, this one leads on. A leader that shuts down transfers its leadership by itself.
+    /// Requests go on, on every node: those that arrive meanwhile wait for the new leader, for an election timeout, or longer
+    /// on slow disks and under a backlog. If no other node is elected by then, this one leads on.
+    /// A leader that shuts down transfers its leadership by itself.
     ///
     /// ```no_run
     /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -563,6 +565,18 @@ impl Node {
     /// role and the leader, and [`leader`](Node::leader) on a fast path.
     pub fn status(&self) -> Status {
         self.inner.shared.status()
+    }
+
+    /// Whether this node can serve: it is a member, has a leader, has caught up, and no work has
+    /// waited for its disk, its state machine or a commit for ten election timeouts.
+    ///
+    /// Takes no lock, sends nothing and does not wake a quiescent group, so it can be asked for each
+    /// request. The answer is about a heartbeat old. A hung disk shows only once it has a write.
+    ///
+    /// # Errors
+    /// The reason why the node cannot serve.
+    pub fn fitness(&self) -> Result<(), Unfit> {
+        self.inner.shared.fitness()
     }
 
     /// Returns the leader, as far as this node knows. Takes no lock.

@@ -3,6 +3,7 @@
 //! 1. A new node becomes a learner: one entry, since no quorum changes.
 //! 2. It catches up. [`Core::plan_change`] lets it vote only when it has.
 //! 3. A change of voters begins with a joint membership, which needs a majority of the voters before and one of those after.
+//!    So it begins only when the latter can commit.
 //! 4. When that is committed, the current leader appends the final membership.
 //!
 //! The core names the membership that is due ([`Core::due_membership`]), and the caller appends it: only the caller knows the
@@ -42,7 +43,8 @@ pub(crate) enum ChangeRefused {
     },
     /// Nobody would vote.
     NoVoter,
-    /// This node must be a learner, and have caught up, before it votes.
+    /// This node must be a learner, and have caught up, before it votes. Or the new voters cannot
+    /// commit without it, and it lags.
     NotCaughtUp {
         id: u64,
     },
@@ -88,20 +90,14 @@ impl Core {
         if !contains_all(&target.voters, &current.voters)
             || !contains_all(&current.voters, &target.voters)
         {
+            match self.awaited_voter(target) {
+                Some(id) if self.awaits_position_of(id) => return Err(ChangeRefused::InProgress),
+                Some(id) => return Err(ChangeRefused::NotCaughtUp { id }),
+                None => {}
+            }
             next.outgoing.clone_from(&current.voters);
         }
         Ok(next)
-    }
-
-    /// Whether a peer has the log, up to what was appended within about an election timeout.
-    pub(crate) fn has_caught_up(&self, id: u64) -> bool {
-        let mut peers = self.peers.iter();
-        let is_recent = |at_us: u64| self.now_us < at_us + self.config.election_timeout_us;
-        peers.any(|peer| {
-            peer.id == id
-                && self.is_heard(peer)
-                && (peer.matched == self.log.last() || peer.caught_up_us.is_some_and(is_recent))
-        })
     }
 
     /// The membership that this leader must append now, to finish a change or to take it back.

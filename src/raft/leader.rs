@@ -2,7 +2,7 @@
 //!
 //! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances, followers get it soon (`commit_delay.rs`), each
 //! only up to the entry that it has acknowledged. A leader steps down when it hears from no quorum for an election timeout
-//! (`testdata/check_quorum_step_down.txt`), or when its disk is stalled (`disk_stall_steps_down.txt`).
+//! (`testdata/check_quorum_step_down.txt`). It hands over when it is stalled (`successor.rs`).
 //!
 //! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search for lost appends in `slow_links.rs`.
 
@@ -32,6 +32,7 @@ impl Core {
         self.term_start = next;
         self.stay_awake(self.now_us);
         self.reset_preference();
+        self.reset_comparison();
         self.record(Step::BecomeLeader);
         self.announce_role();
         self.record(Step::Replicate);
@@ -82,8 +83,8 @@ impl Core {
 
     pub(super) fn tick_leader(&mut self, sizes: &impl EntrySizes) {
         self.end_due_rest();
-        if self.writes.stalled_us(self.now_us) >= self.config.disk_stall_us {
-            self.become_follower(self.term, None);
+        self.hand_over_if_stalled();
+        if self.role != Role::Leader {
             return;
         }
         if self.now_us >= self.election_due_us {
@@ -103,6 +104,7 @@ impl Core {
         self.tick_transfer();
         if self.role == Role::Leader && self.now_us >= self.heartbeat_due_us {
             self.dismiss_former_members();
+            self.age_commit();
             if self.offer_rest() {
                 return;
             }
@@ -288,7 +290,6 @@ impl Core {
                 if was_searching {
                     self.probe_behind_search(at);
                 }
-                self.peers[at].note_lag(self.log.last(), self.now_us);
                 self.continue_transfer();
                 if self.advance_commit() {
                     self.replicate_to_all(sizes);

@@ -8,7 +8,15 @@
 //!    also with nodes that hear from the leader, and with the leader itself.
 //! 5. Every node holds proposals back until it knows the new leader. Then they are forwarded there, in order.
 //!
-//! If there is no new leader after an election timeout, the old one goes on.
+//! If there is no new leader after an election timeout, the old one goes on. Slow disks and a backlog
+//! of entries extend that time.
+//!
+//! # The successor
+//!
+//! If the caller names none, the voters that are fit to lead come first (`successor.rs`), then those
+//! with the highest priority. The leader waits for one of these for half of the time. Among equals
+//! that have the log, it takes the one that can serve soonest: by the round trip of steps 1 and 2,
+//! and the delay of its state machine.
 //!
 //! # Leases
 //!
@@ -18,7 +26,10 @@
 //! (`testdata/late_timeout_now.txt`). Grants to leaders of earlier terms do not matter: their leases had ended when the leader that
 //! transfers was elected. A voter that started within the last election timeout does not know what it has granted, and does not vote.
 
+use std::cmp::Reverse;
+
 use crate::raft::{Core, Message, Role};
+use crate::types::rank;
 
 /// Why a transfer was not begun. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +48,12 @@ pub(crate) enum TransferRefused {
 pub(super) struct Transfer {
     /// The node that is to lead; `None`: any voter.
     to: Option<u64>,
+    /// The voters that the leader has ruled out.
+    passed_over: Vec<u64>,
+    /// The peers that have confirmed the pause, each with the time.
+    confirmed: Vec<(u64, u64)>,
+    /// The time until which the leader waits for one of the best voters to have the log.
+    choosing_until_us: u64,
     /// The time at which the leader abandons the transfer, and continues to lead.
     until_us: u64,
     /// The time until which the leader waits for the peers in `forwarding`.
@@ -59,7 +76,7 @@ pub(super) struct Pause {
 
 /// The leader's side.
 impl Core {
-    /// Begins to transfer the leadership to a voter, or to the one that is ready first.
+    /// Begins to transfer the leadership to a voter, or to the one that can serve soonest.
     pub(crate) fn transfer(&mut self, now_us: u64, to: Option<u64>) -> Result<(), TransferRefused> {
         self.now_us = now_us;
         if self.role != Role::Leader {
@@ -78,10 +95,17 @@ impl Core {
         }
         self.send_commits_due_by(now_us + self.config.commit_delay_us);
         self.end_lease();
-        let until_us = now_us + self.config.election_timeout_us;
+        let until_us = now_us + self.transfer_time_us();
+        let has_choice = self.stalled_successor(to).is_none();
+        let stalled = self
+            .active_voters()
+            .filter(|id| has_choice && self.is_stalled(*id));
         let active = self.peers().filter(|peer| peer.4).map(|peer| peer.0);
         self.transfer = Some(Box::new(Transfer {
             to,
+            passed_over: stalled.collect(),
+            confirmed: Vec::new(),
+            choosing_until_us: now_us.midpoint(until_us),
             until_us,
             forwarding_until_us: now_us + self.config.election_timeout_us / 4,
             forwarding: active.collect(),
@@ -92,6 +116,21 @@ impl Core {
         self.pause = Some(Pause { term, until_us });
         self.broadcast_pause();
         Ok(())
+    }
+
+    /// Begins a transfer to one of these voters, and returns whether that was possible.
+    pub(super) fn transfer_among(&mut self, voters: Vec<u64>) -> bool {
+        let only = voters.first().copied().filter(|_| voters.len() == 1);
+        if self.transfer(self.now_us, only).is_err() {
+            return false;
+        }
+        let others = self
+            .peers
+            .iter()
+            .map(|peer| peer.id)
+            .filter(|id| !voters.contains(id));
+        self.transfer.as_mut().expect("it has begun").passed_over = others.collect();
+        true
     }
 
     /// The transfer that has just begun is not the library's own idea.
@@ -131,7 +170,11 @@ impl Core {
     }
 
     fn may_succeed(&self, to: Option<u64>, id: u64) -> bool {
-        to.is_none_or(|to| to == id) && self.memberships.current().is_voter(id)
+        let is_passed_over = self
+            .transfer
+            .as_ref()
+            .is_some_and(|it| it.passed_over.contains(&id));
+        to.is_none_or(|to| to == id) && !is_passed_over && self.memberships.current().is_voter(id)
     }
 
     /// Tells all peers how much longer they hold proposals back.
@@ -154,6 +197,9 @@ impl Core {
     /// A peer has forwarded its last proposals.
     pub(super) fn on_paused(&mut self, from: u64, term: u64) {
         if let Some(transfer) = self.transfer.as_mut().filter(|_| term == self.term) {
+            if transfer.forwarding.contains(&from) {
+                transfer.confirmed.push((from, self.now_us));
+            }
             transfer.forwarding.retain(|id| *id != from);
             self.continue_transfer();
         }
@@ -175,8 +221,27 @@ impl Core {
         });
         // After its start a node may be bound by a lease that it has forgotten.
         let members = self.memberships.current();
-        let order = |id: &u64| (self.is_long_connected(*id), members.priority(*id));
-        let successor = ready.map(|peer| peer.0).max_by_key(order);
+        let class = |id| {
+            (
+                self.is_fit_to_lead(id),
+                self.is_long_connected(id),
+                rank(members.priority(id)),
+            )
+        };
+        let choices = self.active_voters().filter(|id| self.may_succeed(to, *id));
+        let best = choices
+            .map(class)
+            .max()
+            .filter(|_| self.now_us < transfer.choosing_until_us);
+        let serves_us = |id| {
+            let confirmed = transfer.confirmed.iter().find(|(peer, _)| *peer == id);
+            let confirmed_us = confirmed.map_or(transfer.until_us, |(_, at_us)| *at_us);
+            confirmed_us.saturating_add(self.delays_of(id).apply_us)
+        };
+        let ready = ready
+            .map(|peer| peer.0)
+            .filter(|id| Some(class(*id)) >= best);
+        let successor = ready.max_by_key(|id| (class(*id), Reverse(serves_us(*id))));
         if successor.is_some() {
             self.transfer.as_mut().expect("checked above").successor = successor;
             self.send_timeout_now();
@@ -300,7 +365,7 @@ impl Core {
         if !self.accept_leader(from, term) {
             return;
         }
-        let until_us = self.now_us + duration_us.min(self.config.election_timeout_us);
+        let until_us = self.now_us + duration_us.min(self.transfer_time_us());
         self.pause = (duration_us > 0).then_some(Pause { term, until_us });
         if self.pause.is_some() {
             self.send(from, Message::Paused { term });

@@ -32,6 +32,8 @@
 //! | `leader_transfer.rs` | leadership transfer | 3.10 |
 //! | `quiesce.rs` | an idle group sends no heartbeats | not there |
 //! | `priority.rs` | which voters should lead | not there |
+//! | `fitness.rs` | whether a node does its work | not there |
+//! | `successor.rs` | which voters can commit or lead; a stalled leader hands over | 4.2.1 |
 //! | `snapshot.rs` | log compaction, a follower behind the log | 5 |
 //! | `heal.rs` | a node that has lost durable data | not there |
 //! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow from it | not there |
@@ -48,6 +50,7 @@ mod commit_delay;
 mod divergence;
 mod election;
 mod exclusion;
+mod fitness;
 mod follower;
 mod heal;
 mod leader;
@@ -66,6 +69,7 @@ mod read;
 mod rng;
 mod slow_links;
 mod snapshot;
+mod successor;
 #[cfg(test)]
 mod tests;
 mod trace;
@@ -76,6 +80,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 pub(crate) use self::change::ChangeRefused;
+pub(crate) use self::fitness::{Delays, Sample};
 pub(crate) use self::heal::DataLoss;
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
@@ -89,6 +94,7 @@ pub(crate) use self::trace::Transition;
 
 use self::commit::Uncommitted;
 use self::commit_delay::CommitDelay;
+use self::fitness::Fitness;
 use self::heal::{HealRequests, LostVote};
 use self::leader_transfer::{Pause, Transfer};
 use self::lease::Lease;
@@ -99,6 +105,7 @@ use self::progress::Progress;
 use self::quiesce::Rest;
 use self::read::Reads;
 use self::rng::Rng;
+use self::successor::Comparison;
 use self::writes::{Action, Writes};
 
 /// Exclusive upper bound for terms and indexes from peers. Sums of smaller ones do not overflow.
@@ -128,7 +135,7 @@ pub(crate) struct CoreConfig {
     pub(crate) max_append_bytes: u64,
     pub(crate) max_inflight_messages: usize,
     pub(crate) max_inflight_bytes: u64,
-    /// A leader steps down when its disk has finished nothing for this long with writes outstanding.
+    /// The shortest wait for the disk or the state machine that counts as a stall (`successor.rs`).
     pub(crate) disk_stall_us: u64,
     /// How long a node with an untried directory waits for a connection to every peer before it campaigns or votes.
     pub(crate) founding_wait_us: u64,
@@ -249,6 +256,8 @@ pub(crate) struct Core {
     requested_term: u64,
     preference: Preference,
     rest: Rest,
+    fitness: Fitness,
+    comparison: Comparison,
 
     excluded: bool,
     /// The term of a directory that may be the wrong one, until the node is in a later one ([`Core::awaits_refusal`]).
@@ -319,6 +328,8 @@ impl Core {
             requested_term: 0,
             preference: Preference::default(),
             rest: Rest::default(),
+            fitness: Fitness::default(),
+            comparison: Comparison::default(),
             excluded: false,
             untried_term: (initial.has_met_nobody || term == 0).then_some(term),
             founding_until_us: now_us.saturating_add(config.founding_wait_us),
@@ -533,6 +544,7 @@ impl Core {
         }
         let peer = &mut self.peers[at];
         peer.connected = true;
+        peer.backlog_end = peer.backlog_end.max(self.commit);
         peer.probe(peer.next);
         if self.role == Role::Leader {
             self.send_heartbeat(at);

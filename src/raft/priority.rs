@@ -1,7 +1,8 @@
 //! Priorities: which voters should lead, if it makes no other difference. Not in the paper.
 //!
 //! The members have them (`storage::Member::priority`), so all nodes know the same. Voters ignore them when they vote: the log decides.
-//! A node without a priority campaigns as in the paper. For the others:
+//! Their order is 0, none, 1, 2 and so on ([`rank`]). A node without a priority campaigns as in the
+//! paper, so rules 1 to 3 are for the others:
 //!
 //! 1. When its election timer expires, a node campaigns if no voter *that is connected* has a higher priority. So a preferred node that
 //!    is down costs no time.
@@ -9,7 +10,7 @@
 //!    by a fifth, and by 10 at least.
 //! 3. A node with priority 0 campaigns only after five such passes. It leads until another voter has the log, and then transfers the
 //!    leadership at once.
-//! 4. A leader transfers the leadership to a voter with a higher priority that has been connected, and has had the log, for ten election
+//! 4. A leader transfers the leadership to a voter with a higher priority that has been fit to lead (`successor.rs`) for ten election
 //!    timeouts: once in `fail_back_us` at most, and after each attempt that fails in twice that time.
 //! 5. A leader to which the leadership was transferred does not do that before `fail_back_us` has passed: an operator, or a restart, had a
 //!    reason.
@@ -17,6 +18,7 @@
 //! `tests/priority.rs` has the rules as tables.
 
 use crate::raft::{Core, Role};
+use crate::types::rank;
 
 /// How often a node with priority 0 lets its election timer pass.
 const CARETAKER_PASSES: u32 = 5;
@@ -53,9 +55,9 @@ pub(super) fn campaigns(own: Option<u16>, highest: Option<u16>, passes: u32) -> 
 /// Rules 3 and 4: for how many election timeouts a voter with priority `other` must have been ready until a leader with priority `own`
 /// lets it lead. `None`: it leads on.
 pub(super) fn yields_after(own: Option<u16>, other: Option<u16>) -> Option<u64> {
-    match (own?, other?) {
-        (own, other) if other <= own => None,
-        (0, _) => Some(0),
+    match own {
+        _ if rank(other) <= rank(own) => None,
+        Some(0) => Some(0),
         _ => Some(READY_TIMEOUTS),
     }
 }
@@ -104,22 +106,20 @@ impl Core {
     /// As a leader: lets a voter with a higher priority lead, if one is ready. Called with every heartbeat.
     pub(super) fn yield_to_preferred(&mut self) {
         let own = self.priority(self.id());
-        if own.is_none() || self.role != Role::Leader || self.is_transferring() {
+        if self.role != Role::Leader || self.is_transferring() {
             return;
         }
-        let members = self.memberships.current();
-        let ready = self.peers().filter(|&(id, .., is_active)| {
-            is_active && members.is_voter(id) && self.has_caught_up(id)
-        });
-        let ready = ready.map(|peer| (members.priority(peer.0), peer.0));
-        let Some((priority, id)) = ready.max() else {
+        let fit = || self.active_voters().filter(|id| self.is_fit_to_lead(*id));
+        let Some(id) = fit().max_by_key(|id| rank(self.priority(*id))) else {
             self.preference.ready = None;
             return;
         };
+        let priority = self.priority(id);
         let Some(timeouts) = yields_after(own, priority) else {
             self.preference.ready = None;
             return;
         };
+        let equals = fit().filter(|id| self.priority(*id) == priority).collect();
         let since = self.preference.ready.filter(|ready| ready.0 == id);
         let (_, since_us) = *self
             .preference
@@ -135,6 +135,6 @@ impl Core {
         let pause_us = self.config.fail_back_us << self.preference.failures.min(10);
         self.preference.not_before_us = self.now_us + pause_us;
         self.preference.failures += 1;
-        let _ = self.transfer(self.now_us, Some(id));
+        self.transfer_among(equals);
     }
 }

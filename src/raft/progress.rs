@@ -124,10 +124,8 @@ pub(crate) struct Progress {
     pub(crate) sent_commit: u64,
     /// When the peer gets a newer commit index, unless an append carries it before; `u64::MAX` if none waits.
     pub(crate) commit_due_us: u64,
-    /// `(last, when)`: where the leader's log ended at some time; the peer has not acknowledged all of that yet.
-    mark: (u64, u64),
-    /// The time of the latest mark that the peer has reached. It has caught up if that is recent (§4.2.1).
-    pub(crate) caught_up_us: Option<u64>,
+    /// Where the log ended when this leader began, or resumed, to replicate to the peer (§4.2.1).
+    pub(crate) backlog_end: u64,
     /// The latest offer to quiesce that the peer has accepted, if nothing else came from it since; 0 for none.
     pub(crate) accepted_rest: u64,
     /// The peer is no member any more, and is sent the log until then; `u64::MAX` for a member.
@@ -153,8 +151,7 @@ impl Progress {
             round: 0,
             sent_commit: 0,
             commit_due_us: u64::MAX,
-            mark: (0, 0),
-            caught_up_us: None,
+            backlog_end: 0,
             accepted_rest: 0,
             leaves_us: u64::MAX,
         }
@@ -171,23 +168,13 @@ impl Progress {
         self.round = 0;
         self.sent_commit = 0;
         self.commit_due_us = u64::MAX;
-        self.mark = (next - 1, now_us);
-        self.caught_up_us = None;
+        self.backlog_end = next - 1;
         self.accepted_rest = 0;
-    }
-
-    /// Notes how far the peer lags, in time. `last` is the end of the leader's log.
-    pub(crate) fn note_lag(&mut self, last: u64, now_us: u64) {
-        if self.matched >= self.mark.0 {
-            self.caught_up_us = Some(self.mark.1);
-            self.mark = (last, now_us);
-        }
     }
 
     /// Discards the peer's acknowledgements: it may have lost the entries.
     pub(crate) fn forget_acknowledged(&mut self) {
         (self.matched, self.sent_commit, self.round) = (0, 0, 0);
-        self.caught_up_us = None;
         if self.mode == Mode::Replicate {
             self.probe(self.next);
         }

@@ -208,6 +208,8 @@ impl Core {
             && !members.is_joint()
             && !self.is_transferring()
             && !self.is_paused()
+            && !self.needs_samples()
+            && !self.has_delayed_peer()
             && !self.prefers_another();
         let has_all = |peer: &Progress| peer.matched == last && peer.mode == Mode::Replicate;
         let is_settled = |peer: &Progress| {
@@ -262,7 +264,8 @@ impl Core {
         }
         self.follow_bare_commit(commit);
         let has_all = self.log.last() == commit && self.commit == commit;
-        if !has_all || !self.writes.are_durable() || self.is_healing() || self.is_paused() {
+        let has_work = !self.writes.are_durable() || self.needs_samples();
+        if !has_all || has_work || self.is_healing() || self.is_paused() {
             self.reply_to_heartbeat(from, 0);
             return;
         }

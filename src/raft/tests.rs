@@ -6,17 +6,19 @@
 //! | `votes` | which candidate gets a vote |
 //! | `exact` | one append to one follower, for all small pairs of logs |
 //! | `priority` | which voters should lead |
+//! | `fitness` | slow and hung disks, links and state machines |
 //! | `heal`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
 //! | `slow` | slow disks and far links: elections, probes, reads |
 //! | `hostile` | messages that no correct peer sends |
 //! | `random` | random runs with faults, snapshots and data loss |
 //!
-//! `golden`, `priority`, `slow` and `random` share the model in `cluster`, which checks the invariants at every step.
+//! `golden`, `priority`, `fitness`, `slow` and `random` share the model in `cluster`, which checks the invariants at every step.
 
 mod cluster;
 mod divergence;
 mod exact;
 mod exclusion;
+mod fitness;
 mod golden;
 mod heal;
 mod hostile;

@@ -61,6 +61,7 @@ pub(crate) struct Writes {
     own: VecDeque<(u64, u64, u64)>,
     /// When the disk last finished a write, or got one while idle.
     progress_us: u64,
+    last_took_us: u64,
 }
 
 impl Writes {
@@ -74,6 +75,7 @@ impl Writes {
             deferred: VecDeque::new(),
             own: VecDeque::new(),
             progress_us: 0,
+            last_took_us: 0,
         }
     }
 
@@ -158,6 +160,7 @@ impl Writes {
             self.vote_took_us = now_us.saturating_sub(self.vote_issued_us);
         }
         self.last_durable = upto;
+        self.last_took_us = now_us.saturating_sub(self.progress_us);
         self.progress_us = now_us;
         let mut own = None;
         while let Some(&(write, of_term, last)) = self.own.front()
@@ -182,6 +185,11 @@ impl Writes {
             }
         }
         None
+    }
+
+    /// How long the disk took for the writes that it has finished last.
+    pub(crate) fn last_took_us(&self) -> u64 {
+        self.last_took_us
     }
 
     /// How long the disk has finished nothing with writes outstanding; 0 when it is idle.

@@ -12,6 +12,7 @@ use crate::advice;
 use crate::error::Fault;
 use crate::status::histogram::Histogram;
 use crate::types::{Index, Member, Members, NodeId, Term};
+use crate::unfit::Unfit;
 
 /// The role of a node in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +62,8 @@ pub struct Status {
     /// Whether the group is quiescent: it has nothing to do, and exchanges no heartbeats
     /// ([`Builder::rest_after`](crate::Builder::rest_after)).
     pub resting: bool,
+    /// Why the node cannot serve ([`Node::fitness`](crate::Node::fitness)); `None` if it can.
+    pub unfit: Option<Unfit>,
     /// The first entry in its log.
     pub first: Index,
     /// The last entry in its log, whether durable or not.
@@ -490,9 +493,12 @@ pub struct PeerStatus {
     pub inflight_bytes: u64,
     /// Whether it has answered within the last election timeout.
     pub active: bool,
-    /// Whether it has the log, up to what was appended within about an election timeout. Only then may a learner become a voter. How
+    /// Whether it has the log, up to what was committed within about an election timeout. Only then may a learner become a voter. How
     /// far it is: [`matched`](Self::matched) of [`Status::last`], and the snapshot in flight in [`SnapshotStatus::sending`].
     pub caught_up: bool,
+    /// Whether it could lead right away: it answers, has caught up, and its disk and its state
+    /// machine keep pace with the leader's.
+    pub fit: bool,
     /// The bytes it last attached to its acknowledgements ([`Node::set_ack_metadata`](crate::Node::set_ack_metadata)).
     pub ack_metadata: Vec<u8>,
 }
@@ -535,6 +541,7 @@ impl PeerStatus {
             inflight_bytes: 0,
             active: false,
             caught_up: false,
+            fit: false,
             ack_metadata: Vec::new(),
         }
     }
@@ -612,6 +619,9 @@ impl fmt::Display for Status {
         )?;
         if self.generation > 0 {
             write!(f, " generation {}", self.generation)?;
+        }
+        if let Some(stall) = self.unfit.filter(|unfit| unfit.is_stall()) {
+            write!(f, ", stalled: {}", stall.name())?;
         }
         if let Some(exclusion) = &self.excluded {
             write!(f, ", excluded: {exclusion}")?;

@@ -4,7 +4,9 @@ use std::fmt::Write;
 
 use storage::SnapshotId;
 
+use crate::raft::Delays;
 use crate::types::StateDigest;
+use crate::wire::delays::{self, DELAYS};
 use crate::wire::digest::{self, DIGEST, DigestMessage};
 use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
@@ -121,6 +123,13 @@ fn lines() -> String {
     ] {
         add(READY, ready::encode(message).as_ref(), &message);
     }
+    let report = Delays {
+        disk_us: 1,
+        write_us: 2,
+        apply_us: 3,
+        applied: 9,
+    };
+    add(DELAYS, delays::encode(report).as_ref(), &report);
     lines
 }
 

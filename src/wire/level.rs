@@ -28,8 +28,10 @@ impl Level {
     pub(crate) const RUNS: Self = Self(5);
     /// The question whether a follower is ready to lead, and its answer.
     pub(crate) const READINESS: Self = Self(5);
+    /// A follower's report of its delays.
+    pub(crate) const FITNESS: Self = Self(6);
     /// The level that this build reads.
-    pub(crate) const OWN: Self = Self::RUNS;
+    pub(crate) const OWN: Self = Self::FITNESS;
 
     /// An announcement has room for this many bits.
     const BITS: u32 = 5;

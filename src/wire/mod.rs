@@ -1,5 +1,6 @@
 //! Messages as bytes. Only this folder knows both forms; `docs/wire_format.md` draws each.
 
+pub(crate) mod delays;
 pub(crate) mod digest;
 pub(crate) mod entry_mark;
 pub(crate) mod forward;
@@ -13,7 +14,7 @@ pub(crate) mod transfer;
 
 use std::fmt;
 
-use crate::raft::{Append, Message, Outcome};
+use crate::raft::{Append, Delays, Message, Outcome};
 use crate::wire::digest::{DIGEST, DigestMessage};
 use crate::wire::entry_mark::{ENTRY_MARK, MarkMessage};
 use crate::wire::ready::{READY, ReadyMessage};
@@ -274,6 +275,7 @@ pub(crate) enum Frame<'a> {
     EntryMark(MarkMessage),
     Time(TimeMessage),
     Ready(ReadyMessage),
+    Delays(Delays),
 }
 
 /// Why a head cannot be decoded.
@@ -332,6 +334,7 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         RECORDS => transfer::decode_records(head).map(Frame::Transfer),
         DIGEST => digest::decode(head).map(Frame::Digest),
         ENTRY_MARK => entry_mark::decode(head).map(Frame::EntryMark),
+        delays::DELAYS => delays::decode(head).map(Frame::Delays),
         READY => ready::decode(head).map(Frame::Ready),
         TIME => time::decode(head).map(Frame::Time),
         _ => Err(HeadError::Kind(kind)),

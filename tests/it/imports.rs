@@ -22,7 +22,8 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "src",
         order: &[
-            "advice entry life_cycle raft types",
+            "types unfit",
+            "advice entry life_cycle raft",
             "error",
             "util",
             "config status",

@@ -122,7 +122,7 @@ enum Command {
         #[arg(value_parser = parse_priority)]
         priority: Priority,
     },
-    /// Lets another node lead: this one, or the first that is ready
+    /// Lets another node lead: this one, or the one that can serve soonest
     Transfer {
         /// The node that is to lead
         id: Option<u32>,

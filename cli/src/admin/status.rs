@@ -149,6 +149,11 @@ fn problems(survey: &Survey) -> Vec<String> {
             if report.is_member == Some(false) && !is_explained {
                 say("is no member, and waits to be added");
             }
+            if let Some(leader) = deaf_leader(survey, group, node).filter(|_| !is_explained) {
+                say(&format!(
+                    "cut off: it does not answer its leader, node {leader}. Check the network between them"
+                ));
+            }
             if report.healing {
                 say("has lost data and is fetching it from its peers; it cannot lead until then");
             }
@@ -165,6 +170,17 @@ fn problems(survey: &Survey) -> Vec<String> {
     let silent = survey.silent.iter();
     lines.extend(silent.map(|(addr, why)| format!("{addr} does not answer: {why}")));
     lines
+}
+
+/// The group's leader, if it does not hear this member. Nodes of every release report that.
+fn deaf_leader(survey: &Survey, group: u32, node: u32) -> Option<u32> {
+    let (leader, report) = survey.leader(group)?;
+    let is_member = report.members.list.iter().any(|member| member.id == node);
+    let is_silent = report
+        .peers
+        .iter()
+        .any(|peer| peer.id == node && !peer.active);
+    (is_member && is_silent).then_some(leader)
 }
 
 /// Members of the group that answer, but do not have it open.

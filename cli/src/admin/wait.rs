@@ -101,6 +101,8 @@ fn why_unfit(own: &GroupReport, leader: &GroupReport, goal: Goal) -> Option<&'st
         Some("does not follow the leader")
     } else if own.applied < goal.index {
         Some(LACKS_LOG)
+    } else if own.stall().is_some() {
+        Some("is stalled: `ringraft admin status` says why")
     } else if own.healing {
         Some("has not recovered from its loss of data yet")
     } else if own.is_returning {
@@ -122,11 +124,12 @@ mod tests {
         (leader.term, leader.leader, leader.applied) = (3, Some(1), 70);
         let goal = Goal { term: 3, index: 70 };
         assert_eq!(why_unfit(&leader, &leader, goal), None);
-        let changes: [fn(&mut GroupReport); 8] = [
+        let changes: [fn(&mut GroupReport); 9] = [
             |own| own.applied = 69,
             |own| own.term = 2,
             |own| own.leader = None,
             |own| own.founding = "0x7".into(),
+            |own| own.unfit = Some("disk".into()),
             |own| own.healing = true,
             |own| own.is_returning = true,
             |own| own.members.changing = true,

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-pub use monitoring::{CONTENT_TYPE, Endpoint};
+pub use monitoring::{CONTENT_TYPE, Endpoint, readiness_after_round};
 use monitoring::{Metrics, Registry, ServerMetrics, ServerStatus, readiness};
 use net::TlsServer;
 use ringraft::{Guard, Node};

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
-use ringraft::{Role, Status, TransferStatus};
+use ringraft::{Role, Status, TransferStatus, Unfit};
 
 use crate::values::LabelValue::{Name, Node};
 use crate::values::{Scale, Values};
@@ -71,6 +71,11 @@ pub(crate) const FAMILIES: &[Family] = &[
         |status, out| out.value(status.common_format_level)),
 
     // Health.
+    family("ringraft_fit", Gauge, "1 if the node can serve",
+        |status, out| out.value(status.unfit.is_none())),
+    family("ringraft_stalled", Gauge, "1 while work has waited for ten election timeouts, by the reason",
+        |status, out| Unfit::ALL.iter().filter(|reason| reason.is_stall()).try_for_each(|reason|
+            out.labelled(&[("reason", Name(reason.name()))], (status.unfit == Some(*reason)).into()))),
     family("ringraft_failed", Gauge, "1 if a fault has stopped the group on the node",
         |status, out| out.value(status.error.is_some())),
     family("ringraft_excluded", Gauge, "1 if the directory of the node does not fit its group",

@@ -31,5 +31,5 @@ pub use metrics::Metrics;
 /// Writes the metrics of a [`Registry`] in the text format, for a server that has an HTTP port of its own.
 pub use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 pub use prometheus_client::registry::Registry;
-pub use readiness::readiness;
+pub use readiness::{readiness, readiness_after_round};
 pub use server::{ServerMetrics, ServerStatus};

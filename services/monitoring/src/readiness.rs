@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use ringraft::{Node, Status};
+use ringraft::{Node, Status, Unfit};
 
 /// How long a node may take to show that it has caught up. Probes usually wait for a second or longer.
 const LIMIT: Duration = Duration::from_millis(800);
 
-/// Whether the node has a leader, has applied everything that was acknowledged anywhere before this call, and is not
-/// [recovering](Status::why_recovering): an orchestrator stops the next node once this one is ready. Costs the cluster a round, like
-/// a linearizable read. Blocks for less than a second.
+/// Whether the node is [fit](Node::fitness), and is not [recovering](Status::why_recovering): an
+/// orchestrator stops the next node once this one is ready. Blocks for less than a second.
+///
+/// It first waits for a round like that of a linearizable read, which gives an idle node work to be
+/// judged by. A fit node that is too far away or too busy to finish the round in time is ready.
 ///
 /// # Errors
 /// The reason why the node is not ready.
@@ -20,15 +22,28 @@ pub fn readiness(node: &Node) -> Result<(), String> {
     }
     let node = node.with_timeout(LIMIT);
     let caught_up = node.until_caught_up().and_then(|pending| pending.wait());
+    readiness_after_round(&node, caught_up.is_ok())
+}
+
+/// Like [`readiness`], for a caller that has waited for [`Node::until_caught_up`] itself, with or
+/// without success. Does not block.
+///
+/// # Errors
+/// The reason why the node is not ready.
+pub fn readiness_after_round(node: &Node, has_caught_up: bool) -> Result<(), String> {
     // Only the log tells a node with a new directory that it does not vote yet.
     let status = node.status();
-    match (caught_up, status.why_recovering()) {
-        (Ok(_), None) => Ok(()),
-        (Ok(_), Some(reason)) => Err(reason.into()),
-        (Err(error), _) => Err(format!(
-            "not caught up, applied up to entry {}: {error}",
-            status.applied
-        )),
+    if let Some(reason) = obstacle(&status).or_else(|| status.why_recovering().map(Into::into)) {
+        return Err(reason);
+    }
+    match status.unfit {
+        // The round is more recent than the node's last sample.
+        Some(Unfit::NoLeader | Unfit::CatchingUp) if has_caught_up => Ok(()),
+        Some(unfit) => Err(format!("{unfit} (applied up to entry {})", status.applied)),
+        None if status.resting && !has_caught_up => {
+            Err("consensus stalled: a read did not wake the quiescent group".into())
+        }
+        None => Ok(()),
     }
 }
 

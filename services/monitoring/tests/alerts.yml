@@ -67,3 +67,26 @@ tests:
             exp_annotations:
               summary: Node 1 refuses 2 peers of group 0, or is refused by them
               description: The log line "peer refused" or "peer refuses this node" names the reason, for example another cluster or another directory.
+
+  - name: a hung disk and stalled commits, but not a stall that passes
+    interval: 15s
+    input_series:
+      - { series: 'ringraft_stalled{node="1", group="0", reason="commits"}', values: 0x15 1x24 }
+      - { series: 'ringraft_stalled{node="2", group="0", reason="disk"}', values: 0x3 1 1 0x9 1x24 }
+    alert_rule_test:
+      - { eval_time: 75s, alertname: RingraftNodeStalled, exp_alerts: [] }
+      - { eval_time: 75s, alertname: RingraftCommitsStalled, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: RingraftNodeStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, node: 2, group: 0, reason: disk }
+            exp_annotations:
+              summary: "Node 2 cannot serve group 0: disk"
+              description: Keep the other members running. `ringraft admin status` says what to check (docs/operating.md, "A node answers and does not work").
+      - eval_time: 6m
+        alertname: RingraftCommitsStalled
+        exp_alerts:
+          - exp_labels: { severity: critical, node: 1, group: 0, reason: commits }
+            exp_annotations:
+              summary: Node 1 sees no commits in group 0
+              description: The group has a leader, but no majority stores its entries. `ringraft admin status` names the voters that are stalled.

@@ -53,7 +53,7 @@ macro_rules! duties {
 }
 
 duties! {
-    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, TrimTimer, ReviewTimer, Pacing;
+    always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, TrimTimer, ReviewTimer, Pacing, Fitness;
     with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, BulkMessages, Proposals,
         JointChange, Reset, MemberReview, LeadershipTransfer, Trimming, Status;
 }
@@ -217,6 +217,24 @@ impl Duty for Pacing {
             inputs.rings.mark(bit::PROPOSE);
         }
         has_ended.into()
+    }
+}
+
+/// Measures the node's fitness while the rings are full. Otherwise [`Status`] does, after the inputs.
+struct Fitness;
+
+impl Duty for Fitness {
+    fn deadline_us(engine: &Engine) -> u64 {
+        engine
+            .sampler
+            .deadline_us(engine.limits.election_timeout_us)
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        if engine.is_sample_due(now_us) && !engine.has_room() {
+            engine.sample(now_us);
+        }
+        0
     }
 }
 
@@ -458,11 +476,14 @@ impl Duty for Trimming {
     }
 }
 
-/// Publishes the state of the peers, and whether the group is quiescent.
+/// Publishes the node's fitness, the state of the peers, and whether the group is quiescent.
 struct Status;
 
 impl Duty for Status {
     fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        if engine.is_sample_due(now_us) {
+            engine.sample(now_us);
+        }
         engine.publish_peers(now_us);
         engine.publish_rest();
         engine.record_peers();

@@ -46,6 +46,11 @@ impl Engine {
             return Take::Taken;
         }
         self.finish_transfer(); // Of an earlier request.
+        if let Some(id) = self.core.stalled_successor(to.map(|to| to.0.into())) {
+            let node = NodeId(id as u32);
+            self.answer_transfer(token, Err(TransferError::Stalled { node }));
+            return Take::Taken;
+        }
         match self.core.transfer(now_us, to.map(|to| to.0.into())) {
             Ok(()) => {
                 if by_request {

@@ -11,10 +11,12 @@
 //! `proposals.rs` makes batches, `pacing.rs` times them, `overload.rs` limits them, `reads.rs` finds the index of each read,
 //! `members.rs` changes the members, `seats.rs` and `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
 //! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
-//! outcome to other stages and to the node's handles, `events.rs` records what has happened.
+//! outcome to other stages and to the node's handles, `events.rs` records what has happened,
+//! `fitness.rs` finds out whether the node does its work.
 
 mod duties;
 mod events;
+mod fitness;
 mod held;
 mod leadership;
 pub(crate) mod log_clock;
@@ -43,6 +45,7 @@ use crate::config::start::StartOptions;
 use crate::event::EventWriter;
 use crate::event::public_index;
 use crate::flow::consensus::events::EventRecorder;
+use crate::flow::consensus::fitness::Sampler;
 use crate::flow::consensus::held::HeldWrites;
 use crate::flow::consensus::leadership::LeadershipTransfer;
 use crate::flow::consensus::log_clock::LogClock;
@@ -165,6 +168,7 @@ struct Engine {
     /// The last entry of a received snapshot, until the log reaches it: installed, or caught up by appends.
     received_snapshot: Option<u64>,
     leadership: LeadershipTransfer,
+    sampler: Sampler,
 }
 
 struct Limits {
@@ -282,6 +286,7 @@ impl Consensus {
                 .then(|| reads::StateAhead::new(state.replays_to)),
             received_snapshot: None,
             leadership: LeadershipTransfer::default(),
+            sampler: Sampler::default(),
             limits,
         };
         engine.publish_last();
@@ -402,6 +407,7 @@ impl Engine {
                 | PeerEvent::Time(_)
                 | PeerEvent::Sending { .. }
                 | PeerEvent::Congested
+                | PeerEvent::Delays(_)
         );
         if let Some(reset) = &mut self.reset
             && !matches!(
@@ -462,6 +468,7 @@ impl Engine {
                 has_joined,
             } => {
                 self.events.peer_up(slot.from);
+                self.sampler.expedite();
                 self.ask_for_unknown_time(now_us, slot.from, true);
                 let before = self.met.insert(slot.from, incarnation);
                 if before.is_some_and(|before| before != incarnation) {
@@ -474,6 +481,7 @@ impl Engine {
                 self.events.peer_down(slot.from);
                 self.note_lost_forwards(now_us, slot.from);
                 self.core.peer_down(now_us, slot.from);
+                self.sample(now_us); // Before the requests fail, whose callers may ask for the reason.
             }
             PeerEvent::Silent { silent_us } => {
                 self.core.peer_silent(now_us, slot.from, silent_us);
@@ -485,6 +493,7 @@ impl Engine {
                 self.review_load(now_us);
             }
             PeerEvent::Time(message) => self.exchange_time(slot.from, message),
+            PeerEvent::Delays(delays) => self.core.peer_delays(now_us, slot.from, delays),
             PeerEvent::Excluded => self.core.exclude(now_us),
             // The answer would be that the log may not stay empty, which excludes the node permanently.
             PeerEvent::Outranked if self.is_giving_up() => return Take::Stop,

@@ -77,6 +77,10 @@ impl Publisher {
         self.pending_truncation.is_some()
     }
 
+    pub(super) fn expedite_peers(&mut self) {
+        self.peers_due_us = 0;
+    }
+
     pub(super) fn begin_healing(&mut self) {
         self.role.set_healing(true);
     }
@@ -181,6 +185,7 @@ impl Engine {
         self.publisher.role.set_leads_by_request(by_request);
         self.publisher.role.publish(term, role, leader, now_us);
         self.list.is_due = true;
+        self.sampler.expedite();
         self.record_leadership();
         self.notify_leadership();
     }
@@ -243,6 +248,7 @@ impl Engine {
             (peer.matched, peer.next) = (matched, next);
             (peer.inflight_bytes, peer.active) = (inflight_bytes, active);
             peer.caught_up = self.core.has_caught_up(id.0.into());
+            peer.fit = self.core.is_fit_to_lead(id.0.into());
         }
         peers.sort_by_key(|peer| peer.id);
         for (id, bytes) in &publisher.ack_metadata {

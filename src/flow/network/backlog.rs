@@ -74,6 +74,7 @@ impl Backlog {
                         | PeerEvent::Silent { .. }
                         | PeerEvent::Sending { .. }
                         | PeerEvent::Congested
+                        | PeerEvent::Delays(_)
                 )
             };
             let oldest = self.waiting_small.iter().position(is_message);

@@ -271,6 +271,9 @@ impl Inbound {
                 let is_ready = |index| self.shared.is_ready_to_lead(index);
                 self.shared.readiness.receive(peer, message, is_ready);
             }
+            Ok(wire::Frame::Delays(delays)) => {
+                self.backlog.small(peer, PeerEvent::Delays(delays), &[])
+            }
             Ok(wire::Frame::Time(message)) => {
                 self.backlog.small(peer, PeerEvent::Time(message), &[])
             }

@@ -115,7 +115,20 @@ impl Outbound {
                         body: None,
                     });
                 }
-                BulkMessage::Time(_) | BulkMessage::Nothing => {}
+                BulkMessage::Delays(delays)
+                    if shared.levels.of(slot.to) >= wire::level::Level::FITNESS =>
+                {
+                    // When it is lost, the next report replaces it.
+                    let _ = link.send(Outgoing {
+                        to: slot.to,
+                        group,
+                        lane: Lane::Small,
+                        kind: wire::delays::DELAYS,
+                        head: wire::delays::encode(delays).as_ref(),
+                        body: None,
+                    });
+                }
+                BulkMessage::Time(_) | BulkMessage::Delays(_) | BulkMessage::Nothing => {}
                 BulkMessage::Order(order) => orders.push(order),
                 BulkMessage::Forward { term } => {
                     let head = wire::forward(term, shared.origin);

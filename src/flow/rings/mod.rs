@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex};
 use ringbuf::ManySender;
 use storage::{Membership, SnapshotId};
 
-use crate::raft::Message;
+use crate::raft::{Delays, Message};
 use crate::wire::time::TimeMessage;
 use crate::wire::transfer::TransferMessage;
 
@@ -235,6 +235,8 @@ pub(crate) enum BulkMessage {
     Refused { term: u64 },
     /// A question for the log time, or its answer. It leaves on the small lane.
     Time(TimeMessage),
+    /// A follower's report to its leader.
+    Delays(Delays),
     /// For the network stage itself.
     Order(Order),
     /// Nothing: the slot is sent to shrink its buffer.
@@ -276,6 +278,8 @@ pub(crate) enum PeerEvent {
     Message(Message),
     /// A question for the log time, or its answer.
     Time(TimeMessage),
+    /// A follower's report to its leader.
+    Delays(Delays),
     /// `incarnation`: of its directory. `has_joined`: that has neither founded the group nor begun with its backup.
     Up {
         incarnation: u64,

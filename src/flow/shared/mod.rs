@@ -4,6 +4,7 @@
 pub(crate) mod ack_metadata;
 pub(crate) mod digests;
 pub(crate) mod exports;
+pub(crate) mod fitness;
 pub(crate) mod gap;
 pub(crate) mod intake;
 pub(crate) mod leader_inbox;
@@ -33,6 +34,7 @@ use crate::flow::life_cycle::published::LifeCycle;
 use crate::flow::shared::ack_metadata::AckMetadata;
 use crate::flow::shared::digests::Digests;
 use crate::flow::shared::exports::Exports;
+use crate::flow::shared::fitness::PublishedFitness;
 use crate::flow::shared::intake::Intake;
 use crate::flow::shared::leader_inbox::Messages;
 use crate::flow::shared::peer_levels::PeerLevels;
@@ -47,6 +49,7 @@ use crate::request::latency::Hops;
 use crate::request::table::Table;
 use crate::status::{Repairs, Role};
 use crate::types::{Index, NodeId, Term};
+use crate::unfit::Unfit;
 use crate::util::clock::Clock;
 use crate::util::panic;
 use crate::util::rate_limit::Budgets;
@@ -94,6 +97,7 @@ pub(crate) struct Shared {
     pub(crate) ack_metadata: AckMetadata,
     pub(crate) digests: Digests,
     pub(crate) readiness: Readiness,
+    pub(crate) published_fitness: PublishedFitness,
     pub(crate) levels: PeerLevels,
     /// On a leader: log time less the monotonic clock, wrapping. The consensus stage writes it, about once a second under load.
     pub(crate) log_offset_us: AtomicU64,
@@ -185,6 +189,7 @@ impl Shared {
             ack_metadata: AckMetadata::default(),
             digests: Digests::default(),
             readiness: Readiness::default(),
+            published_fitness: PublishedFitness::default(),
             levels: PeerLevels::default(),
             log_offset_us: AtomicU64::new(0),
             log_reference_us: AtomicU64::new(0),
@@ -278,10 +283,27 @@ impl Shared {
         self.is_receiving.load(Ordering::Relaxed) || self.installing().is_some()
     }
 
-    /// Whether this node could serve as the leader right away: it is in order, and has applied `index`.
+    /// Whether this node can serve. Takes no lock.
+    pub(crate) fn fitness(&self) -> Result<(), Unfit> {
+        self.fitness_at(self.clock.now_us())
+    }
+
+    pub(crate) fn fitness_at(&self, now_us: u64) -> Result<(), Unfit> {
+        match self.published_fitness.get(now_us) {
+            _ if self.is_stopping() || self.is_out() => Err(Unfit::Stopped),
+            _ if !self.life_cycle.is_member.get() => Err(Unfit::NotMember),
+            Some(unfit) if unfit.is_stall() => Err(unfit),
+            _ if self.is_healing() => Err(Unfit::Recovering),
+            Some(unfit) => Err(unfit),
+            None if self.leader().is_none() => Err(Unfit::NoLeader),
+            None if self.awaits_snapshot() => Err(Unfit::CatchingUp),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether this node could serve as the leader right away: it is fit, and has applied `index`.
     pub(crate) fn is_ready_to_lead(&self, index: Index) -> bool {
-        let is_occupied = self.awaits_snapshot() || self.is_healing() || self.is_stopping();
-        !is_occupied && self.watermarks.applied.get() >= index
+        self.fitness().is_ok() && self.watermarks.applied.get() >= index
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -115,6 +115,7 @@ impl Shared {
                 installing: self.installing(),
                 ..self.report.snapshots().clone()
             },
+            unfit: self.fitness().err(),
             healing: self.is_healing(),
             removed: self.is_removed(),
             excluded: self.report.exclusion().cloned(),

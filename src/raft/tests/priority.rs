@@ -32,7 +32,10 @@ fn a_leader_yields_to_a_higher_priority() {
     // The leader's priority, that of a voter that is ready, and for how many election timeouts it must have been ready.
     for (own, other, timeouts) in [
         (None, None, None),
-        (None, Some(100), None),
+        (None, Some(100), Some(10)),
+        (None, Some(1), Some(10)),
+        (None, Some(0), None),
+        (Some(0), None, Some(0)),
         (Some(40), None, None),
         (Some(40), Some(40), None),
         (Some(100), Some(40), None),

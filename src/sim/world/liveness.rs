@@ -191,9 +191,13 @@ impl World<'_> {
             of.map(|(_, priority)| *priority)
         };
         let mut voters = members.voters.iter();
-        priority(leader.id()).is_none_or(|own| {
-            !voters.any(|id| self.is_intact(group, *id) && priority(*id) > Some(own))
-        })
+        // As `Member::with_priority` promises, also if only some voters have a priority.
+        let should_lead = |id| match (priority(leader.id()), priority(id)) {
+            (Some(own), Some(other)) => other > own,
+            (Some(own), None) => own == 0,
+            (None, other) => other.is_some_and(|other| other > 0),
+        };
+        !voters.any(|id| self.is_intact(group, *id) && should_lead(*id))
     }
 
     /// No change of the members is in progress, and nodes that were removed know it.
@@ -230,14 +234,16 @@ impl World<'_> {
             && self.nodes.of_group(group).enumerate().all(is_told)
     }
 
-    /// No request is open, every rejoining node is healed, and all intact nodes have applied the same entries.
+    /// No request is open, every rejoining node is healed, and all intact nodes are fit and have applied the same entries.
     fn is_settled(&self, group: usize) -> bool {
         let (clients, reference) = (&self.groups[group].clients, &self.groups[group].reference);
         // Queries through the log may follow the last entry of the reference history.
         let committed = self.groups[group].leadership.committed();
         let has_applied = |node: &SimNode| {
             let process = node.process.as_ref();
-            process.is_some_and(|own| own.shared.watermarks.applied.get() == committed)
+            process.is_some_and(|own| {
+                own.shared.watermarks.applied.get() == committed && own.shared.fitness().is_ok()
+            })
         };
         let must_rejoin = self.groups[group].members.is_as_founded();
         clients.open() + clients.unresolved() == 0

@@ -475,6 +475,7 @@ fn transfer_name(error: &TransferError) -> &'static str {
         TransferError::NotLeader { .. } => "transfer: not the leader",
         TransferError::InProgress => "transfer: another change in progress",
         TransferError::NotVoter { .. } => "transfer: node does not vote",
+        TransferError::Stalled { .. } => "transfer: node is stalled",
         TransferError::Unreachable { .. } => "transfer: node does not answer",
         TransferError::NotElected => "transfer: no other node elected",
         TransferError::Unknown | TransferError::WouldDeadlock => "transfer: unknown",

@@ -12,6 +12,7 @@ mod election;
 mod entry_sizes;
 mod events;
 mod feed;
+mod fitness;
 mod group;
 mod harness;
 mod history;

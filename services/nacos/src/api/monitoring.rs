@@ -11,7 +11,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
-use common::monitor::CONTENT_TYPE;
+use common::monitor::{CONTENT_TYPE, readiness_after_round};
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -56,10 +56,11 @@ async fn health(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
 }
 
 async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, &'static str) {
-    let has_caught_up =
-        async { matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(()))) };
-    let is_recovering = || app.node.status().why_recovering().is_some();
-    match app.is_serving() && app.serves_grpc() && has_caught_up.await && !is_recovering() {
+    let is_ready = async {
+        let has_caught_up = matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(())));
+        readiness_after_round(&app.node, has_caught_up).is_ok()
+    };
+    match app.is_serving() && app.serves_grpc() && is_ready.await {
         true => (StatusCode::OK, "OK"),
         false => (StatusCode::INTERNAL_SERVER_ERROR, "not ready"),
     }

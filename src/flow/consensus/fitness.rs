@@ -1,0 +1,108 @@
+//! Takes samples of the other stages' progress for the core (`raft/fitness.rs`), and passes its
+//! verdict on: to the node's handles, to the leader, and to the log.
+//!
+//! Samples of a fit node are taken in turns that heartbeats cause anyway.
+
+use crate::flow::consensus::Engine;
+use crate::flow::rings::BulkMessage;
+use crate::raft::Sample;
+use crate::unfit::Unfit;
+
+/// The longest pause between the samples of a busy node, and so the delay until it is known to have
+/// caught up.
+const MAX_PAUSE_US: u64 = 50_000;
+/// The position of the ring `apply` in `Shared::rings`.
+const APPLY_RING: usize = 7;
+
+#[derive(Debug, Default)]
+pub(super) struct Sampler {
+    due_us: u64,
+    verdict: Option<Unfit>,
+    /// The stall that the log has named last.
+    logged: Option<Unfit>,
+    was_resting: bool,
+}
+
+impl Sampler {
+    /// Asks for a sample at the end of this turn.
+    pub(super) fn expedite(&mut self) {
+        self.due_us = 0;
+    }
+
+    /// The apply stage does not tell when it has caught up, and the election timer of a node without
+    /// a leader may be long or stopped.
+    pub(super) fn deadline_us(&self, election_timeout_us: u64) -> u64 {
+        match self.verdict {
+            Some(Unfit::CatchingUp) => self.due_us,
+            Some(Unfit::NoLeader) => self.due_us + election_timeout_us,
+            _ => u64::MAX,
+        }
+    }
+}
+
+impl Engine {
+    #[inline]
+    pub(super) fn is_sample_due(&self, now_us: u64) -> bool {
+        now_us >= self.sampler.due_us || self.sampler.was_resting != self.core.is_resting()
+    }
+
+    #[cold]
+    pub(super) fn sample(&mut self, now_us: u64) {
+        let (watermarks, ring) = (&self.shared.watermarks, &self.shared.rings[APPLY_RING]);
+        debug_assert_eq!(ring.name(), "apply");
+        let sample = Sample {
+            committed: watermarks.committed.get(),
+            applied: watermarks.applied.get(),
+            reads_sent: ring.sent(),
+            reads_taken: ring.sent().saturating_sub(ring.depth() as u64),
+            awaits_snapshot: self.shared.awaits_snapshot(),
+        };
+        let was_resting = self.core.is_resting();
+        let verdict = self.core.check_fitness(now_us, sample);
+        let is_resting = self.core.is_resting();
+        if was_resting && !is_resting {
+            self.act(now_us, None);
+        }
+        if let Some((leader, delays)) = self.core.due_report() {
+            // Without room it is lost, and the next report replaces it.
+            self.try_send_bulk(leader, BulkMessage::Delays(delays), |_| {});
+        }
+        // Without heartbeats, the next turn may be far away.
+        let expires_us = if is_resting || self.core.leader().is_none() {
+            u64::MAX
+        } else {
+            now_us + self.core.fitness_limit_us()
+        };
+        self.shared.published_fitness.set(verdict, expires_us);
+        if is_resting && !self.sampler.was_resting {
+            self.publisher.expedite_peers(); // This copy stays while the group is quiescent.
+        }
+        self.sampler.due_us = now_us + (self.limits.heartbeat_us / 2).clamp(1, MAX_PAUSE_US);
+        self.sampler.verdict = verdict;
+        self.sampler.was_resting = is_resting;
+        self.log_fitness(now_us);
+    }
+
+    fn log_fitness(&mut self, now_us: u64) {
+        let (node, group) = self.shared.ids();
+        if let Some(stalled) = self.core.take_hand_over().map(Unfit::name) {
+            tracing::warn!(
+                node,
+                group,
+                stalled,
+                "leader stalled: handing over to a voter that is not"
+            );
+        }
+        match self.shared.fitness_at(now_us) {
+            Err(unfit) if unfit.is_stall() && self.sampler.logged != Some(unfit) => {
+                self.sampler.logged = Some(unfit);
+                tracing::warn!(node, group, "node unfit: {unfit}");
+            }
+            Ok(()) if self.sampler.logged.is_some() => {
+                self.sampler.logged = None;
+                tracing::info!(node, group, "node fit again");
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Fitness: whether a node does its work, and not only answers. Not in the paper.
+//!
+//! The measure is how long work has waited for the disk and for the state machine ([`Delays`]). The
+//! caller takes a sample about twice per heartbeat, so an entry costs nothing.
+//!
+//! - A node compares its delays with a fixed limit, and the verdict is only shown ([`Unfit`]).
+//! - A leader compares the delays of the voters with each other (`successor.rs`), and acts on that.
+//!   So a group whose nodes are all equally slow behaves like a fast one.
+//!
+//! A follower reports its delays to the leader only while they are notable. A healthy follower is
+//! therefore silent, and one of an earlier release counts as healthy. A node does not quiesce while
+//! work waits, so heartbeats keep the samples coming.
+
+use crate::raft::{Core, Role};
+use crate::unfit::Unfit;
+
+/// Work may wait for this many election timeouts. With the defaults a request times out then, and a
+/// vote of several flushes of two seconds still fits.
+const LIMIT_TIMEOUTS: u64 = 10;
+/// A report is repeated this often in an election timeout, in case that one is lost.
+const REPORTS_PER_TIMEOUT: u64 = 4;
+/// A delay below this fraction of an election timeout counts as none: the flushes of a leadership
+/// transfer then fit into one timeout.
+const NOTABLE_FRACTION: u64 = 8;
+
+/// How long work waits on a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Delays {
+    /// How long the disk has finished nothing, with writes outstanding.
+    pub(crate) disk_us: u64,
+    /// The duration of the last finished write.
+    pub(crate) write_us: u64,
+    /// How long committed entries or reads have waited for the state machine.
+    pub(crate) apply_us: u64,
+    /// The last applied entry.
+    pub(crate) applied: u64,
+}
+
+impl Delays {
+    /// The longest wait that is in progress.
+    pub(super) fn waiting_us(self) -> u64 {
+        self.disk_us.max(self.apply_us)
+    }
+
+    /// The longest wait that is in progress, or to be expected of the next write.
+    pub(super) fn expected_us(self) -> u64 {
+        self.waiting_us().max(self.write_us)
+    }
+}
+
+/// The facts that the other stages publish.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sample {
+    /// The last entry that the state machine may apply.
+    pub(crate) committed: u64,
+    pub(crate) applied: u64,
+    /// The number of reads and notices that were passed to the apply stage.
+    pub(crate) reads_sent: u64,
+    /// The number of those that the apply stage has taken.
+    pub(crate) reads_taken: u64,
+    pub(crate) awaits_snapshot: bool,
+}
+
+/// Measures the time in a queue, by following one item at a time.
+#[derive(Debug, Default)]
+struct Lag {
+    /// The position of the followed item.
+    mark: u64,
+    marked_us: u64,
+    /// How long that item was seen to wait.
+    waited_us: u64,
+    /// The same for the item before; 0 once the queue was empty.
+    previous_us: u64,
+    is_waiting: bool,
+}
+
+impl Lag {
+    /// The items up to `done` have left the queue, which ends with `last`. Returns whether the
+    /// followed item is among them.
+    fn observe(&mut self, now_us: u64, done: u64, last: u64) -> bool {
+        if done >= last {
+            *self = Self::default();
+            return true;
+        }
+        if done < self.mark {
+            self.waited_us = now_us.saturating_sub(self.marked_us);
+            return false;
+        }
+        let next = Self {
+            mark: last,
+            marked_us: now_us,
+            waited_us: 0,
+            previous_us: self.waited_us,
+            is_waiting: true,
+        };
+        std::mem::replace(self, next).is_waiting
+    }
+
+    fn delay_us(&self) -> u64 {
+        self.waited_us.max(self.previous_us)
+    }
+}
+
+/// A node's measurements of itself.
+#[derive(Debug, Default)]
+pub(super) struct Fitness {
+    /// From appended to committed.
+    commit: Lag,
+    /// From committed to applied.
+    apply: Lag,
+    reads: Lag,
+    /// From committed on the leader to applied here.
+    behind: Lag,
+    applied: u64,
+    /// The commit index in the leader's last append, which may be beyond this node's log.
+    pub(super) leader_commit: Option<u64>,
+    has_caught_up: bool,
+    /// The commit index at the last sample; `None` before the first.
+    sampled_commit: Option<u64>,
+    commit_stall: Stopwatch,
+    leaderless: Stopwatch,
+    catching_up: Stopwatch,
+    verdict: Option<Unfit>,
+    report_due_us: u64,
+    /// Whether the last report had a wait in progress, and whether it had any delay.
+    reported: (bool, bool),
+}
+
+/// Measures for how long a condition has held.
+#[derive(Debug, Default)]
+struct Stopwatch(Option<u64>);
+
+impl Stopwatch {
+    fn observe(&mut self, now_us: u64, holds: bool) -> u64 {
+        self.0 = self.0.or(Some(now_us)).filter(|_| holds);
+        self.0.map_or(0, |since_us| now_us.saturating_sub(since_us))
+    }
+}
+
+impl Core {
+    /// How long work may wait on a fit node.
+    pub(crate) fn fitness_limit_us(&self) -> u64 {
+        LIMIT_TIMEOUTS * self.config.election_timeout_us
+    }
+
+    /// Takes a sample, and returns why this node cannot serve.
+    pub(crate) fn check_fitness(&mut self, now_us: u64, sample: Sample) -> Option<Unfit> {
+        self.now_us = now_us;
+        let has_leader = self.has_working_leader();
+        let is_uncommitted = has_leader && self.commit < self.log.last();
+        let behind_us = self.measure_distance(sample, has_leader);
+        let own = &mut self.fitness;
+        own.applied = sample.applied;
+        own.commit.observe(now_us, self.commit, self.log.last());
+        own.apply.observe(now_us, sample.applied, sample.committed);
+        own.reads
+            .observe(now_us, sample.reads_taken, sample.reads_sent);
+        let is_same_commit = own.sampled_commit.replace(self.commit) == Some(self.commit);
+        let commit_us = own
+            .commit_stall
+            .observe(now_us, is_uncommitted && is_same_commit);
+        let leaderless_us = own.leaderless.observe(now_us, !has_leader);
+
+        let (delays, limit_us) = (self.own_delays(), self.fitness_limit_us());
+        // A cause comes before its effects.
+        let reasons = [
+            (Unfit::Disk, delays.disk_us >= limit_us),
+            (Unfit::CutOff, leaderless_us >= limit_us),
+            (
+                Unfit::StateMachine,
+                delays.apply_us >= limit_us && !sample.awaits_snapshot,
+            ),
+            (Unfit::NoLeader, !has_leader),
+            (
+                Unfit::Commits,
+                commit_us >= limit_us && !sample.awaits_snapshot,
+            ),
+            (Unfit::Behind, behind_us >= limit_us),
+            (Unfit::CatchingUp, !self.fitness.has_caught_up),
+        ];
+        self.fitness.verdict = reasons
+            .into_iter()
+            .find_map(|(reason, holds)| holds.then_some(reason));
+        if self.is_resting() && (delays.apply_us > 0 || self.fitness.verdict.is_some()) {
+            self.wake(now_us); // Stale reads reach the state machine of a quiescent node too.
+        }
+        self.fitness.verdict
+    }
+
+    fn has_working_leader(&self) -> bool {
+        if self.role != Role::Leader {
+            return self.has_live_leader();
+        }
+        let is_there = |id| id == self.id() || self.peer(id).is_some_and(|peer| peer.connected);
+        self.memberships
+            .current()
+            .quorum_index(|id| is_there(id).into())
+            > 0
+    }
+
+    /// Returns how far the state is behind the leader's commit index, in time.
+    fn measure_distance(&mut self, sample: Sample, has_leader: bool) -> u64 {
+        // A new leader's commit index may be far too low, until an entry of its term is committed.
+        let is_current = self.log.term(self.commit) == Some(self.term);
+        let own = &mut self.fitness;
+        if self.role == Role::Leader {
+            own.leader_commit = Some(self.commit);
+        }
+        if sample.awaits_snapshot || own.verdict == Some(Unfit::CutOff) {
+            own.has_caught_up = false;
+        }
+        let is_known = has_leader && !sample.awaits_snapshot && (is_current || own.has_caught_up);
+        match own.leader_commit.filter(|_| is_known) {
+            Some(commit) => {
+                let goal = commit.max(self.commit);
+                own.has_caught_up |= own.behind.observe(self.now_us, sample.applied, goal);
+            }
+            None => own.behind = Lag::default(),
+        }
+        let is_catching_up = has_leader && !own.has_caught_up;
+        let catching_up_us = own.catching_up.observe(self.now_us, is_catching_up);
+        own.behind.delay_us().max(catching_up_us)
+    }
+
+    /// This node's notable delays.
+    pub(super) fn own_delays(&self) -> Delays {
+        let least_us = self.config.election_timeout_us / NOTABLE_FRACTION;
+        let notable = |delay_us| if delay_us < least_us { 0 } else { delay_us };
+        let own = &self.fitness;
+        Delays {
+            disk_us: notable(self.writes.stalled_us(self.now_us)),
+            write_us: notable(self.writes.last_took_us()),
+            apply_us: notable(own.apply.delay_us().max(own.reads.delay_us())),
+            applied: own.applied,
+        }
+    }
+
+    /// How long an entry takes to be committed under the present load; 0 without load.
+    pub(super) fn commit_time_us(&self) -> u64 {
+        self.fitness.commit.previous_us.min(self.fitness_limit_us())
+    }
+
+    /// Returns the leader and the delays to send to it, if a report is due. Called after a sample.
+    pub(crate) fn due_report(&mut self) -> Option<(u64, Delays)> {
+        let leader = self
+            .leader
+            .filter(|id| *id != self.id() && !self.is_resting())?;
+        let delays = self.own_delays();
+        let has_delay = delays.expected_us() > 0;
+        let state = (delays.waiting_us() > 0, has_delay);
+        let own = &mut self.fitness;
+        if state == own.reported && (!has_delay || self.now_us < own.report_due_us) {
+            return None;
+        }
+        own.reported = state;
+        own.report_due_us = self.now_us + self.config.election_timeout_us / REPORTS_PER_TIMEOUT;
+        Some((leader, delays))
+    }
+
+    /// Whether further samples may change the verdict, so that the node must not quiesce.
+    pub(super) fn needs_samples(&self) -> bool {
+        let own = &self.fitness;
+        own.verdict.is_some()
+            || own.apply.is_waiting
+            || self.own_delays().apply_us > 0
+            || own
+                .sampled_commit
+                .is_some_and(|commit| commit != self.commit)
+    }
+}

@@ -1,0 +1,262 @@
+//! The leader's comparison of the voters by their fitness (`fitness.rs`): which have the log, which
+//! can commit, which can lead, and whether the leader should hand over. Not in the paper.
+//!
+//! Every bound here grows with the delays of the node that is compared with. So slowness that all
+//! nodes share moves no leadership, and holds back no transfer and no change of the members.
+
+use crate::raft::fitness::Delays;
+use crate::raft::progress::Progress;
+use crate::raft::{Core, Membership};
+use crate::unfit::Unfit;
+
+/// One write can take this many times as long as another on the same disk: a vote or a new segment
+/// needs several flushes.
+const WRITE_SPREAD: u64 = 4;
+/// The flushes of a transfer, one after the other: two for the log, and three for each of two votes.
+const TRANSFER_FLUSHES: u64 = 8;
+/// A reported wait counts for this many election timeouts: longer than a silent peer counts as heard.
+const REPORT_TIMEOUTS: u64 = 2;
+
+/// A leader's knowledge for the comparison.
+#[derive(Debug, Default)]
+pub(super) struct Comparison {
+    /// The last report of each peer that has a delay.
+    reports: Vec<Report>,
+    /// The commit index of one to two periods ago ([`Core::age_commit`]).
+    aged_commit: u64,
+    /// The commit index at the start of this period.
+    period_commit: u64,
+    period_start_us: u64,
+    /// A voter that could replace this leader and its stalled state machine, and since when.
+    relief: Option<(u64, u64)>,
+    /// No further transfer for a stall before this time: each attempt pauses the proposals.
+    retry_us: u64,
+    /// The reason of a hand-over, until the caller has taken it.
+    hand_over: Option<Unfit>,
+}
+
+#[derive(Debug)]
+struct Report {
+    from: u64,
+    at_us: u64,
+    delays: Delays,
+}
+
+/// The facts.
+impl Core {
+    /// Takes a follower's report.
+    pub(crate) fn peer_delays(&mut self, now_us: u64, from: u64, delays: Delays) {
+        let (reports, peers) = (&mut self.comparison.reports, &self.peers);
+        let is_peer = |id| peers.iter().any(|peer| peer.id == id);
+        reports.retain(|report| report.from != from && is_peer(report.from));
+        if is_peer(from) && delays.expected_us() > 0 {
+            reports.push(Report {
+                from,
+                at_us: now_us,
+                delays,
+            });
+        }
+    }
+
+    /// A leadership begins.
+    pub(super) fn reset_comparison(&mut self) {
+        self.comparison = Comparison {
+            period_start_us: self.now_us,
+            retry_us: self.comparison.retry_us,
+            ..Comparison::default()
+        };
+    }
+
+    pub(super) fn peer(&self, id: u64) -> Option<&Progress> {
+        self.peers.iter().find(|peer| peer.id == id)
+    }
+
+    /// The delays of this node or of a peer.
+    pub(super) fn delays_of(&self, id: u64) -> Delays {
+        if id == self.id() {
+            return self.own_delays();
+        }
+        let valid_us = REPORT_TIMEOUTS * self.config.election_timeout_us;
+        let mut reports = self.comparison.reports.iter();
+        let report = reports.find(|it| it.from == id && self.now_us < it.at_us + valid_us);
+        report.map_or_else(Delays::default, |report| report.delays)
+    }
+
+    /// Whether work waits on a peer, so that the group must not quiesce.
+    pub(super) fn has_delayed_peer(&self) -> bool {
+        let mut reports = self.comparison.reports.iter();
+        reports.any(|report| self.delays_of(report.from).waiting_us() > 0)
+    }
+
+    /// The duration of a write on the slowest disk, as last known; a hang counts only in part.
+    fn slowest_write_us(&self) -> u64 {
+        let reports = self.comparison.reports.iter();
+        let reports = reports.filter(|report| self.is_active(report.from));
+        let writes = reports.map(|report| report.delays.write_us);
+        let slowest_us = writes.fold(self.own_delays().write_us, u64::max);
+        slowest_us.min(self.config.disk_stall_us)
+    }
+
+    /// How long a transfer of the leadership may take.
+    pub(super) fn transfer_time_us(&self) -> u64 {
+        let flushes_us = TRANSFER_FLUSHES * self.slowest_write_us();
+        self.config.election_timeout_us + flushes_us + 2 * self.commit_time_us()
+    }
+
+    /// Notes the commit index once in a period of half an election timeout and a write.
+    pub(super) fn age_commit(&mut self) {
+        let period_us = self.config.election_timeout_us / 2 + self.slowest_write_us();
+        let known = &mut self.comparison;
+        if self.now_us >= known.period_start_us + period_us {
+            known.aged_commit = std::mem::replace(&mut known.period_commit, self.commit);
+            known.period_start_us = self.now_us;
+        }
+    }
+}
+
+/// The questions.
+impl Core {
+    fn is_active(&self, id: u64) -> bool {
+        self.peer(id)
+            .is_some_and(|peer| peer.connected && self.is_heard(peer))
+    }
+
+    /// Whether a wait of `delay_us` is a stall, beside a node that takes `other_us`.
+    fn is_stall(&self, delay_us: u64, other_us: u64) -> bool {
+        let usual_us = other_us.saturating_mul(WRITE_SPREAD);
+        delay_us >= self.config.disk_stall_us.saturating_add(usual_us)
+    }
+
+    /// Whether a peer's disk or state machine is stalled, beside those of this leader.
+    pub(super) fn is_stalled(&self, id: u64) -> bool {
+        self.is_stall(
+            self.delays_of(id).waiting_us(),
+            self.own_delays().expected_us(),
+        )
+    }
+
+    /// Whether a peer has the log, up to what was committed within about an election timeout.
+    pub(crate) fn has_caught_up(&self, id: u64) -> bool {
+        self.peer(id).is_some_and(|peer| {
+            let goal = peer.backlog_end.max(self.comparison.aged_commit);
+            self.is_heard(peer) && peer.matched >= goal.max(1)
+        })
+    }
+
+    /// Whether a peer could serve as the leader right away, about as well as this node.
+    pub(crate) fn is_fit_to_lead(&self, id: u64) -> bool {
+        let bound_us = self.config.election_timeout_us / 2 + 2 * self.own_delays().expected_us();
+        self.is_active(id) && self.has_caught_up(id) && self.delays_of(id).waiting_us() <= bound_us
+    }
+
+    /// Whether a node would acknowledge the next entry about as soon as this leader's disk.
+    fn can_commit(&self, id: u64) -> bool {
+        let own = self.own_delays();
+        let is_stalled = self.is_stall(self.delays_of(id).disk_us, own.disk_us.max(own.write_us));
+        id == self.id() || self.has_caught_up(id) && !is_stalled
+    }
+
+    /// A voter of `members` that the commands would have to wait for; one that answers, if possible.
+    pub(super) fn awaited_voter(&self, members: &Membership) -> Option<u64> {
+        let mut voters = members.voters.iter().copied();
+        if voters.clone().all(|id| self.is_stalled(id)) {
+            return voters.next();
+        }
+        if members.quorum_index(|id| self.can_commit(id).into()) > 0 {
+            return None;
+        }
+        voters
+            .filter(|id| !self.can_commit(*id))
+            .min_by_key(|id| !self.is_active(*id))
+    }
+
+    /// Whether this leader is too new to know a connected peer's position.
+    pub(super) fn awaits_position_of(&self, id: u64) -> bool {
+        let is_unknown = self.peer(id).is_some_and(|peer| peer.matched == 0);
+        is_unknown && self.is_connected(id) && self.comparison.aged_commit == 0
+    }
+
+    /// The other voters that answer.
+    pub(super) fn active_voters(&self) -> impl Iterator<Item = u64> + Clone {
+        let ids = self.peers.iter().map(|peer| peer.id);
+        ids.filter(|id| self.is_active(*id) && self.memberships.current().is_voter(*id))
+    }
+
+    /// A stalled voter that would lead after a transfer to `to`, because there is no other choice.
+    pub(crate) fn stalled_successor(&self, to: Option<u64>) -> Option<u64> {
+        let mut choices = self
+            .active_voters()
+            .filter(|id| to.is_none_or(|to| to == *id));
+        let are_stalled = self.is_leader() && choices.clone().all(|id| self.is_stalled(id));
+        choices.next().filter(|_| are_stalled)
+    }
+}
+
+/// The hand-over.
+impl Core {
+    /// Lets another voter lead, if this leader is stalled and that voter is not.
+    pub(super) fn hand_over_if_stalled(&mut self) {
+        let own = self.own_delays();
+        let relief = self.comparison.relief.take();
+        if !self.is_stall(own.waiting_us(), 0) || self.is_transferring() {
+            return;
+        }
+        // A stalled disk saves no vote, so the other voters must be able to elect a leader alone.
+        let has_better_disk = |id| {
+            let other = self.delays_of(id);
+            // A peer of an earlier release reports nothing. Unless it is ahead, it may be as slow.
+            let is_ahead = self
+                .peer(id)
+                .is_some_and(|peer| peer.matched > self.own_matched);
+            let assumed_us = if is_ahead { 0 } else { own.write_us };
+            let other_us = other.disk_us.max(other.write_us).max(assumed_us);
+            self.is_active(id) && self.is_stall(own.disk_us, other_us)
+        };
+        let members = self.memberships.current();
+        if members.quorum_index(|id| has_better_disk(id).into()) > 0 {
+            let successors = self
+                .active_voters()
+                .filter(|id| has_better_disk(*id))
+                .collect();
+            // Entries that the disk does not even take are not sent, and a transfer would wait for them.
+            let is_replicating = self.commit > self.own_matched;
+            if !(is_replicating && self.try_hand_over(successors)) {
+                self.become_follower(self.term, None);
+            }
+            self.comparison.hand_over = Some(Unfit::Disk);
+        } else if self.awaited_voter(members).is_none() && !self.is_stall(own.disk_us, 0) {
+            self.relieve_state_machine(own, relief);
+        }
+    }
+
+    /// A voter has to be better for an election timeout: its first report may be on its way.
+    fn relieve_state_machine(&mut self, own: Delays, relief: Option<(u64, u64)>) {
+        let is_better = |id: &u64| {
+            let other = self.delays_of(*id);
+            // A node that has started later has waited less, although it has more to apply.
+            let is_ahead = other.apply_us == 0 || other.applied > own.applied;
+            self.has_caught_up(*id) && is_ahead && self.is_stall(own.apply_us, other.expected_us())
+        };
+        let successors: Vec<u64> = self.active_voters().filter(is_better).collect();
+        let relief = relief.filter(|(id, _)| successors.contains(id));
+        self.comparison.relief = relief.or(successors.first().map(|id| (*id, self.now_us)));
+        let is_due = |(_, since_us)| self.now_us >= since_us + self.config.election_timeout_us;
+        if relief.is_some_and(is_due) && self.try_hand_over(successors) {
+            self.comparison.hand_over = Some(Unfit::StateMachine);
+        }
+    }
+
+    fn try_hand_over(&mut self, successors: Vec<u64>) -> bool {
+        let has_begun = self.now_us >= self.comparison.retry_us && self.transfer_among(successors);
+        if has_begun {
+            self.comparison.retry_us =
+                self.now_us + self.transfer_time_us() + self.fitness_limit_us();
+        }
+        has_begun
+    }
+
+    /// Why this node has begun to hand over since the last call, if it has.
+    pub(crate) fn take_hand_over(&mut self) -> Option<Unfit> {
+        self.comparison.hand_over.take()
+    }
+}

@@ -1,0 +1,341 @@
+//! Fitness, in a group whose disks, links and state machines take time.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::cluster::{Cluster, Envelope, config};
+use crate::raft::{ChangeRefused, CoreConfig, Membership, Sample};
+use crate::unfit::Unfit;
+
+/// The election timeout of [`config`].
+const TIMEOUT_US: u64 = 100_000;
+const STEP_US: u64 = 5_000;
+const HUNG: u64 = u64::MAX / 2;
+
+#[derive(Default)]
+struct Machine {
+    flush_us: u64,
+    apply_us: u64,
+    /// The time of a message from or to this node.
+    link_us: u64,
+    /// The start of the flush in progress, and the number of its writes.
+    flush: Option<(u64, usize)>,
+    /// The commit index of each step that is not applied yet, after its time.
+    commits: VecDeque<(u64, u64)>,
+    applied: u64,
+    verdict: Option<Unfit>,
+    reports: u64,
+}
+
+struct Group {
+    cluster: Cluster,
+    machines: BTreeMap<u64, Machine>,
+    in_flight: Vec<(u64, Envelope)>,
+    has_load: bool,
+}
+
+impl Group {
+    /// Three voters under load, of which the first leads.
+    fn new(priorities: &[(u64, u16)]) -> Self {
+        let members = Membership {
+            priorities: priorities.to_vec(),
+            ..Membership::of_voters(vec![1, 2, 3])
+        };
+        let config = CoreConfig {
+            rest_after_us: 2 * TIMEOUT_US,
+            max_inflight_messages: 1000,
+            ..config()
+        };
+        let mut cluster = Cluster::new(members, &[], config);
+        cluster.is_traced = false;
+        for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+            cluster.peer_up(a, b);
+            cluster.peer_up(b, a);
+        }
+        cluster.campaign(1);
+        let machines = (1..=3).map(|id| (id, Machine::default())).collect();
+        let mut group = Self {
+            cluster,
+            machines,
+            in_flight: Vec::new(),
+            has_load: true,
+        };
+        group.run(2);
+        assert_eq!(
+            (group.leadership(), group.verdicts()),
+            (Some((1, 1)), [None; 3])
+        );
+        group
+    }
+
+    fn set(&mut self, ids: &[u64], change: impl Fn(&mut Machine)) {
+        for id in ids {
+            change(self.machines.get_mut(id).expect("a node"));
+        }
+    }
+
+    /// The leader and its term.
+    fn leadership(&self) -> Option<(u64, u64)> {
+        let id = self.cluster.leader()?;
+        Some((id, self.cluster.node(id).core().term()))
+    }
+
+    fn verdicts(&self) -> [Option<Unfit>; 3] {
+        [1, 2, 3].map(|id| self.machines[&id].verdict)
+    }
+
+    fn keep_voters(&mut self, ids: &[u64]) -> Result<(), ChangeRefused> {
+        self.cluster
+            .change(1, &Membership::of_voters(ids.to_vec()), None)
+    }
+
+    /// Transfers the leadership of node 1 to any voter, and returns the next leader.
+    fn successor(&mut self) -> u64 {
+        self.cluster.transfer(1, None).expect("it leads");
+        for _ in 0..1000 {
+            self.step();
+            match self.leadership() {
+                Some((1, 1)) => assert!(self.cluster.node(1).core().is_transferring()),
+                Some((id, _)) => return id,
+                None => {}
+            }
+        }
+        panic!("no node is elected");
+    }
+
+    fn run(&mut self, timeouts: u64) {
+        (0..timeouts * TIMEOUT_US / STEP_US).for_each(|_| self.step());
+    }
+
+    fn step(&mut self) {
+        let cluster = &mut self.cluster;
+        cluster.now_us += STEP_US;
+        let now_us = cluster.now_us;
+        for (&id, machine) in &mut self.machines {
+            cluster.tick(id);
+            cluster.append_due(id);
+            let core = cluster.node(id).core();
+            if self.has_load && core.is_leader() && !core.is_paused() {
+                cluster.propose(id, &[1]);
+            }
+            machine.work(cluster, id);
+        }
+        let sent = cluster.net.drain(..).map(|it| {
+            (
+                now_us
+                    + self.machines[&it.from]
+                        .link_us
+                        .max(self.machines[&it.to].link_us),
+                it,
+            )
+        });
+        self.in_flight.extend(sent);
+        for (_, envelope) in self.in_flight.extract_if(.., |it| it.0 <= now_us) {
+            cluster.deliver(&envelope);
+        }
+    }
+}
+
+impl Machine {
+    /// Flushes, applies, takes a sample, and reports.
+    fn work(&mut self, cluster: &mut Cluster, id: u64) {
+        let (now_us, writes) = (cluster.now_us, cluster.pending_writes(id));
+        self.flush = self.flush.or((writes > 0).then_some((now_us, writes)));
+        if let Some((_, writes)) = self.flush.take_if(|it| it.0 + self.flush_us <= now_us) {
+            cluster.persist(id, writes);
+        }
+        let committed = cluster.node(id).core().commit();
+        self.commits.push_back((now_us, committed));
+        while let Some(&(at_us, index)) = self.commits.front()
+            && at_us + self.apply_us <= now_us
+        {
+            self.applied = index;
+            self.commits.pop_front();
+        }
+        let sample = Sample {
+            committed,
+            applied: self.applied,
+            ..Sample::default()
+        };
+        cluster.call(id, |core, now_us, _| {
+            self.verdict = core.check_fitness(now_us, sample)
+        });
+        if let Some((leader, delays)) = cluster.input(id).0.due_report() {
+            self.reports += 1;
+            cluster.call(leader, |core, now_us, _| {
+                core.peer_delays(now_us, id, delays)
+            });
+        }
+    }
+}
+
+/// The parts that can be slow, each with the verdict when it hangs.
+const PARTS: [(SetTime, Unfit); 2] = [
+    (|machine, time_us| machine.flush_us = time_us, Unfit::Disk),
+    (
+        |machine, time_us| machine.apply_us = time_us,
+        Unfit::StateMachine,
+    ),
+];
+type SetTime = fn(&mut Machine, u64);
+
+#[test]
+fn a_healthy_group_reports_nothing_and_is_fit_while_quiescent() {
+    let mut group = Group::new(&[]);
+    group.has_load = false;
+    group.run(30);
+    assert!((1..=3).all(|id| group.cluster.node(id).core().is_resting()));
+    assert!(group.machines.values().all(|it| it.reports == 0));
+    assert_eq!(group.verdicts(), [None; 3]);
+}
+
+#[test]
+fn a_hung_leader_hands_over_and_leads_again_only_once_it_works() {
+    for (set_time, verdict) in PARTS {
+        let mut group = Group::new(&[(1, 9)]);
+        group.set(&[3], |it| it.apply_us = HUNG);
+        group.set(&[1], |it| set_time(it, HUNG));
+        group.run(6);
+        assert_eq!(group.leadership(), Some((2, 2)), "{verdict:?}");
+        group.run(50);
+        assert_eq!(group.leadership(), Some((2, 2)), "{verdict:?}");
+        assert_eq!(
+            group.verdicts(),
+            [Some(verdict), None, Some(Unfit::StateMachine)]
+        );
+        group.set(&[1], |it| set_time(it, 0));
+        group.run(15);
+        assert_eq!(group.leadership(), Some((1, 3)), "{verdict:?}");
+    }
+}
+
+#[test]
+fn equally_slow_nodes_keep_their_leader() {
+    for (set_time, _) in PARTS {
+        for timeouts in [2, 6, 25, 1000] {
+            let mut group = Group::new(&[]);
+            group.set(&[1, 2, 3], |it| set_time(it, timeouts * TIMEOUT_US));
+            for _ in 0..60 {
+                group.run(1);
+                assert_eq!(group.leadership(), Some((1, 1)), "{timeouts}");
+                assert!(
+                    timeouts > 10 || group.verdicts() == [None; 3],
+                    "{:?}",
+                    group.verdicts()
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn slow_disks_and_far_links_hold_back_no_transfer_and_no_removal() {
+    let conditions: [fn(&mut Machine); 3] = [
+        |it| it.flush_us = 2 * TIMEOUT_US,
+        |it| it.link_us = TIMEOUT_US * 3 / 20,
+        |it| it.apply_us = 6 * TIMEOUT_US,
+    ];
+    for condition in conditions {
+        let [mut first, mut second] = [(); 2].map(|()| {
+            let mut group = Group::new(&[]);
+            group.set(&[1, 2, 3], condition);
+            group.run(15);
+            group
+        });
+        assert_eq!(first.keep_voters(&[1, 3]), Ok(()));
+        first.run(15);
+        assert_eq!(
+            first.cluster.membership_of(3).1,
+            Membership::of_voters(vec![1, 3])
+        );
+        assert_ne!(second.successor(), 1);
+    }
+}
+
+#[test]
+fn two_hung_disks_stall_the_commits_and_move_no_leadership() {
+    let (disk, commits) = (Some(Unfit::Disk), Some(Unfit::Commits));
+    for (hung, verdicts) in [
+        ([2, 3], [commits, disk, disk]),
+        ([1, 3], [disk, commits, disk]),
+    ] {
+        let mut group = Group::new(&[]);
+        group.set(&hung, |it| it.flush_us = HUNG);
+        group.run(11);
+        assert_eq!(
+            (group.leadership(), group.verdicts()),
+            (Some((1, 1)), verdicts)
+        );
+        group.set(&hung, |it| it.flush_us = 0);
+        group.run(2);
+        assert_eq!(group.verdicts(), [None; 3]);
+    }
+}
+
+#[test]
+fn a_node_that_was_cut_off_is_fit_once_it_has_applied_the_log() {
+    let mut group = Group::new(&[]);
+    group.cluster.isolated.insert(3);
+    group.cluster.peer_down(1, 3);
+    group.run(2);
+    assert_eq!(group.verdicts(), [None, None, Some(Unfit::NoLeader)]);
+    group.run(10);
+    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CutOff)]);
+    group.set(&[3], |it| it.apply_us = 3 * TIMEOUT_US);
+    group.cluster.isolated.clear();
+    group.cluster.peer_up(1, 3);
+    group.run(2);
+    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
+    group.run(2);
+    assert_eq!(group.verdicts(), [None; 3]);
+}
+
+#[test]
+fn the_successor_is_the_voter_that_can_serve_soonest() {
+    for (near, far, has_load) in [(2, 3, true), (3, 2, true), (2, 3, false), (3, 2, false)] {
+        let successor = |priorities: &[(u64, u16)], apply_us| {
+            let mut group = Group::new(priorities);
+            group.set(&[far], |it| it.link_us = STEP_US);
+            group.set(&[near], |it| it.apply_us = apply_us);
+            group.run(1);
+            group.has_load = has_load;
+            group.run(1);
+            group.successor()
+        };
+        assert_eq!(successor(&[], 0), near);
+        assert_eq!(successor(&[], HUNG), far);
+        assert_eq!(successor(&[(near, 0)], 0), far);
+        assert_eq!(successor(&[(far, 1)], 0), far);
+        assert_eq!(successor(&[(near, 1)], HUNG), far);
+    }
+}
+
+#[test]
+fn a_priority_counts_beside_voters_without_one() {
+    let mut group = Group::new(&[(2, 1), (3, 0)]);
+    group.run(10);
+    assert_eq!(group.leadership(), Some((2, 2)));
+
+    let mut group = Group::new(&[(3, 0)]);
+    group.cluster.transfer(1, Some(3)).expect("it leads");
+    group.run(3);
+    assert!(matches!(group.leadership(), Some((1 | 2, 3))));
+}
+
+#[test]
+fn a_removal_waits_until_the_remaining_voters_can_commit() {
+    let lagging = || {
+        let mut group = Group::new(&[]);
+        group.set(&[3], |it| it.flush_us = HUNG);
+        group.run(2);
+        group
+    };
+    assert_eq!(lagging().keep_voters(&[1, 2]), Ok(()));
+    let mut group = lagging();
+    assert_eq!(
+        group.keep_voters(&[1, 3]),
+        Err(ChangeRefused::NotCaughtUp { id: 3 })
+    );
+    group.set(&[3], |it| it.flush_us = 0);
+    group.run(1);
+    assert_eq!(group.keep_voters(&[1, 3]), Ok(()));
+}

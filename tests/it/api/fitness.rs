@@ -1,0 +1,96 @@
+//! Fitness: a node that answers and does not work says so, and does not lead.
+
+use std::process::Command;
+
+use ringraft::{TransferError, Unfit};
+use test_support::programs::ringraft;
+
+use super::*;
+
+fn quiescent_group() -> Three {
+    let three = Three::start(|config| {
+        config.group.election_timeout = Duration::from_millis(400);
+        config.group.rest_after = Some(Duration::from_secs(1));
+    });
+    until_fit_and_quiescent(&three);
+    three
+}
+
+fn until_fit_and_quiescent(three: &Three) {
+    until("all are fit and quiescent", || {
+        three
+            .nodes
+            .iter()
+            .all(|node| node.fitness().is_ok() && node.status().resting)
+    });
+}
+
+/// Whether `admin status` calls the cluster sound, and its output.
+fn admin_status(node: &Node) -> (bool, String) {
+    let mut command = Command::new(ringraft());
+    command.args(["admin", "--peers", &node.members().list[0].addr, "status"]);
+    let output = command.output().expect("it runs");
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&output.stdout).into(),
+    )
+}
+
+#[test]
+fn a_leader_whose_state_machine_hangs_hands_over_and_is_named() {
+    let three = quiescent_group();
+    let at = three.until_leader(&[0, 1, 2]);
+    let (hung, other) = (&three.nodes[at], &three.nodes[three.follower_of(at)]);
+    let node = hung.status().id;
+    let gate = three.journals[at].shut();
+    commit(other, b"x");
+    until("it is unfit", || hung.fitness() == Err(Unfit::StateMachine));
+    until("another node leads, and refuses to transfer back", || {
+        let leader = &three.nodes[three.until_leader(&[0, 1, 2])];
+        leader.transfer_leadership(Some(node)).and_then(answer)
+            == Err(TransferError::Stalled { node })
+    });
+    let (is_sound, text) = admin_status(other);
+    let line = format!("node {node} group 0: state machine stalled");
+    assert!(!is_sound && text.contains(&line), "{text}");
+    gate.open();
+    until_fit_and_quiescent(&three);
+    until("the tool calls it sound", || admin_status(other).0);
+}
+
+#[test]
+fn a_node_without_a_majority_is_cut_off() {
+    let three = quiescent_group();
+    for node in &three.nodes[1..] {
+        node.abort();
+        assert_eq!(node.fitness(), Err(Unfit::Stopped));
+    }
+    let left = &three.nodes[0];
+    until("it is cut off", || {
+        left.status().unfit == Some(Unfit::CutOff)
+    });
+    let (_, text) = admin_status(left);
+    assert!(text.contains("node 1 group 0: cut off"), "{text}");
+}
+
+#[test]
+fn a_sole_voter_leads_on_and_is_unfit_while_its_state_machine_hangs() {
+    for (threads, reason) in [
+        (Threads::SeparateApply, Unfit::StateMachine),
+        (Threads::Shared, Unfit::Unresponsive),
+    ] {
+        let dir = TempDir::new().expect("a temporary directory");
+        let (node, journal) = alone(dir.path(), |config| {
+            config.group.election_timeout = Duration::from_millis(100);
+            config.host.threads = threads;
+        });
+        commit(&node, b"x");
+        let term = node.status().term;
+        let gate = journal.shut();
+        let _pending = node.propose(b"y").expect("it is taken");
+        until("it is unfit", || node.fitness() == Err(reason));
+        gate.open();
+        until("it is fit", || node.fitness().is_ok());
+        assert_eq!(node.status().term, term);
+    }
+}
