@@ -20,6 +20,8 @@ use crate::tls::Session;
 
 /// Receive buffer of a connection. It grows for a longer message.
 const BUFFER_BYTES: usize = 4 << 10;
+/// The longest time for which one write blocks. A write tells its progress only when it returns.
+const MAX_WRITE_WAIT: Duration = Duration::from_secs(1);
 
 /// A connection between a client and a node, on either side. Both send messages of any bytes.
 #[derive(Debug)]
@@ -37,6 +39,41 @@ pub struct Greeting {
     pub cluster: u64,
     /// The node's id.
     pub node: u64,
+}
+
+/// The time at which a read or a write gives up.
+#[derive(Clone, Copy)]
+struct Deadline {
+    at: Instant,
+    /// The least time that is left after any bytes have moved.
+    after_progress: Duration,
+}
+
+impl Deadline {
+    fn fixed(at: Instant) -> Self {
+        Self {
+            at,
+            after_progress: Duration::ZERO,
+        }
+    }
+
+    fn after_stall(limit: Duration) -> Self {
+        Self {
+            at: Instant::now() + limit,
+            after_progress: limit,
+        }
+    }
+
+    fn on_progress(&mut self) {
+        self.at = self.at.max(Instant::now() + self.after_progress);
+    }
+
+    fn time_left(self) -> io::Result<Duration> {
+        match self.at.saturating_duration_since(Instant::now()) {
+            Duration::ZERO => Err(io::ErrorKind::TimedOut.into()),
+            left => Ok(left),
+        }
+    }
 }
 
 impl Client {
@@ -67,7 +104,7 @@ impl Client {
             tls,
             buffer,
         };
-        let greeting = client.introduce(&guard, deadline)?;
+        let greeting = client.introduce(&guard, Deadline::fixed(deadline))?;
         Ok((client, greeting))
     }
 
@@ -89,7 +126,7 @@ impl Client {
     }
 
     /// Exchanges hellos with the node, and proofs if there is a shared key.
-    fn introduce(&mut self, guard: &Loaded, deadline: Instant) -> io::Result<Greeting> {
+    fn introduce(&mut self, guard: &Loaded, deadline: Deadline) -> io::Result<Greeting> {
         let hello = hello(guard).encode();
         self.write(CLIENT_HELLO, &hello, &[], deadline)?;
         let mut exchange = match guard {
@@ -146,6 +183,16 @@ impl Client {
     /// `TimedOut` at the deadline; otherwise an error of the system. The connection is of no use
     /// then.
     pub fn send(&mut self, message: &[u8], deadline: Instant) -> io::Result<()> {
+        self.send_by(message, Deadline::fixed(deadline))
+    }
+
+    /// Like [`send`](Self::send), but times out only when no bytes have moved for `limit`.
+    #[doc(hidden)]
+    pub fn send_unless_stalled(&mut self, message: &[u8], limit: Duration) -> io::Result<()> {
+        self.send_by(message, Deadline::after_stall(limit))
+    }
+
+    fn send_by(&mut self, message: &[u8], deadline: Deadline) -> io::Result<()> {
         if u32::try_from(HEADER_BYTES + message.len()).is_err() {
             return Err(invalid("the message is longer than a frame can be"));
         }
@@ -158,6 +205,16 @@ impl Client {
     /// `TimedOut` at the deadline; `InvalidData` for a damaged message or one that is too long;
     /// otherwise an error of the system. Only after `TimedOut` can the call be repeated.
     pub fn receive(&mut self, deadline: Instant) -> io::Result<Option<Vec<u8>>> {
+        self.receive_by(Deadline::fixed(deadline))
+    }
+
+    /// Like [`receive`](Self::receive), but times out only when no bytes have arrived for `limit`.
+    #[doc(hidden)]
+    pub fn receive_unless_stalled(&mut self, limit: Duration) -> io::Result<Option<Vec<u8>>> {
+        self.receive_by(Deadline::after_stall(limit))
+    }
+
+    fn receive_by(&mut self, deadline: Deadline) -> io::Result<Option<Vec<u8>>> {
         let message = self.read(deadline, |frame| match frame.label {
             MESSAGE => Ok(frame.body.to_vec()),
             other => Err(invalid(format!(
@@ -171,7 +228,7 @@ impl Client {
     /// Reads until there is a complete frame.
     fn read<T>(
         &mut self,
-        deadline: Instant,
+        mut deadline: Deadline,
         take: impl FnOnce(Frame<'_>) -> T,
     ) -> io::Result<Option<T>> {
         loop {
@@ -180,7 +237,7 @@ impl Client {
                 self.buffer.consume(bytes);
                 return Ok(Some(taken));
             }
-            self.socket.set_read_timeout(Some(time_left(deadline)?))?;
+            self.socket.set_read_timeout(Some(deadline.time_left()?))?;
             let spare = self.buffer.spare();
             let read = match &mut self.tls {
                 None => self.socket.read(spare),
@@ -188,7 +245,10 @@ impl Client {
             };
             match read {
                 Ok(0) => return Ok(None),
-                Ok(count) => self.buffer.received(count),
+                Ok(count) => {
+                    self.buffer.received(count);
+                    deadline.on_progress();
+                }
                 Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -201,23 +261,36 @@ impl Client {
         label: Label,
         head: &[u8],
         body: &[u8],
-        deadline: Instant,
+        mut deadline: Deadline,
     ) -> io::Result<()> {
         let covered = (!body.is_empty()).then_some(body);
         let header = header(label, head, body.len(), covered);
         for part in [&header, head, body] {
             let mut left = part;
             while !left.is_empty() {
-                self.socket.set_write_timeout(Some(time_left(deadline)?))?;
+                let wait = deadline.time_left()?.min(MAX_WRITE_WAIT);
+                self.socket.set_write_timeout(Some(wait))?;
                 let written = match &mut self.tls {
                     None => self.socket.write(left),
                     Some(tls) => tls.write(&self.socket, &[IoSlice::new(left)]),
                 };
                 match written {
-                    Ok(count) => left = &left[count..],
+                    Ok(count) => {
+                        left = &left[count..];
+                        deadline.on_progress();
+                    }
                     Err(error) if is_transient(&error) => {}
                     Err(error) => return Err(error),
                 }
+            }
+        }
+        // TLS accepts bytes before the socket does.
+        while let Some(tls) = self.tls.as_mut().filter(|tls| tls.has_unsent()) {
+            self.socket.set_write_timeout(Some(deadline.time_left()?))?;
+            if let Err(error) = tls.flush(&self.socket)
+                && !is_transient(&error)
+            {
+                return Err(error);
             }
         }
         Ok(())
@@ -245,13 +318,6 @@ fn greeting(frame: &Frame<'_>) -> io::Result<Greeting> {
     let hello = Hello::decode(frame, CLIENT_HELLO);
     let Hello { cluster, node, .. } = hello.ok_or_else(|| invalid("it does not answer a hello"))?;
     Ok(Greeting { cluster, node })
-}
-
-fn time_left(deadline: Instant) -> io::Result<Duration> {
-    match deadline.saturating_duration_since(Instant::now()) {
-        Duration::ZERO => Err(io::ErrorKind::TimedOut.into()),
-        left => Ok(left),
-    }
 }
 
 /// Whether to go on: an interrupt, or the end of the time limit, which the next turn notices.

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::ToSocketAddrs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use net::Guard;
 
@@ -57,14 +57,15 @@ impl Client {
     }
 
     /// Sends a request and blocks until the answer arrives, a little longer than the host may take ([`Request::limit_ms`]).
+    /// That time begins anew whenever a part of the answer arrives.
     ///
     /// # Errors
     /// The connection is lost, or the answer cannot be read: connect again. The request may have been executed.
     pub fn ask(&mut self, request: &Request) -> io::Result<Answer> {
-        let deadline = Instant::now() + request.limit() + GRACE;
+        let limit = request.limit() + GRACE;
         self.connection
-            .send(&serde_json::to_vec(request)?, deadline)?;
-        let answer = self.connection.receive(deadline)?;
+            .send_unless_stalled(&serde_json::to_vec(request)?, limit)?;
+        let answer = self.connection.receive_unless_stalled(limit)?;
         let answer = answer.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok(serde_json::from_slice(&answer)?)
     }
@@ -78,9 +79,9 @@ impl Client {
     pub fn export_snapshot(&mut self, request: &Request, to: &mut dyn Write) -> io::Result<Answer> {
         let limit = request.limit() + GRACE;
         let request = serde_json::to_vec(request)?;
-        self.connection.send(&request, Instant::now() + limit)?;
+        self.connection.send_unless_stalled(&request, limit)?;
         loop {
-            let message = self.connection.receive(Instant::now() + limit)?;
+            let message = self.connection.receive_unless_stalled(limit)?;
             let message = message.ok_or(io::ErrorKind::UnexpectedEof)?;
             match message.split_first() {
                 Some((&PART_OF_FILE, part)) => to.write_all(part)?,

@@ -20,7 +20,7 @@ const IDLE: Duration = Duration::from_secs(60);
 const SILENT: Duration = Duration::from_secs(5);
 /// Refused clients are logged this often.
 const REFUSALS: Duration = Duration::from_secs(60);
-/// How long a client may take to receive its answer.
+/// A client that takes nothing of its answer for this long is closed.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A client that takes nothing of a backup for this long is closed.
 const STALLED: Duration = Duration::from_secs(30);
@@ -190,7 +190,7 @@ impl Session {
                     "the request cannot be read, the tool may be of another version: {error}"
                 )),
             };
-            client.send(&serde_json::to_vec(&answer)?, Instant::now() + PATIENCE)?;
+            client.send_unless_stalled(&serde_json::to_vec(&answer)?, PATIENCE)?;
         }
         Ok(())
     }
@@ -289,7 +289,7 @@ struct FileParts<'a> {
 impl Write for FileParts<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let message = [&[PART_OF_FILE], bytes].concat();
-        self.client.send(&message, Instant::now() + STALLED)?;
+        self.client.send_unless_stalled(&message, STALLED)?;
         Ok(bytes.len())
     }
 

@@ -1,9 +1,11 @@
 //! Tests of clients: programs that belong to no node.
 
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use socket2::SockRef;
 
 use super::harness::{CLUSTER, World, frame};
 use crate::client;
@@ -132,4 +134,33 @@ fn a_client_of_another_version_is_told_so() {
     let (kind, head) = raw.until_next(&mut world);
     let refusal = crate::Refusal::Version { ours: 2, theirs: 9 };
     assert_eq!((kind, &head[..]), (0xF1, &refusal.encode()[..]));
+}
+
+#[test]
+fn a_slow_reader_gets_a_long_message_and_a_stalled_one_times_out() {
+    let mut world = World::connected(2, accept);
+    let (client, mut node) = connected(&mut world);
+    SockRef::from(node.socket())
+        .set_send_buffer_size(64 << 10)
+        .expect("a socket");
+    SockRef::from(client.socket())
+        .set_recv_buffer_size(128 << 10)
+        .expect("a socket");
+    let (message, limit) = (vec![7; 4 << 20], Duration::from_secs(2));
+    let reader = thread::spawn(move || {
+        for _ in 0..64 {
+            client
+                .socket()
+                .read_exact(&mut [0; 64 << 10])
+                .expect("read");
+            thread::sleep(limit / 32);
+        }
+        client
+    });
+    node.send_unless_stalled(&message, limit).expect("it moves");
+    let _open = reader.join().expect("no panic");
+    let error = node
+        .send_unless_stalled(&message, limit)
+        .expect_err("it stalls");
+    assert_eq!(error.kind(), ErrorKind::TimedOut);
 }

@@ -145,3 +145,20 @@ fn the_status_names_the_holds_on_the_log() {
         [r#""export" holds the log from entry 2, up to 99 bytes"#]
     );
 }
+
+#[test]
+fn an_answer_may_take_longer_on_the_link_than_its_request_is_given() {
+    let fixture = Fixture::start(|_| ());
+    let answer = fixture.connect().expect("connected").ask(&status());
+    let bytes = serde_json::to_vec(&answer.expect("an answer"))
+        .expect("JSON")
+        .len();
+    // The answer takes 4 s, and the client waits for 2 s more than the request says.
+    let addr = fixture.addr.parse().expect("an address");
+    let link = slow_link::SlowLink::to(addr, bytes / 4, Duration::from_millis(300));
+    let client = Client::connect(&link.addr.to_string(), &Guard::default(), DEADLINE);
+    let mut request = status();
+    request.limit_ms = 0;
+    let answer = client.expect("connected").ask(&request);
+    assert!(matches!(answer, Ok(Answer::Status(_))), "{answer:?}");
+}

@@ -37,6 +37,7 @@ mod settings;
 mod shutdown;
 mod skip_command;
 mod slow;
+mod slow_link;
 mod snapshots;
 mod spreading;
 mod stored_groups;
