@@ -498,11 +498,17 @@ impl Node {
         shared.table.waiting().clone().wait(from_us, needs_room)
     }
 
-    /// A handle whose requests have the timeout `limit`, unless that of this handle is shorter.
-    pub(crate) fn with_timeout_within(&self, limit: Duration) -> Self {
-        let mut node = self.clone();
-        node.limits.timeout_us = self.limits.timeout_us.min(micros(limit));
-        node
+    /// The timeout of this handle's requests.
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_micros(self.limits.timeout_us)
+    }
+
+    /// A handle for the attempts of a session, which end after `limit` at the latest. A session
+    /// repeats a command that has timed out, so the usual timeout would add load to a slow group.
+    pub(crate) fn with_attempt_timeout(&self, limit: Duration) -> Self {
+        /// Twice the default timeout of a client. It frees the slot of an attempt that was lost.
+        const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
+        self.with_timeout(self.timeout().max(ATTEMPT_TIMEOUT).min(limit))
     }
 
     fn pending<E: From<Failure>, T: FromReply>(&self, token: Token) -> Pending<E, T> {

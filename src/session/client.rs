@@ -2,9 +2,14 @@
 //!
 //! [`Session`] blocks and [`AsyncSession`] is awaited. Both are a [`Client`], which is written once, as futures: those of a `Session`
 //! block in [`Block`] and never return `Pending`.
+//!
+//! A command whose answer is late may be slow or lost. The client finds out by a probe through each
+//! node: a short request that follows the command into the log. It repeats the command only if a
+//! probe has overtaken it.
 
 use std::fmt;
-use std::pin::pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -12,11 +17,14 @@ use ringraft_session::{Answer, Request, Sequence, SequenceTracker};
 
 use crate::error::ProposeError;
 use crate::node::Node;
+use crate::request::pending::Pending;
+use crate::request::room;
 use crate::request::token::Reply;
 use crate::util::clock::{deadline, time_left};
 
-/// One attempt waits at most this fraction of the session's limit before the next node is tried.
-const ATTEMPTS: u32 = 4;
+/// Probes are sent or checked so many times within the session's limit. An attempt that is lost
+/// takes two of these rounds, so there is time for four.
+const PROBE_ROUNDS: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
@@ -163,7 +171,9 @@ impl AsyncSession {
     /// # Errors
     /// As [`Session::open`].
     pub async fn open(nodes: impl Into<Vec<Node>>, limit: Duration) -> Result<Self, SessionError> {
-        Client::open(nodes.into(), limit, Await).await.map(Self)
+        Client::open(nodes.into(), limit, Await::default())
+            .await
+            .map(Self)
     }
 
     /// The session's id.
@@ -206,21 +216,24 @@ impl AsyncSession {
     }
 }
 
+/// The outcome of an attempt.
+type Outcome = Result<Reply, ProposeError>;
+
 /// How a client waits.
 trait Wait {
     /// Whether this thread must not wait for `node`.
     fn would_deadlock(&self, node: &Node) -> bool;
 
-    /// Proposes a command and waits for the reply, for `limit` at most.
-    fn attempt(
-        &self,
+    /// Waits for the outcome of a request to `node`. Returns the request after `limit`.
+    fn outcome(
+        &mut self,
         node: &Node,
-        command: &[u8],
+        pending: Pending,
         limit: Duration,
-    ) -> impl Future<Output = Result<Reply, ProposeError>> + Send;
+    ) -> impl Future<Output = Result<Outcome, Pending>> + Send;
 
     /// Waits before the next attempt, which is on `node`.
-    fn pause(&self, node: &Node, pause: Duration) -> impl Future<Output = ()> + Send;
+    fn pause(&mut self, node: &Node, pause: Duration) -> impl Future<Output = ()> + Send;
 }
 
 /// Blocks the thread. Its futures are ready when they are first polled.
@@ -232,19 +245,16 @@ impl Wait for Block {
         node.refuses_wait()
     }
 
-    async fn attempt(
-        &self,
-        node: &Node,
-        command: &[u8],
+    async fn outcome(
+        &mut self,
+        _: &Node,
+        pending: Pending,
         limit: Duration,
-    ) -> Result<Reply, ProposeError> {
-        match node.propose(command)?.wait_timeout(limit) {
-            Ok(result) => result,
-            Err(_) => Err(ProposeError::Unknown),
-        }
+    ) -> Result<Outcome, Pending> {
+        pending.wait_timeout(limit)
     }
 
-    async fn pause(&self, _: &Node, pause: Duration) {
+    async fn pause(&mut self, _: &Node, pause: Duration) {
         std::thread::sleep(pause);
     }
 }
@@ -258,24 +268,54 @@ fn at_once<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Lets the node wake the task, also after a time.
-#[derive(Debug)]
-struct Await;
+#[derive(Default)]
+struct Await {
+    /// A pause of the node, and its length at most. It outlasts its request, because a new one
+    /// costs an allocation and a lock.
+    alarm: Option<(room::Wait, Duration)>,
+}
+
+impl fmt::Debug for Await {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Await")
+    }
+}
 
 impl Wait for Await {
     fn would_deadlock(&self, _: &Node) -> bool {
         false
     }
 
-    async fn attempt(
-        &self,
+    async fn outcome(
+        &mut self,
         node: &Node,
-        command: &[u8],
+        mut pending: Pending,
         limit: Duration,
-    ) -> Result<Reply, ProposeError> {
-        node.with_timeout_within(limit).propose(command)?.await
+    ) -> Result<Outcome, Pending> {
+        let due = deadline(limit);
+        // An alarm of an earlier request serves first, unless it would come too late.
+        self.alarm.take_if(|(_, length)| limit < *length);
+        loop {
+            let is_own = self.alarm.is_none();
+            let (alarm, _) = self
+                .alarm
+                .get_or_insert_with(|| (node.pause(time_left(due)), limit));
+            let outcome = poll_fn(|context| match Pin::new(&mut pending).poll(context) {
+                Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
+                Poll::Pending => Pin::new(&mut *alarm).poll(context).map(|()| None),
+            });
+            if let Some(outcome) = outcome.await {
+                return Ok(outcome);
+            }
+            self.alarm = None;
+            if is_own {
+                return Err(pending);
+            }
+        }
     }
 
-    async fn pause(&self, node: &Node, pause: Duration) {
+    async fn pause(&mut self, node: &Node, pause: Duration) {
+        self.alarm = None; // It belongs to the node that is left.
         node.pause(pause).await;
     }
 }
@@ -395,12 +435,8 @@ impl<W: Wait> Client<W> {
         let mut in_doubt = false;
         let mut stopped = 0; // Attempts in a row that found no running node.
         loop {
-            let limit = (self.limit / ATTEMPTS).min(time_left(deadline));
-            let result = match self.nodes.get(self.at) {
-                Some(node) => self.wait.attempt(node, &self.bytes, limit).await,
-                None => Err(ProposeError::Stopped), // The list has become shorter, or is empty.
-            };
-            let refused = match result {
+            let mut next = (self.at + 1) % self.nodes.len().max(1);
+            let refused = match self.attempt(time_left(deadline), &mut next).await {
                 Ok(Reply { bytes, .. }) => return Ok(Answered { bytes, in_doubt }),
                 Err(refused) => refused,
             };
@@ -420,12 +456,59 @@ impl<W: Wait> Client<W> {
                     false => SessionError::Refused(refused),
                 });
             }
-            self.at = (self.at + 1) % self.nodes.len().max(1);
+            self.at = next;
             if let Some(next) = self.nodes.get(self.at) {
                 self.wait.pause(next, pause).await;
             }
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
+    }
+
+    /// Proposes `bytes` on the present node, and waits for `limit` at most. If a probe overtakes
+    /// the attempt, the outcome is `Unknown`, and `next` becomes the position of the probe's node.
+    async fn attempt(&mut self, limit: Duration, next: &mut usize) -> Outcome {
+        // The list may have become shorter, or empty.
+        let node = self.nodes.get(self.at).ok_or(ProposeError::Stopped)?;
+        let deadline = deadline(limit);
+        let round = (self.limit / PROBE_ROUNDS).min(node.timeout() / 2);
+        let mut pending = node.with_attempt_timeout(limit).propose(&self.bytes)?;
+        let mut probes = Vec::new();
+        loop {
+            match self
+                .wait
+                .outcome(node, pending, round.min(time_left(deadline)))
+                .await
+            {
+                Ok(outcome) => return outcome,
+                Err(_) if time_left(deadline).is_zero() => return Err(ProposeError::Unknown),
+                Err(unanswered) => pending = unanswered,
+            }
+            if let Some(at) = self.probe(&mut probes, time_left(deadline)) {
+                *next = at;
+                return pending
+                    .wait_timeout(Duration::ZERO)
+                    .unwrap_or(Err(ProposeError::Unknown));
+            }
+        }
+    }
+
+    /// Keeps one probe in flight on each node. Returns the position of a node that has applied one.
+    fn probe(&self, probes: &mut Vec<Option<Pending>>, limit: Duration) -> Option<usize> {
+        let keep = Request::Keep {
+            session: self.tracker.session(),
+            acked_below: self.tracker.acked_below(),
+        };
+        let mut request = Vec::new();
+        keep.encode(&mut request);
+        probes.resize_with(self.nodes.len(), || None);
+        for (at, (node, probe)) in self.nodes.iter().zip(probes).enumerate() {
+            *probe = match probe.take().map(|probe| probe.wait_timeout(Duration::ZERO)) {
+                Some(Ok(Ok(_))) => return Some(at),
+                Some(Err(unanswered)) => Some(unanswered),
+                Some(Ok(Err(_))) | None => node.with_attempt_timeout(limit).propose(&request).ok(),
+            };
+        }
+        None
     }
 }
 

@@ -14,7 +14,7 @@ use ringraft::session::{
 use ringraft::{Config, Consistency, Member, Node, NodeId, Pending, ProposeError, Role};
 use tempfile::TempDir;
 
-use crate::api::{Journal, Machine, Places, answer, block_on, commit, small, sole_member};
+use crate::api::{Journal, Machine, Places, Three, answer, block_on, commit, small, sole_member};
 use crate::{DEADLINE, until, until_some};
 
 /// Three nodes, one of which may be down at any time. Each start of a node begins a new journal.
@@ -358,4 +358,61 @@ fn nodes_with_different_kinds_of_state_machine_refuse_each_other() {
         })
     });
     assert!(nodes.iter().all(|node| node.leader().is_none()));
+}
+
+/// Opens a session of either kind. The function that it returns proposes the command `marked`.
+fn open_either(nodes: Vec<Node>, is_async: bool) -> Box<dyn FnOnce() + Send> {
+    if is_async {
+        let mut session = block_on(AsyncSession::open(nodes, DEADLINE)).expect("opened");
+        Box::new(move || drop(block_on(session.propose(b"marked")).expect("applied")))
+    } else {
+        let mut session = Session::open(nodes, DEADLINE).expect("opened");
+        Box::new(move || drop(session.propose(b"marked").expect("applied")))
+    }
+}
+
+fn three_with_short_timeouts() -> Three {
+    Three::start_with(
+        |journal| Sessions::new(Machine::new(journal), SessionLimits::default()),
+        |config| config.group.proposal_timeout = config.group.election_timeout,
+    )
+}
+
+#[test]
+fn a_session_proposes_a_slow_command_once() {
+    for is_async in [false, true] {
+        let three = three_with_short_timeouts();
+        let at = three.until_leader(&[0, 1, 2]);
+        let node = &three.nodes[at];
+        let propose = open_either(vec![node.clone()], is_async);
+        let gate = three.journals[at].shut();
+        let client = std::thread::spawn(propose);
+        gate.until_apply_blocks();
+        for _ in 0..2 {
+            node.until_caught_up()
+                .and_then(answer)
+                .expect_err("it times out");
+        }
+        gate.open();
+        client.join().expect("no panic");
+        let copies = (1..=node.status().applied).filter(|index| {
+            node.read_committed(*index)
+                .is_ok_and(|entry| entry.command.unwrap_or_default().ends_with(b"marked"))
+        });
+        assert_eq!(copies.count(), 1);
+    }
+}
+
+#[test]
+fn a_session_leaves_a_node_that_hangs_while_others_apply() {
+    for is_async in [false, true] {
+        let three = three_with_short_timeouts();
+        let leader = three.until_leader(&[0, 1, 2]);
+        let hung = three.follower_of(leader);
+        let nodes = [hung, leader].map(|at| three.nodes[at].clone());
+        let propose = open_either(nodes.into(), is_async);
+        let _gate = three.journals[hung].shut();
+        propose();
+        assert_eq!(three.journals[leader].commands(), [b"marked"]);
+    }
 }
