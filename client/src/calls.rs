@@ -6,7 +6,7 @@ use net::channel::Outbox;
 use ringraft_session::wire::{self, Call, Outcome, Response, Status};
 
 use crate::error::{Done, Error};
-use crate::time::{NEVER, RETRY_PAUSE_US};
+use crate::time::{Backoff, NEVER};
 
 struct Slot<T> {
     tag: T,
@@ -14,6 +14,7 @@ struct Slot<T> {
     kind: Kind,
     deadline_us: u64,
     is_sent: bool,
+    backoff: Backoff,
     /// Why the node could not serve the last attempt, if it has said so.
     problem: Option<Error>,
 }
@@ -89,6 +90,7 @@ impl<T> Calls<T> {
                 kind,
                 deadline_us: now_us + timeout_us,
                 is_sent: false,
+                backoff: Backoff::default(),
                 problem: None,
             },
         );
@@ -164,7 +166,8 @@ impl<T> Calls<T> {
         }
         slot.is_sent = false;
         self.in_flight -= usize::from(slot.kind != Kind::Fetch);
-        self.waiting.insert((now_us + RETRY_PAUSE_US, number));
+        self.waiting
+            .insert((now_us + slot.backoff.next_pause_us(), number));
     }
 
     /// The node has room for another fetch. Before a pause is over, the feed that was answered would take it again, each time.
@@ -182,8 +185,40 @@ impl<T> Calls<T> {
         self.slots
             .values_mut()
             .for_each(|slot| slot.is_sent = false);
-        self.waiting = self.slots.keys().map(|number| (0, *number)).collect();
         self.in_flight = 0;
+        self.resume();
+    }
+
+    /// Ends all pauses, because the reason for the failed attempts may be gone.
+    pub(crate) fn resume(&mut self) {
+        self.waiting.clear();
+        for (number, slot) in &mut self.slots {
+            slot.backoff = Backoff::default();
+            if !slot.is_sent {
+                self.waiting.insert((0, *number));
+            }
+        }
+    }
+
+    /// Lets no call time out before `until_us`.
+    pub(crate) fn postpone(&mut self, until_us: u64) {
+        for slot in self.slots.values_mut() {
+            slot.deadline_us = slot.deadline_us.max(until_us);
+        }
+    }
+
+    /// Ends with `Busy` the reads that wait to be sent, if their deadline is `until_us` or earlier.
+    pub(crate) fn shed(&mut self, until_us: u64, done: &mut impl Done<T>) {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|&(_, number)| {
+            let slot = &self.slots[&number];
+            let is_shed = matches!(slot.kind, Kind::Read { .. }) && slot.deadline_us <= until_us;
+            if is_shed {
+                done(self.remove(number).tag, Err(Error::Busy));
+            }
+            !is_shed
+        });
+        self.waiting = waiting;
     }
 
     /// Ends the calls whose deadline is `until_us` or earlier.

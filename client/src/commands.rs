@@ -16,7 +16,7 @@ use net::channel::Outbox;
 use ringraft_session::wire::{self, LENGTH_BYTES, Outcome, Response, Status};
 
 use crate::error::{Done, Error};
-use crate::time::{NEVER, RETRY_PAUSE_US};
+use crate::time::{Backoff, NEVER};
 
 /// The most bytes of a frame with several commands.
 const FRAME_BYTES: usize = 32 << 10;
@@ -54,6 +54,7 @@ pub(crate) struct Commands<T> {
     deadlines: VecDeque<(u64, u64)>,
     /// After a failed attempt nothing is sent until then.
     paused_until_us: Option<u64>,
+    backoff: Backoff,
     /// Limits the window: 1 after a failed attempt, and one more for each reply.
     slow_start: u64,
 }
@@ -70,6 +71,7 @@ impl<T> Commands<T> {
             packed_offset: 0,
             deadlines: VecDeque::new(),
             paused_until_us: None,
+            backoff: Backoff::default(),
             slow_start: u32::MAX.into(),
         }
     }
@@ -196,6 +198,7 @@ impl<T> Commands<T> {
         match slot.tag.take_if(|_| response.outcome == Outcome::Done) {
             Some(tag) => {
                 self.slow_start += 1;
+                self.backoff = Backoff::default();
                 done(tag, Ok((response.value, response.bytes)));
             }
             None => self.on_failure(at, response, now_us, done),
@@ -231,7 +234,14 @@ impl<T> Commands<T> {
             _ => return slot.fail(Error::of(response), done),
         }
         (self.cursor, self.slow_start) = (self.first, 1);
-        self.paused_until_us.get_or_insert(now_us + RETRY_PAUSE_US);
+        self.paused_until_us
+            .get_or_insert_with(|| now_us + self.backoff.next_pause_us());
+    }
+
+    /// Ends the pause, because the reason for the failed attempts may be gone.
+    pub(crate) fn resume(&mut self) {
+        self.paused_until_us = None;
+        self.backoff = Backoff::default();
     }
 
     /// The commands in flight will get no answer.
@@ -242,7 +252,9 @@ impl<T> Commands<T> {
                 slot.fail(Error::Unknown, done);
             }
         }
-        (self.cursor, self.in_flight, self.paused_until_us) = (self.first, 0, None);
+        self.cursor = self.first;
+        self.in_flight = 0;
+        self.resume();
         self.release();
     }
 
@@ -268,6 +280,22 @@ impl<T> Commands<T> {
             }
             self.release();
         }
+    }
+
+    /// Ends with `Busy` the commands that have had no effect and wait to be sent, if their deadline
+    /// is `until_us` or earlier.
+    pub(crate) fn shed(&mut self, until_us: u64, done: &mut impl Done<T>) {
+        let due = self
+            .deadlines
+            .iter()
+            .take_while(|(_, at_us)| *at_us <= until_us);
+        let below = due.last().map_or(self.first, |(below, _)| *below);
+        for slot in self.slots.range_mut(..(below - self.first) as usize) {
+            if !slot.is_sent && !slot.in_doubt {
+                slot.fail(Error::Busy, done);
+            }
+        }
+        self.release();
     }
 
     /// Forgets the first commands, as far as they have ended.

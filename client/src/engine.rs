@@ -1,6 +1,7 @@
 //! The engine of both `Client` and `Pipeline`: the requests, the connection that carries them, and the session. No call blocks.
 //!
 //! When a better node is found, the present one first answers the requests in flight. So a move puts no outcome in doubt.
+//! It is left earlier only if it makes no progress with them, and they can be repeated.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -24,8 +25,14 @@ pub(crate) struct Engine<T> {
     pub(crate) sent_us: u64,
     finder: Finder,
     link: Option<Box<Link>>,
-    /// A better node, and the time at which it replaces the present one at the latest.
+    /// A better node, and the time at which it was found.
     successor: Option<(Box<Link>, u64)>,
+    /// When a request in flight was last answered, or a long frame has moved.
+    progress_us: u64,
+    /// When a command or a read was last carried out.
+    served_us: Option<u64>,
+    /// The timeout of a call counts from the last bytes of a long frame.
+    times_silence: bool,
     commands: Commands<T>,
     /// A call without a tag opens or keeps the session.
     calls: Calls<Option<T>>,
@@ -95,6 +102,9 @@ impl<T> Engine<T> {
             finder: Finder::new(addresses, options, registry),
             link: None,
             successor: None,
+            progress_us: 0,
+            served_us: None,
+            times_silence: false,
             commands: Commands::new(),
             calls: Calls::new(),
             own_call: OwnCall::None,
@@ -115,6 +125,7 @@ impl<T> Engine<T> {
         let made = Self::new([self.finder.address(place)?], &options);
         Some(made.map(|(mut engine, poller)| {
             engine.finder.first = self.finder.first;
+            engine.times_silence = true;
             (engine, poller)
         }))
     }
@@ -137,7 +148,11 @@ impl<T> Engine<T> {
 
     /// Whether no answer is about to arrive.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.commands.in_flight + self.calls.in_flight == 0
+        self.in_flight() == 0
+    }
+
+    fn in_flight(&self) -> usize {
+        self.commands.in_flight + self.calls.in_flight
     }
 
     /// Whether it was closed, and all requests have ended.
@@ -194,7 +209,7 @@ impl<T> Engine<T> {
     /// When the next [`turn`](Engine::turn) is due without an event.
     pub(crate) fn due_us(&self) -> u64 {
         let search_us = match &self.successor {
-            Some((_, until_us)) => *until_us,
+            Some((link, _)) => link.due_us().min(self.move_us()),
             None => self.finder.due_us(self.role()),
         };
         let link_us = self.link.as_ref().map_or(NEVER, |link| link.due_us());
@@ -230,10 +245,13 @@ impl<T> Engine<T> {
     }
 
     fn receive(&mut self, now_us: u64, done: &mut impl Done<T>) -> Result<(), ChannelError> {
+        let (role, in_flight) = (self.role(), self.in_flight());
         let Some(link) = &mut self.link else {
             return Ok(());
         };
-        link.receive(now_us, |response| {
+        let mut has_success = false;
+        let is_moving = link.receive(now_us, |response| {
+            has_success |= response.outcome == Outcome::Done;
             if response.outcome == Outcome::NotLeader {
                 self.finder.wanted = Role::Leader;
             }
@@ -247,26 +265,58 @@ impl<T> Engine<T> {
         self.commands.release();
         link.status
             .iter()
-            .try_for_each(|status| self.finder.check(status))
+            .try_for_each(|status| self.finder.check(status))?;
+        let is_answered = self.in_flight() < in_flight;
+        if is_moving || is_answered {
+            self.progress_us = now_us;
+        }
+        if is_answered && has_success {
+            self.served_us = Some(now_us);
+        }
+        if is_moving && self.times_silence {
+            self.calls.postpone(now_us + micros(self.options.timeout));
+        }
+        if role < self.role() {
+            self.commands.resume();
+            self.calls.resume();
+        }
+        Ok(())
     }
 
     fn search(&mut self, now_us: u64, done: &mut impl Done<T>) {
+        let role = self.role();
+        // The successor may wait for long, so it gets pings too, and has to stay the better node.
+        self.successor.take_if(|(link, _)| {
+            link.receive(now_us, |_| ()).is_err() || link.flush().is_err() || link.role() <= role
+        });
         if self.successor.is_none() {
-            let until_us = now_us + micros(self.options.connection_timeout);
-            self.successor = self
-                .finder
-                .poll(now_us, self.role())
-                .map(|link| (link, until_us));
+            self.successor = self.finder.poll(now_us, role).map(|link| (link, now_us));
         }
-        // A node without a leader may take long to answer, and in a session its answers are not needed.
-        let may_leave =
-            self.is_quiet() || self.role() < Some(Role::Follower) && self.session().is_some();
-        if let Some((link, _)) = self
-            .successor
-            .take_if(|(_, until_us)| may_leave || now_us >= *until_us)
+        if self.move_us() <= now_us
+            && let Some((link, _)) = self.successor.take()
         {
             self.lose_link(ChannelError::Lost("it did not lead".into()), done);
             self.link = Some(link);
+        }
+    }
+
+    /// When the successor replaces the connected node.
+    fn move_us(&self) -> u64 {
+        let Some((_, found_us)) = self.successor else {
+            return NEVER;
+        };
+        let (has_leader, has_session) = (
+            self.role() >= Some(Role::Follower),
+            self.session().is_some(),
+        );
+        if self.is_quiet() || !has_leader && has_session {
+            // A node without a leader may take long to answer, and a session needs no answers.
+            0
+        } else if has_leader && !has_session && self.commands.in_flight > 0 {
+            // Only this node can tell their outcomes, which it does within its own timeout.
+            NEVER
+        } else {
+            found_us.max(self.progress_us) + micros(self.options.connection_timeout)
         }
     }
 
@@ -277,10 +327,30 @@ impl<T> Engine<T> {
                 true => (NEVER, Error::Refused),
                 false => (now_us, Error::Unavailable),
             };
+        let in_flight = self.in_flight();
         let error = || error(self.finder.problems());
         self.commands.give_up(until_us, error, done);
         self.calls
             .give_up(until_us, error, &mut self.own_call.filter(done));
+        if self.in_flight() < in_flight {
+            self.shed(now_us, done);
+        }
+    }
+
+    /// Sheds load after a request has timed out in flight, although the node serves others. The
+    /// queue is then too long: each further request would be sent just before its deadline, and the
+    /// link would carry only requests whose answers come too late.
+    fn shed(&mut self, now_us: u64, done: &mut impl Done<T>) {
+        let half_us = micros(self.options.timeout) / 2;
+        if self
+            .served_us
+            .take()
+            .is_some_and(|served_us| now_us < served_us + half_us)
+        {
+            self.commands.shed(now_us + half_us, done);
+            self.calls
+                .shed(now_us + half_us, &mut self.own_call.filter(done));
+        }
     }
 
     /// Sends the requests that wait, as far as there is room.

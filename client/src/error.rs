@@ -13,7 +13,7 @@ impl<T, F: FnMut(T, Result<(u64, &[u8]), Error>)> Done<T> for F {}
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
-    /// The client or the node has as many requests as it takes. Wait for earlier replies, or pause, and try again.
+    /// The client, its link or the node has as many requests as it takes. Wait for earlier replies, or pause, and try again.
     Busy,
     /// The command or the query is too long.
     TooLarge {

@@ -60,16 +60,19 @@ impl Link {
         }
     }
 
-    /// Passes the answers that have arrived to `take`.
+    /// Passes the answers that have arrived to `take`. Returns whether long frames are moving: a
+    /// part of one has arrived, or the status by which the node says that it receives requests.
     pub(crate) fn receive(
         &mut self,
         now_us: u64,
         mut take: impl FnMut(Response<'_>),
-    ) -> Result<(), ChannelError> {
+    ) -> Result<bool, ChannelError> {
+        let mut is_answer = self.is_awaited;
         let has_heard = self.channel.receive(|kind, mut body, _| {
             let malformed = || ChannelError::malformed(kind);
             match kind {
                 wire::ANSWERS => {
+                    is_answer = true;
                     while !body.is_empty() {
                         take(Response::decode(&mut body).ok_or_else(malformed)?);
                     }
@@ -95,7 +98,7 @@ impl Link {
             self.channel.outbox.frame(wire::PING);
             (self.is_awaited, self.due_us) = (true, now_us + self.timeout_us);
         }
-        Ok(())
+        Ok(has_heard && !is_answer)
     }
 
     /// The outbox, unless the socket takes nothing more.

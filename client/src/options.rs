@@ -47,7 +47,8 @@ impl Options {
         Self { timeout, ..self }
     }
 
-    /// The time in which a node has to accept a connection or answer a ping. Then the client tries the next one. Default: 3 s.
+    /// The time in which a node has to accept a connection or send anything after a ping. Then the
+    /// client tries the next one. A long request or reply may take longer. Default: 3 s.
     pub fn connection_timeout(self, connection_timeout: Duration) -> Self {
         Self {
             connection_timeout,

@@ -35,6 +35,9 @@ const LISTENER: usize = 1 << 30;
 /// The most connections in their handshake. A further one replaces the oldest.
 const MAX_HANDSHAKES: usize = 128;
 const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
+/// A client that keeps sending for so long without an answer gets the status, because its ping
+/// waits behind its requests. It is far below any useful `connection_timeout` of a client.
+const MAX_UNANSWERED_US: u64 = 100_000;
 /// The interval at which timeouts are checked and idle buffers released.
 const TICK: Duration = Duration::from_millis(500);
 /// The most new connections, and the most answers, in one turn.
@@ -78,6 +81,8 @@ struct Link {
     addr: SocketAddr,
     /// When the connection is closed, unless a client makes progress before.
     deadline_us: u64,
+    /// When the first bytes arrived after the last ones that the client was sent.
+    unanswered_since_us: Option<u64>,
 }
 
 #[derive(Default)]
@@ -173,6 +178,7 @@ impl EventLoop {
                 },
                 status,
                 encoded: Vec::new(),
+                node_for_sessions: node.with_attempt_timeout(Duration::MAX),
                 node,
             },
             now_us: 0,
@@ -264,6 +270,7 @@ impl EventLoop {
                         channel,
                         addr,
                         deadline_us,
+                        unanswered_since_us: None,
                     }));
                     connections.handshakes.push_back(number);
                     if connections.handshakes.len() > MAX_HANDSHAKES {
@@ -333,6 +340,7 @@ impl EventLoop {
         let Some(Link {
             channel,
             deadline_us,
+            unanswered_since_us,
             ..
         }) = link.as_deref_mut()
         else {
@@ -345,9 +353,10 @@ impl EventLoop {
         let may_read = |channel: &Channel| {
             channel.is_readable() && channel.outbox.unsent_bytes() <= self.options.max_unsent_bytes
         };
-        let mut has_moved = channel.flush()?;
+        let has_sent = channel.flush()?;
+        let mut has_received = false;
         if may_read(channel) {
-            has_moved |= channel.receive(|kind, body, outbox| match *is_client {
+            has_received = channel.receive(|kind, body, outbox| match *is_client {
                 true => self.requests.take(
                     kind,
                     body,
@@ -374,8 +383,19 @@ impl EventLoop {
                 .status
                 .encode(channel.outbox.frame(wire::STATUS));
         }
+        if has_sent || channel.outbox.unsent_bytes() > 0 {
+            *unanswered_since_us = None;
+        } else if has_received && *is_client {
+            let since_us = unanswered_since_us.get_or_insert(self.now_us);
+            if *since_us + MAX_UNANSWERED_US <= self.now_us {
+                *since_us = self.now_us;
+                self.requests
+                    .status
+                    .encode(channel.outbox.frame(wire::STATUS));
+            }
+        }
         channel.flush()?;
-        if has_moved && *is_client {
+        if (has_sent || has_received) && *is_client {
             *deadline_us = self
                 .now_us
                 .saturating_add(micros(self.options.idle_timeout));

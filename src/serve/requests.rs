@@ -36,6 +36,8 @@ pub(super) struct Sender<'a> {
 
 pub(super) struct Requests {
     pub(super) node: Node,
+    /// The same node with a longer timeout, for commands that their client would send again.
+    pub(super) node_for_sessions: Node,
     pub(super) queue: QueueId,
     pub(super) feeder: Feeder,
     pub(super) answers: Answers,
@@ -95,7 +97,7 @@ impl Requests {
                 let tag = Tag::new(from.connection, false, (first + at as u64) as u32);
                 *place = (tag.0, &self.encoded[bounds[at]..bounds[at + 1]]);
             }
-            self.propose(&batch[..count], &mut from);
+            self.propose(session != 0, &batch[..count], &mut from);
             if count < BATCH_COMMANDS {
                 return;
             }
@@ -103,13 +105,17 @@ impl Requests {
         }
     }
 
-    fn propose(&self, mut batch: &[(u64, &[u8])], from: &mut Sender<'_>) {
+    fn propose(&self, is_in_session: bool, mut batch: &[(u64, &[u8])], from: &mut Sender<'_>) {
+        // A follower needs the usual timeout: a forwarded command is lost with its connection.
+        let node = if is_in_session && self.status.role == Role::Leader {
+            &self.node_for_sessions
+        } else {
+            &self.node
+        };
         while let [(tag, _), rest @ ..] = batch {
             let proposed = match self.status.max_in_flight as usize - from.in_flight.commands {
                 0 => Err(ProposeError::Busy),
-                room => self
-                    .node
-                    .propose_many_to(self.queue, &batch[..batch.len().min(room)]),
+                room => node.propose_many_to(self.queue, &batch[..batch.len().min(room)]),
             };
             match proposed {
                 Ok(count) => {

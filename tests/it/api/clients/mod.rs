@@ -5,6 +5,7 @@ mod commands;
 mod feed;
 mod guards;
 mod raw;
+mod slow;
 
 use std::io;
 use std::net::SocketAddr;
