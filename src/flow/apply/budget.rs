@@ -45,6 +45,12 @@ impl ApplyBudget {
         (self.turn_us, self.call_us) = (now_us, now_us);
     }
 
+    /// A call with a part of a backlog begins. The search for its entries counts only for the turn:
+    /// it takes as long for a smaller call, so it would shrink all calls to one entry.
+    pub(crate) fn begin_call(&mut self, now_us: u64) {
+        self.call_us = now_us;
+    }
+
     /// Maximum bytes of the next call.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
@@ -111,6 +117,15 @@ mod tests {
             took(&mut budget, bytes, 10);
         }
         assert_eq!(budget.bytes(), MOST_BYTES);
+    }
+
+    #[test]
+    fn a_slow_search_of_the_log_ends_the_turn_and_does_not_shrink_the_calls() {
+        let mut budget = ApplyBudget::default();
+        budget.begin(0);
+        budget.begin_call(2 * CALL_US);
+        assert!(!budget.took(FIRST_BYTES, 2 * CALL_US + 100));
+        assert_eq!(budget.bytes(), 2 * FIRST_BYTES);
     }
 
     /// Calls of one command that each take half of the target time. Thousands of them once made up one turn, and the leader received

@@ -273,6 +273,9 @@ impl Apply {
                 );
                 break; // A snapshot replaces the log, and will replace the state.
             };
+            if slice.last() < target {
+                self.budget.begin_call(self.shared.clock.now_us());
+            }
             let (bytes, had_commands) = self.apply_entries(&slice, now_us)?;
             self.trigger.applied(bytes);
             assert_eq!(self.applied, slice.last(), "the log is damaged in memory");
