@@ -178,16 +178,17 @@ def removal_stops_no_writes() -> str:
     return figures
 
 
-def read_takes(round_trips: int, node: int) -> str:
+def read_takes_one_round_trip(node: int) -> str:
     # So long that the time in the servers does not count.
     ms = 400
     network = Network()
-    servers = counters(network)
+    # Before the connections begin: TCP takes a sudden delay for loss, and shrinks its window.
     network.shape(MEMBERS, MEMBERS, ms)
+    servers = counters(network)
     clients = Clients(servers[node - 1].machine, 8, "GET", "key")
-    until("100 reads are answered", lambda: len(clients.latencies) >= 100)
+    until("200 reads are answered", lambda: len(clients.latencies) >= 200)
     median = statistics.median(clients.latencies) * 1000 / ms
-    return verdict(round(median) <= round_trips and not clients.errors,
+    return verdict(round(median) == 1 and not clients.errors,
                    f"{median:.1f} round trips, {len(clients.errors)} errors")
 
 
@@ -260,6 +261,6 @@ CASES = [
     Case("status-hung-majority", partial(status_reports, cut=[], hung=[2, 3])),
     Case("readiness", readiness_is_steady),
     Case("removal", removal_stops_no_writes),
-    Case("read-leader", partial(read_takes, 1, node=1)),
-    Case("read-follower", partial(read_takes, 2, node=2)),
+    Case("read-leader", partial(read_takes_one_round_trip, node=1)),
+    Case("read-follower", partial(read_takes_one_round_trip, node=2)),
 ]

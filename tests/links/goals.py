@@ -9,6 +9,7 @@ from time import monotonic as now
 from network import MBIT, Network
 from servers import MB, verdict
 from situations import (
+    FULL_MBIT,
     JUMBO_MTU,
     MAX_OVERHEAD,
     Backlog,
@@ -49,7 +50,8 @@ def recovery(kind: str, groups: int | None) -> str:
         return (links.loaded.acknowledged_bytes() - before) / (now() - begin)
 
     earlier = rate()
-    verdict(earlier > 0, f"the commits have stopped before the {kind}")
+    verdict(earlier >= 0.8 * FULL_MBIT * MBIT,
+            f"only {earlier / MBIT:.1f} of {FULL_MBIT} Mbit/s are committed before the {kind}")
     links.disturb(kind, 10)
     time.sleep(5 * ELECTION_TIMEOUT)
     ratio = rate() / earlier
