@@ -8,8 +8,8 @@ pub(crate) mod latency;
 pub(crate) mod memory;
 mod session_tracker;
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::time::Instant;
 
@@ -63,6 +63,8 @@ pub(crate) struct Clients {
     by_session: HashMap<i64, ConnectionId>,
     /// Connections from which something was received since the last call of [`take_alive`](Self::take_alive).
     pub(crate) heard: Vec<usize>,
+    /// Sessions whose clients have asked to reconnect since that call.
+    reconnecting: HashSet<i64>,
     /// Connections from each address.
     by_ip: HashMap<IpAddr, usize>,
     /// Packets sent to connections that have ended, less those before the statistics were reset.
@@ -144,7 +146,15 @@ impl Clients {
             connection.is_alive = false;
             Some(connection.attached()?.session)
         });
-        alive.collect()
+        alive.chain(self.reconnecting.drain()).collect()
+    }
+
+    /// Records a request to reconnect as a sign of life, if it has the session's password. An
+    /// overloaded leader may refuse the request's entry for longer than the session's timeout.
+    pub(crate) fn note_reconnect(&mut self, session: i64, password: &[u8]) {
+        if self.leases.has_password(session, password) {
+            self.reconnecting.insert(session);
+        }
     }
 
     /// Records a sign of life of the connection that is being served.
@@ -574,6 +584,26 @@ mod tests {
     use common::event_loop::Socket;
 
     use super::*;
+
+    #[test]
+    fn a_request_to_reconnect_is_a_sign_of_life_only_with_the_password() {
+        let mut clients = Clients::default();
+        let opened = News::Connected {
+            session: 7,
+            timeout: 4000,
+            connection: 1,
+            password: [1; 16],
+        };
+        clients.leases.follow(&opened, Instant::now());
+        clients.note_reconnect(7, &[2; 16]);
+        clients.note_reconnect(8, &[1; 16]);
+        assert!(clients.take_alive().is_empty());
+
+        clients.note_reconnect(7, &[1; 16]);
+        clients.note_reconnect(7, &[1; 16]);
+        assert_eq!(clients.take_alive(), [7]);
+        assert!(clients.take_alive().is_empty());
+    }
 
     /// A reply that reads an earlier state may arrive after the event of a later change: it takes another way.
     #[test]

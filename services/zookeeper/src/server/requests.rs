@@ -309,6 +309,7 @@ impl Server {
             let password = bytes;
             Command::Open { timeout, password }
         } else {
+            self.clients.note_reconnect(session, password);
             // A password of another length is wrong.
             bytes = password.try_into().unwrap_or_default();
             let password = bytes;
