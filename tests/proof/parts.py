@@ -74,6 +74,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
     return [
         Part("seeds-clusters", f"{OPTIMISED}\n{SIMULATE}", SEEDS, 600),
         Part("seeds-operator", f"{OPTIMISED}\n{SIMULATE} --erring-operator", SEEDS, 300),
+        Part("seeds-capacities", f"{OPTIMISED}\n{SIMULATE} --capacities", SEEDS, 300),
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
         Part("chaos", chaos, r"^([1-9]\d* nemeses in \d+ s): passed$", 600),
         Part("links", links, r"^([1-9]\d* cases in \d+ s): passed$"),

@@ -85,13 +85,14 @@ impl Testbed<'_> {
         self.run_for(ELECTION_US / 4)
     }
 
-    /// Makes a call `count` times on the leader of each group. All calls must succeed.
+    /// Makes a call `count` times on the leader of each filled group. All calls must succeed.
     pub(super) fn call_leaders<E: Display>(
         &mut self,
         count: u64,
         call: impl Fn(&Node) -> Result<Pending<E>, E>,
     ) -> CheckResult {
-        let nodes = self.plan.nodes_of(&[LEADER]).repeat(count as usize);
+        let leaders = self.plan.nodes_of(&[LEADER]);
+        let nodes = leaders[..self.plan.filled_groups() as usize].repeat(count as usize);
         let mut calls: Vec<_> = nodes.into_iter().map(|at| call(self.node(at))).collect();
         let until_us = self.now_us + PREPARE_US;
         while let Some(call) = calls.pop() {
@@ -112,14 +113,14 @@ impl Testbed<'_> {
 
     /// Commits a command in each group. Together they add so many bytes to the states.
     pub(super) fn grow_states(&mut self, bytes: u64) -> CheckResult {
-        let command = (bytes / self.plan.groups as u64).to_le_bytes();
+        let command = (bytes / self.plan.filled_groups()).to_le_bytes();
         self.call_leaders(1, |node| node.propose(&command))
     }
 
     /// Commits commands with at least so many bytes, in all groups together.
     pub(super) fn grow_logs(&mut self, bytes: u64) -> CheckResult {
         let command = vec![0; self.plan.command_bytes as usize];
-        let mut left = bytes.div_ceil(self.plan.command_bytes * self.plan.groups as u64);
+        let mut left = bytes.div_ceil(self.plan.command_bytes * self.plan.filled_groups());
         while left > 0 {
             let count = left.min(16);
             self.call_leaders(count, |node| node.propose(&command))?;

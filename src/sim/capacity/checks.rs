@@ -1,6 +1,6 @@
 //! The promises of progress, and the checks and measures that scenarios share.
 
-use crate::sim::capacity::{SECOND_US, Testbed};
+use crate::sim::capacity::{LEADER, SECOND_US, Testbed};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::world::trace;
 
@@ -12,6 +12,8 @@ pub(super) const RECOVERS: &str = "the rate returns";
 pub(super) const SENDS_ONCE: &str = "data is sent once";
 /// A successor or a removal does not stop the writes if another choice would not.
 pub(super) const CHOOSES_WELL: &str = "a chosen step keeps the writes going";
+/// Status and readiness are good only while the work that they stand for succeeds.
+pub(super) const TELLS_TRUTH: &str = "a node is fit while it works";
 
 impl Testbed<'_> {
     /// Writes a measurement into the trace, and fails a check unless it `holds`.
@@ -71,7 +73,8 @@ impl Testbed<'_> {
         self.require(check, waiting.is_empty(), facts)
     }
 
-    /// Checks the longest time since `since_us` in which a node of these servers had no success.
+    /// Checks the longest time since `since_us` without a success, on each node of these servers
+    /// that has clients.
     pub(super) fn check_pauses(
         &mut self,
         check: &'static str,
@@ -79,7 +82,8 @@ impl Testbed<'_> {
         since_us: u64,
         limit_us: u64,
     ) -> CheckResult {
-        for at in self.plan.nodes_of(hosts) {
+        let loaded = self.clients.loaded.iter().map(|(at, _)| *at);
+        for at in loaded.filter(|at| hosts.contains(&at.host)) {
             let successes = self.clients.successes_since(since_us).iter();
             let ends = successes.filter(|it| it.at == at).map(|it| it.ended_us);
             let (mut last_us, mut longest_us) = (since_us, 0);
@@ -96,6 +100,20 @@ impl Testbed<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The sum of the terms of all groups, on their first leader.
+    pub(super) fn terms(&self) -> u64 {
+        let leaders = self.plan.nodes_of(&[LEADER]).into_iter();
+        leaders.map(|at| self.process(at).shared.term()).sum()
+    }
+
+    /// A full link is no fault, so the leaders must be those of the founding.
+    pub(super) fn check_no_election(&self) -> CheckResult {
+        match self.terms() - self.founding_terms {
+            0 => Ok(()),
+            count => violation(COMMITS, format!("{count} new terms without a fault")),
+        }
     }
 
     /// The bytes in all lanes of a server.

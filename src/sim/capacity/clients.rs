@@ -51,6 +51,8 @@ pub(super) struct Success {
 #[derive(Debug)]
 pub(super) struct Clients {
     all: Vec<Client>,
+    /// The nodes that have clients, and since when.
+    pub(super) loaded: Vec<(Replica, u64)>,
     /// The time of each client's next request, and its number.
     due: BTreeSet<(u64, usize)>,
     /// By the tag of a request: its client, and when it began.
@@ -66,6 +68,7 @@ impl Clients {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
             all: Vec::new(),
+            loaded: Vec::new(),
             due: BTreeSet::new(),
             requests: Vec::new(),
             successes: Vec::new(),
@@ -123,17 +126,22 @@ impl Testbed<'_> {
     /// Gives each node of these servers clients, which go on until the run ends.
     pub(super) fn add_load(&mut self, hosts: &[usize], request: Request, pace: Pace) {
         trace!(self, "load on hosts {hosts:?}: {request:?}, {pace:?}");
+        for at in self.plan.nodes_of(hosts) {
+            self.add_clients(at, request, pace);
+        }
+    }
+
+    pub(super) fn add_clients(&mut self, at: Replica, request: Request, pace: Pace) {
         let (count, spread_us) = match pace {
             Pace::Open { interval_us } => (1, interval_us),
             Pace::Closed { clients } => (clients, RETRY_US),
         };
         let clients = &mut self.clients;
-        for at in self.plan.nodes_of(hosts) {
-            for _ in 0..count {
-                let first_us = self.now_us + clients.rng.below(spread_us);
-                clients.due.insert((first_us, clients.all.len()));
-                clients.all.push(Client { at, request, pace });
-            }
+        clients.loaded.push((at, self.now_us));
+        for _ in 0..count {
+            let first_us = self.now_us + clients.rng.below(spread_us);
+            clients.due.insert((first_us, clients.all.len()));
+            clients.all.push(Client { at, request, pace });
         }
     }
 

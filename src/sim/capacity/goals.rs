@@ -11,6 +11,7 @@ use crate::sim::nodes::Replica;
 use crate::sim::world::trace;
 
 const FILLS_LINK: &str = "the link is used";
+const SHARES_LINK: &str = "groups share a link";
 const SHEDS_LOAD: &str = "excess load is refused";
 const READS_QUICKLY: &str = "a read takes one round trip to a quorum";
 
@@ -18,8 +19,6 @@ const READS_QUICKLY: &str = "a read takes one round trip to a quorum";
 const LAGGARD: usize = 2;
 /// The most bytes that it lacks: three times the largest default window.
 const MAX_COPY_BYTES: u64 = 24_000_000;
-/// The time over which a rate is measured. On the slowest link, one append is 3 % of it.
-const MEASURE_US: u64 = 8 * SECOND_US;
 
 impl Testbed<'_> {
     /// A follower behind a slow link needs a snapshot of each group.
@@ -43,7 +42,7 @@ impl Testbed<'_> {
     /// The bytes that the follower lacks: whole commands, for longer than any default timeout.
     fn copy_bytes(&self) -> u64 {
         let bytes = MAX_COPY_BYTES.min(12 * self.plan.link.bytes_per_second);
-        bytes.next_multiple_of(self.plan.command_bytes * self.plan.groups as u64)
+        bytes.next_multiple_of(self.plan.command_bytes * self.plan.filled_groups())
     }
 
     fn traffic_to_laggard(&self) -> Traffic {
@@ -69,6 +68,17 @@ impl Testbed<'_> {
             .collect();
         self.slow_links(&[LAGGARD]);
         self.start(LAGGARD)?;
+        if self.plan.has_light_group {
+            let at = Replica {
+                host: LAGGARD,
+                group: self.plan.groups - 1,
+            };
+            self.add_clients(
+                at,
+                Request::Write { bytes: 100 },
+                Pace::Closed { clients: 1 },
+            );
+        }
         let (before, started_us) = (self.traffic_to_laggard(), self.now_us);
         // A plain copy takes a round trip to connect, and one to ask for the data.
         let plain_us = link.time_us(bytes) + 2 * link.round_trip_us;
@@ -99,7 +109,17 @@ impl Testbed<'_> {
         self.require(FILLS_LINK, has_all && bytes <= sent, facts)?;
         let percent = plain_us * 100 / (last_us - first_us);
         let facts = format!("the copy has {percent} % of the rate of a plain one");
-        self.require(FILLS_LINK, percent >= 80, facts)
+        self.require(FILLS_LINK, percent >= 80, facts)?;
+        // The kernel, the lane and a turn of each group have less than this ahead of a command.
+        let ahead_bytes = (3 << 19) + self.plan.filled_groups() * (16 << 10) + link.queue_bytes;
+        let wait_us = link.time_us(ahead_bytes) + 3 * link.round_trip_us;
+        self.check_pauses(SHARES_LINK, &[LAGGARD], first_us, wait_us + ELECTION_US / 2)?;
+        self.check_no_election()
+    }
+
+    /// The time over which a rate is measured. One append is 5 % of it at most.
+    fn measure_us(&self) -> u64 {
+        (8 * SECOND_US).max(20 * self.plan.link.time_us(self.plan.command_bytes))
     }
 
     /// Clients keep the links full. Five election timeouts after a stall or a cut of up to 10 s,
@@ -115,8 +135,9 @@ impl Testbed<'_> {
             Pace::Closed { clients },
         );
         self.run_for(2 * SECOND_US)?;
-        let before = self.measure_rate(MEASURE_US)?;
+        let before = self.measure_rate(self.measure_us())?;
         self.check_fills_link(before)?;
+        self.check_no_election()?;
 
         let fault = self.rng.pick(&[
             Fault::HungDisk,
@@ -130,7 +151,7 @@ impl Testbed<'_> {
         let time_ms = self.rng.pick(&[500, 1_500, 1_500, 2_500, 5_000, 10_000]);
         self.disturb(fault, hosts, time_ms * 1_000)?;
         self.run_for(5 * ELECTION_US)?;
-        let after = self.measure_rate(MEASURE_US)?;
+        let after = self.measure_rate(self.measure_us())?;
         let facts = format!(
             "{before} bytes/s before {fault:?} of {time_ms} ms on hosts {hosts:?}, {after} after it"
         );
@@ -143,21 +164,22 @@ impl Testbed<'_> {
         self.require(FILLS_LINK, percent >= 80, facts)
     }
 
-    /// Clients offer twice what the links carry. 0.8 times the capacity must succeed, the rest must
-    /// be refused, and the backlog must stop growing.
+    /// Clients offer a multiple of what the links carry. 0.8 times the capacity must succeed, the
+    /// rest must be refused, and the backlog must stop growing.
     pub(super) fn overload(&mut self) -> CheckResult {
         let bytes = self.plan.command_bytes;
         self.slow_links(&self.plan.all_hosts());
         let hosts = self
             .rng
             .pick::<&[usize]>(&[&[0], &[0], &[1], &[1, 2], &[0, 1, 2]]);
-        self.add_share_of_link(hosts, bytes, 200);
+        self.add_share_of_link(hosts, bytes, self.plan.load_percent);
         // Without a bound, the wait would reach the timeout of a proposal after 20 s.
         let earlier = self.measure_backlog(16 * SECOND_US)?;
         let since_us = self.now_us;
-        let later = self.measure_backlog(MEASURE_US)?;
+        let later = self.measure_backlog(self.measure_us())?;
         let count = self.clients.successes_since(since_us).len() as u64;
-        self.check_fills_link(count * bytes * SECOND_US / MEASURE_US)?;
+        self.check_fills_link(count * bytes * SECOND_US / self.measure_us())?;
+        self.check_no_election()?;
         let unknown = self.clients.counts.of(UNKNOWN);
         let facts = format!("{unknown} commands on hosts {hosts:?} have an unknown outcome");
         self.require(SHEDS_LOAD, unknown == 0, facts)?;
@@ -203,7 +225,7 @@ impl Testbed<'_> {
         self.check_pauses(COMMITS, hosts, since_us, 2 * step_us + ELECTION_US)
     }
 
-    /// Linearizable reads beside other reads take one round trip, and two on a follower.
+    /// Linearizable reads beside other reads take one round trip, and two on a follower of five.
     pub(super) fn reads(&mut self) -> CheckResult {
         let round_trip_us = self.plan.link.round_trip_us;
         self.slow_links(&self.plan.all_hosts());
@@ -219,7 +241,11 @@ impl Testbed<'_> {
             let own = successes.filter(|it| it.at.host == host);
             let times: Vec<_> = own.map(|it| it.ended_us - it.begun_us).collect();
             let percent = times.iter().sum::<u64>() * 100 / times.len() as u64 / round_trip_us;
-            let limit = if host == LEADER { 125 } else { 250 };
+            let limit = if host == LEADER || self.plan.hosts == 3 {
+                125
+            } else {
+                250
+            };
             let id = host + 1;
             let facts =
                 format!("reads of {clients} clients on n{id} take {percent} % of a round trip");

@@ -11,7 +11,7 @@
 //! | `server.rs`, `machine.rs` | a server with its disk, and its state machine |
 //! | `clients.rs` | the load, and its answers |
 //! | `actions.rs` | the steps that scenarios consist of |
-//! | `checks.rs` | the promises, and the checks that scenarios share |
+//! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
 //! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unfit nodes |
 //!
 //! The links are in `network/pipe.rs`.
@@ -19,11 +19,14 @@
 mod actions;
 mod checks;
 mod clients;
+mod fitness;
 mod goals;
 mod machine;
 mod plan;
 mod promises;
 mod server;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -61,6 +64,8 @@ struct Testbed<'a> {
     servers: Vec<Server>,
     network: SimNetwork,
     clients: Clients,
+    /// [`Testbed::terms`] when the scenario begins.
+    founding_terms: u64,
     counts: Counts,
     trace: Trace<'a>,
     rng: Rng,
@@ -70,7 +75,9 @@ struct Testbed<'a> {
 pub(super) fn expected() -> impl Iterator<Item = &'static str> {
     let scenarios = SCENARIOS.iter().map(|(_, name)| *name);
     let faults = actions::FAULTS.iter().map(|fault| fault.name());
-    scenarios.chain(faults)
+    scenarios
+        .chain(faults)
+        .chain(["answer: busy", "path: node is unfit"])
 }
 
 /// Runs one seed.
@@ -104,7 +111,7 @@ impl<'a> Testbed<'a> {
         let (mut rng, mut counts) = (Rng::new(options.seed), Counts::default());
         let (scenario, name) = SCENARIOS[(options.seed % SCENARIOS.len() as u64) as usize];
         counts.add(name);
-        let plan = Plan::draw(scenario, &mut rng.fork());
+        let plan = Plan::draw(scenario, &mut rng.fork()).with_extreme(options.seed / 10 % 10);
         let config = plan.config(Replica { host: 0, group: 0 });
         assert_eq!(micros(config.group.election_timeout), ELECTION_US);
         // With pipes, these apply only to the begin and the end of a connection.
@@ -127,6 +134,7 @@ impl<'a> Testbed<'a> {
             servers: (0..plan.hosts).map(server).collect(),
             network,
             clients: Clients::new(rng.fork()),
+            founding_terms: 0,
             counts,
             trace: Trace::new(listener, plan.groups),
             rng,
@@ -136,6 +144,7 @@ impl<'a> Testbed<'a> {
     fn run_whole(&mut self) -> CheckResult {
         trace!(self, "{:?}", self.plan);
         self.found()?;
+        self.founding_terms = self.terms();
         match self.plan.scenario {
             Scenario::Snapshot => self.snapshot(),
             Scenario::CatchUp => self.catch_up(),
@@ -203,8 +212,11 @@ impl<'a> Testbed<'a> {
                 self.run_server(host)?;
             }
         }
-        if is_new_second && self.trace.listens() {
-            self.trace_second();
+        if is_new_second {
+            if self.trace.listens() {
+                self.trace_second();
+            }
+            self.check_fitness()?;
         }
         Ok(())
     }

@@ -54,6 +54,10 @@ pub(super) struct Plan {
     pub(super) link: LinkSpeed,
     /// The length of the commands that fill a link.
     pub(super) command_bytes: u64,
+    /// The load of an overload, relative to the capacity of a link.
+    pub(super) load_percent: u64,
+    /// The last group has nothing to copy, and serves a light load beside the copies of the others.
+    pub(super) has_light_group: bool,
 }
 
 impl Plan {
@@ -91,7 +95,39 @@ impl Plan {
                 queue_bytes: bytes_per_second * rng.pick(&[5, 100]) / 1_000,
             },
             command_bytes: rng.pick(&lengths),
+            load_percent: 200,
+            has_light_group: false,
         }
+    }
+
+    /// Makes one parameter extreme if `digit`, the last but one of the seed, is 7, 8 or 9.
+    pub(super) fn with_extreme(mut self, digit: u64) -> Self {
+        use Scenario::*;
+        match (digit, self.scenario) {
+            // One command occupies the link for longer than an election timeout.
+            (7, CatchUp | Recovery | Overload) => {
+                self.groups = 1;
+                self.command_bytes = 1 << 20;
+                self.link.bytes_per_second = 1_000_000;
+                self.link.queue_bytes = self.link.queue_bytes.min(100_000);
+            }
+            (8, Snapshot | CatchUp | Overload) => {
+                self.groups = 100;
+                self.command_bytes = self.command_bytes.min(15_000);
+            }
+            (9, Snapshot | CatchUp) => {
+                self.groups = self.groups.max(2);
+                self.has_light_group = true;
+            }
+            (9, Overload) => self.load_percent = 1_000,
+            _ => {}
+        }
+        self
+    }
+
+    /// The number of groups, from the first on, whose states and logs a scenario fills.
+    pub(super) fn filled_groups(&self) -> u64 {
+        self.groups as u64 - u64::from(self.has_light_group)
     }
 
     /// The options of a node. All times and windows are the defaults; files are shorter.

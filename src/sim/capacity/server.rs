@@ -143,6 +143,10 @@ impl OpenGroups for Nodes {
 
 pub(super) struct ScheduledNode {
     pub(super) process: Process,
+    /// The first of the consecutive checks at which it was fit.
+    pub(super) fit_since_us: Option<u64>,
+    /// The consecutive checks at which it was unfit although it served.
+    pub(super) false_alarms: u32,
     directory: Memory,
     wake_us: u64,
     /// By task.
@@ -251,6 +255,7 @@ impl Testbed<'_> {
             &mut self.servers[host],
             Threads::new(self.plan.groups, false),
         );
+        let budgets = self.plan.config(Replica { host, group: 0 }).host.budgets();
         for (group, directory) in server.directories.iter().enumerate() {
             let at = Replica { host, group };
             let config = self.plan.config(at);
@@ -271,6 +276,7 @@ impl Testbed<'_> {
                 clock: running.clock.clone(),
                 nonce: self.rng.next(),
                 host: self.number,
+                budgets: budgets.clone(),
                 wakers: threads.wakers(at.number()),
                 is_driven: false,
             });
@@ -278,6 +284,8 @@ impl Testbed<'_> {
             running.connections.open(&process.stages.network);
             running.nodes.all.push(ScheduledNode {
                 process,
+                fit_since_us: None,
+                false_alarms: 0,
                 directory: directory.clone(),
                 wake_us: 0,
                 busy_until_us: [0; TASKS.len()],

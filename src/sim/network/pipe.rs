@@ -339,7 +339,8 @@ mod tests {
     /// The group and the millisecond of each frame that arrives.
     fn arrivals(pipe: &mut Pipe) -> Vec<(u32, u64)> {
         let mut arrivals = Vec::new();
-        while let now_us @ ..u64::MAX = pipe.next_us() {
+        while pipe.next_us() < u64::MAX {
+            let now_us = pipe.next_us();
             pipe.write(now_us);
             arrivals.extend(pipe.read(now_us).map(|frame| (frame.group, now_us / 1_000)));
         }

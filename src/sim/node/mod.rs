@@ -41,6 +41,7 @@ use crate::sim::node::task::Task;
 use crate::state_machine::StateMachine;
 use crate::status::Role;
 use crate::util::clock::Clock;
+use crate::util::rate_limit::Budgets;
 
 /// A reply in flight to a client: the operation's number and the outcome.
 pub(crate) type Answer = (u64, Result<Reply, RequestError>);
@@ -134,6 +135,7 @@ pub(crate) struct ProcessConfig<'a> {
     pub(crate) clock: NodeClock,
     pub(crate) nonce: u64,
     pub(crate) host: HostNumber,
+    pub(crate) budgets: Arc<Budgets>,
     pub(crate) wakers: Wakers,
     pub(crate) is_driven: bool,
 }
@@ -155,6 +157,7 @@ impl Process {
             clock,
             nonce,
             host,
+            budgets,
             wakers,
             is_driven,
         } = start;
@@ -175,7 +178,7 @@ impl Process {
             nonce,
             wakers,
             host,
-            budgets: config.host.budgets(),
+            budgets,
             clock: Clock::Simulated(clock.clone()),
             rejected: Arc::default(),
         };

@@ -312,6 +312,7 @@ impl Site<'_> {
             clock,
             nonce: self.rng.next(),
             host: self.number,
+            budgets: config.host.budgets(),
             wakers: Threads::new(1, false).wakers(1),
         });
         match started {

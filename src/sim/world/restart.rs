@@ -140,6 +140,7 @@ impl World<'_> {
             clock,
             nonce: self.rng.next(),
             host: self.number,
+            budgets: node.config.host.budgets(),
             wakers,
             is_driven: self.hosts[at.host].is_driven,
         })

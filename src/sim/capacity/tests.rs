@@ -1,0 +1,84 @@
+//! Seeds that have found faults, for the ordinary test suite.
+
+use crate::sim::{Options, Report, run, run_traced};
+
+fn options(seed: u64) -> Options {
+    Options {
+        capacities: true,
+        ..Options::new(seed)
+    }
+}
+
+/// Runs a seed whose trace must contain these texts, so that it stays the case that its test names.
+fn passes(seed: u64, texts: &[&str]) -> Report {
+    let mut trace = String::new();
+    let report = run_traced(&options(seed), &mut |line| trace.extend([line, "\n"]));
+    assert_eq!(report.failure, None, "seed {seed}:\n{trace}");
+    for text in texts {
+        assert!(trace.contains(text), "seed {seed} lacks `{text}`:\n{trace}");
+    }
+    report
+}
+
+#[test]
+fn the_same_seed_is_the_same_run() {
+    let traced = passes(4, &[]);
+    assert_eq!(run(&options(4)).trace_hash, traced.trace_hash);
+    assert_ne!(run(&options(14)).trace_hash, traced.trace_hash);
+}
+
+#[test]
+fn a_snapshot_crosses_a_far_link_once() {
+    let report = passes(640, &["Snapshot", "2500000, round_trip_us: 300000"]);
+    assert_eq!(report.counts.of("network: bytes sent twice"), 0);
+}
+
+#[test]
+fn groups_that_share_a_slow_link_catch_up_at_its_rate() {
+    passes(11, &["CatchUp", "groups: 20"]);
+}
+
+#[test]
+fn the_rate_returns_after_a_stall_on_full_links() {
+    let report = passes(52, &["HungDisk of 1500 ms on hosts [1, 2]"]);
+    assert_eq!(report.counts.of("network: bytes sent twice"), 0);
+}
+
+#[test]
+fn load_beyond_the_links_gets_busy_and_the_rest_commits() {
+    assert!(passes(3, &["Overload"]).counts.of("answer: busy") > 0);
+}
+
+#[test]
+fn disks_that_are_slower_than_the_election_timeout_elect_a_leader() {
+    passes(24, &["flushes take up to 1500000 us"]);
+    passes(14, &["flushes take up to 2000000 us"]);
+}
+
+#[test]
+fn a_read_beside_other_reads_takes_one_round_trip() {
+    passes(5, &["reads of 32 clients on n1"]);
+}
+
+#[test]
+fn a_follower_that_is_far_behind_in_applying_is_not_the_successor() {
+    passes(6, &["is weak: SlowMachine"]);
+}
+
+#[test]
+fn a_removal_waits_for_the_voter_that_catches_up() {
+    passes(7, &["Removal", "ends, silently"]);
+}
+
+#[test]
+fn a_leader_whose_state_machine_hangs_is_unfit_and_hands_over() {
+    passes(8, &["n1 begins fault: state machine hangs"]);
+}
+
+#[test]
+fn no_node_is_fit_while_the_disks_of_a_majority_hang() {
+    passes(
+        28,
+        &["hosts: 3", "n1 begins fault: disk", "n2 begins fault: disk"],
+    );
+}
