@@ -343,7 +343,7 @@ impl Site<'_> {
     }
 
     /// Takes a snapshot of a volume, which is what a power cut would leave.
-    fn copy_volume(&mut self, at: usize) {
+    pub(super) fn copy_volume(&mut self, at: usize) {
         let server = &mut self.servers[at];
         server.look();
         let disk = server.dir.disk.power_cut(Loss::Nothing);

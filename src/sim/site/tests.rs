@@ -1,5 +1,7 @@
 //! A few seeds of the erring operator, for the ordinary test suite.
 
+use crate::sim::invariants::CheckResult;
+use crate::sim::site::Site;
 use crate::sim::{Options, Report, run, run_traced};
 
 fn options(seed: u64) -> Options {
@@ -35,9 +37,24 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
     assert!(passes(684).counts.of("path: node gave up founding") > 0);
 }
 
-/// The only voter returns from a copy that was made between the restore and its first start. Its first history is rolled back too.
+/// The only voter returns from a copy that was made between the restore and its first start.
 #[test]
-fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() {
-    let counts = passes(782_563_617).counts;
-    assert_eq!(counts.of("exempt: history rolled back"), 2);
+fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() -> CheckResult {
+    let mut site = Site::new(&options(0), None);
+    site.plan.config.group.snapshot_every_entries = Some(10);
+    site.wanted = vec![0];
+    let serve = |site: &mut Site<'_>| {
+        site.restart_all(&[0], &site.wanted_list())?;
+        site.run_for(3_000_000)
+    };
+    serve(&mut site)?;
+    let backup = site.back_up(0).expect("it has taken a snapshot");
+    let restored = site.restore(0, &backup).expect("no fault is armed");
+    site.swap_directory(0, restored)?;
+    site.copy_volume(0);
+    serve(&mut site)?;
+    assert_eq!(site.counts.of("exempt: history rolled back"), 0);
+    site.mount(0, 0)?;
+    assert_eq!(site.counts.of("exempt: history rolled back"), 1);
+    serve(&mut site)
 }
