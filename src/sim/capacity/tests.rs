@@ -66,8 +66,9 @@ fn a_follower_that_is_far_behind_in_applying_is_not_the_successor() {
 }
 
 #[test]
-fn a_removal_waits_for_the_voter_that_catches_up() {
-    passes(7, &["Removal", "ends, silently"]);
+fn a_removal_waits_for_a_voter_that_hangs_or_catches_up() {
+    passes(7, &["Removal", "begins fault: disk hangs"]);
+    passes(17, &["Removal", "ends, silently"]);
 }
 
 #[test]
