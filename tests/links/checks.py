@@ -1,6 +1,7 @@
 """The checks of the long proof. They wait for conditions, and count bytes, terms and round trips."""
 
 import statistics
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -140,13 +141,13 @@ def readiness_is_steady() -> str:
     until("all are ready", lambda: all(server.is_ready() for server in servers))
     clients = Clients(servers[0].machine, 16, "SET", "k" * 2000, "1")
     probes: list[bool] = []
-
-    def probe() -> bool:
+    # Longer than the ten election timeouts after which a node counts as behind.
+    while len(probes) < 600:
         probes.extend(server.is_ready() for server in servers)
-        return len(clients.latencies) >= 5000
-
-    until("5,000 writes are acknowledged", probe)
-    return verdict(all(probes), f"{probes.count(False)} of {len(probes)} probes have failed")
+        time.sleep(0.1)
+    return verdict(all(probes) and bool(clients.latencies) and not clients.errors,
+                   f"{probes.count(False)} of {len(probes)} probes have failed, beside "
+                   f"{len(clients.latencies)} writes and {len(clients.errors)} errors")
 
 
 def removal_stops_no_writes() -> str:
