@@ -354,9 +354,9 @@ impl fmt::Display for TransferError {
                 f,
                 "node {node} cannot lead: its disk or its state machine is stalled"
             ),
-            Self::NotElected => f.write_str(
-                "no other node was elected within an election timeout: this one leads as before",
-            ),
+            Self::NotElected => {
+                f.write_str("no other node was elected in time: this one leads as before")
+            }
             Self::Unknown => f.write_str("outcome unknown: no leader is known"),
             Self::Busy => f.write_str("busy: try again after a pause"),
             Self::WouldDeadlock => write!(f, "{WOULD_DEADLOCK}; the transfer is under way"),

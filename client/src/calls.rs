@@ -200,6 +200,11 @@ impl<T> Calls<T> {
         }
     }
 
+    pub(crate) fn has_read_in_flight(&self) -> bool {
+        let mut slots = self.slots.values();
+        slots.any(|slot| slot.is_sent && matches!(slot.kind, Kind::Read { .. }))
+    }
+
     /// Lets no call time out before `until_us`.
     pub(crate) fn postpone(&mut self, until_us: u64) {
         for slot in self.slots.values_mut() {

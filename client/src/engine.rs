@@ -312,8 +312,11 @@ impl<T> Engine<T> {
         if self.is_quiet() || !has_leader && has_session {
             // A node without a leader may take long to answer, and a session needs no answers.
             0
-        } else if has_leader && !has_session && self.commands.in_flight > 0 {
-            // Only this node can tell their outcomes, which it does within its own timeout.
+        } else if has_leader
+            && (!has_session && self.commands.in_flight > 0 || self.calls.has_read_in_flight())
+        {
+            // Only this node can tell the outcomes, and a long query would stall the next leader
+            // too. The node answers within its own timeout.
             NEVER
         } else {
             found_us.max(self.progress_us) + micros(self.options.connection_timeout)

@@ -241,7 +241,7 @@ impl Finder {
     pub(crate) fn problems(&self) -> String {
         let connected = self.connected.map(|role| match role {
             Role::OutOfService => "the connected node is no member, or is stopping",
-            Role::Leaderless => "the connected node knows no leader",
+            Role::Leaderless => "the connected node knows no leader, or is stalled",
             Role::Follower => "the connected node, a follower, has not carried it out",
             Role::Leader => "the leader has not carried it out",
         });

@@ -8,7 +8,7 @@
 //!   So a group whose nodes are all equally slow behaves like a fast one.
 //!
 //! A follower reports its delays to the leader only while they are notable. A healthy follower is
-//! therefore silent, and one of an earlier release counts as healthy. A node does not quiesce while
+//! therefore silent, and one of an earlier release stays eligible. A node does not quiesce while
 //! work waits, so heartbeats keep the samples coming.
 
 use crate::raft::{Core, Role};
@@ -28,7 +28,7 @@ const NOTABLE_FRACTION: u64 = 8;
 pub(crate) struct Delays {
     /// How long the disk has finished nothing, with writes outstanding.
     pub(crate) disk_us: u64,
-    /// The duration of the last finished write.
+    /// The duration of the last finished write, up to the limit: a longer one was an outage.
     pub(crate) write_us: u64,
     /// How long committed entries or reads have waited for the state machine.
     pub(crate) apply_us: u64,
@@ -115,6 +115,8 @@ pub(super) struct Fitness {
     /// The commit index in the leader's last append, which may be beyond this node's log.
     pub(super) leader_commit: Option<u64>,
     has_caught_up: bool,
+    /// The time of the last sample, unless the node was quiescent then.
+    sampled_us: Option<u64>,
     /// The commit index at the last sample; `None` before the first.
     sampled_commit: Option<u64>,
     commit_stall: Stopwatch,
@@ -202,11 +204,15 @@ impl Core {
     fn measure_distance(&mut self, sample: Sample, has_leader: bool) -> u64 {
         // A new leader's commit index may be far too low, until an entry of its term is committed.
         let is_current = self.log.term(self.commit) == Some(self.term);
+        let sampled_us = (!self.is_resting()).then_some(self.now_us);
+        let before_us = std::mem::replace(&mut self.fitness.sampled_us, sampled_us);
+        let was_suspended =
+            before_us.is_some_and(|at_us| at_us + self.fitness_limit_us() <= self.now_us);
         let own = &mut self.fitness;
         if self.role == Role::Leader {
             own.leader_commit = Some(self.commit);
         }
-        if sample.awaits_snapshot || own.verdict == Some(Unfit::CutOff) {
+        if sample.awaits_snapshot || was_suspended || own.verdict == Some(Unfit::CutOff) {
             own.has_caught_up = false;
         }
         let is_known = has_leader && !sample.awaits_snapshot && (is_current || own.has_caught_up);
@@ -229,7 +235,7 @@ impl Core {
         let own = &self.fitness;
         Delays {
             disk_us: notable(self.writes.stalled_us(self.now_us)),
-            write_us: notable(self.writes.last_took_us()),
+            write_us: notable(self.writes.last_took_us().min(self.fitness_limit_us())),
             apply_us: notable(own.apply.delay_us().max(own.reads.delay_us())),
             applied: own.applied,
         }

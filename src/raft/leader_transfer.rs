@@ -95,7 +95,7 @@ impl Core {
         }
         self.send_commits_due_by(now_us + self.config.commit_delay_us);
         self.end_lease();
-        let until_us = now_us + self.transfer_time_us();
+        let until_us = now_us + self.transfer_time_us(to);
         let has_choice = self.stalled_successor(to).is_none();
         let stalled = self
             .active_voters()
@@ -365,7 +365,7 @@ impl Core {
         if !self.accept_leader(from, term) {
             return;
         }
-        let until_us = self.now_us + duration_us.min(self.transfer_time_us());
+        let until_us = self.now_us + duration_us.min(self.transfer_time_us(None));
         self.pause = (duration_us > 0).then_some(Pause { term, until_us });
         if self.pause.is_some() {
             self.send(from, Message::Paused { term });

@@ -107,6 +107,8 @@ pub(crate) struct Progress {
     pub(crate) connected: bool,
     /// See [`Core::set_stand_in`](crate::raft::Core::set_stand_in).
     pub(crate) is_stand_in: bool,
+    /// False for a peer of a release that does not report its delays (`fitness.rs`).
+    pub(crate) reports_delays: bool,
     /// When the peer last replied in this term.
     pub(crate) contact_us: u64,
     /// When the peer last acknowledged a new entry, got a probe, or got entries with nothing in flight.
@@ -142,6 +144,7 @@ impl Progress {
             window: Window::new(max_messages, max_bytes),
             connected: true,
             is_stand_in: false,
+            reports_delays: true,
             contact_us: 0,
             progress_us: 0,
             congested_until_us: 0,

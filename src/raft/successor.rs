@@ -58,6 +58,13 @@ impl Core {
         }
     }
 
+    /// Says for each peer whether its release reports delays, so that its silence is a good sign.
+    pub(crate) fn set_reporting(&mut self, reports: impl Fn(u64) -> bool) {
+        for peer in &mut self.peers {
+            peer.reports_delays = reports(peer.id);
+        }
+    }
+
     /// A leadership begins.
     pub(super) fn reset_comparison(&mut self) {
         self.comparison = Comparison {
@@ -97,9 +104,25 @@ impl Core {
         slowest_us.min(self.config.disk_stall_us)
     }
 
-    /// How long a transfer of the leadership may take.
-    pub(super) fn transfer_time_us(&self) -> u64 {
-        let flushes_us = TRANSFER_FLUSHES * self.slowest_write_us();
+    /// How long a transfer of the leadership may take. Proposals wait meanwhile, so only the disks that
+    /// it needs count: those of this node, of the successor `to`, and of the fastest quorum.
+    pub(super) fn transfer_time_us(&self, to: Option<u64>) -> u64 {
+        let write_us = |id| match self.comparison.reports.iter().find(|it| it.from == id) {
+            _ if id == self.id() => self.own_delays().write_us,
+            _ if !self.is_active(id) => u64::MAX,
+            report => report.map_or(0, |it| it.delays.write_us),
+        };
+        let quorum_us = u64::MAX
+            - self
+                .memberships
+                .current()
+                .quorum_index(|id| u64::MAX - write_us(id));
+        let needed_us = to
+            .into_iter()
+            .chain([self.id()])
+            .map(write_us)
+            .fold(quorum_us, u64::max);
+        let flushes_us = TRANSFER_FLUSHES * needed_us.min(self.slowest_write_us());
         self.config.election_timeout_us + flushes_us + 2 * self.commit_time_us()
     }
 
@@ -205,10 +228,10 @@ impl Core {
         let has_better_disk = |id| {
             let other = self.delays_of(id);
             // A peer of an earlier release reports nothing. Unless it is ahead, it may be as slow.
-            let is_ahead = self
+            let is_known = self
                 .peer(id)
-                .is_some_and(|peer| peer.matched > self.own_matched);
-            let assumed_us = if is_ahead { 0 } else { own.write_us };
+                .is_some_and(|peer| peer.reports_delays || peer.matched > self.own_matched);
+            let assumed_us = if is_known { 0 } else { own.write_us };
             let other_us = other.disk_us.max(other.write_us).max(assumed_us);
             self.is_active(id) && self.is_stall(own.disk_us, other_us)
         };
@@ -235,7 +258,12 @@ impl Core {
             let other = self.delays_of(*id);
             // A node that has started later has waited less, although it has more to apply.
             let is_ahead = other.apply_us == 0 || other.applied > own.applied;
-            self.has_caught_up(*id) && is_ahead && self.is_stall(own.apply_us, other.expected_us())
+            // A peer of an earlier release may be stalled too, and would never hand over.
+            let reports = self.peer(*id).is_some_and(|peer| peer.reports_delays);
+            reports
+                && self.has_caught_up(*id)
+                && is_ahead
+                && self.is_stall(own.apply_us, other.expected_us())
         };
         let successors: Vec<u64> = self.active_voters().filter(is_better).collect();
         let relief = relief.filter(|(id, _)| successors.contains(id));
@@ -250,7 +278,7 @@ impl Core {
         let has_begun = self.now_us >= self.comparison.retry_us && self.transfer_among(successors);
         if has_begun {
             self.comparison.retry_us =
-                self.now_us + self.transfer_time_us() + self.fitness_limit_us();
+                self.now_us + self.transfer_time_us(None) + self.fitness_limit_us();
         }
         has_begun
     }

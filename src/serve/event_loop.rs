@@ -223,6 +223,15 @@ impl EventLoop {
             _ if node.shared().is_stopping() || !node.is_member() => Role::OutOfService,
             None => Role::Leaderless,
             Some(leader) if leader.0 == before.node => Role::Leader,
+            // Clients of every release leave a node with this role. A stalled leader hands over.
+            Some(_)
+                if node
+                    .shared()
+                    .fitness_at(self.now_us)
+                    .is_err_and(|it| it.is_stall()) =>
+            {
+                Role::Leaderless
+            }
             Some(_) => Role::Follower,
         };
         let status = Status {

@@ -115,8 +115,10 @@ impl Overload {
     }
 
     /// Whether a sweep refuses a command that was proposed at this time. If not, the sweep ends.
-    pub(super) fn sweeps(&mut self, now_us: u64, proposed_us: u64) -> bool {
-        self.is_sweep_due = proposed_us + self.max_wait_us <= now_us;
+    /// `None`: its caller no longer waits, so it is as old as the backlog for all that is known.
+    pub(super) fn sweeps(&mut self, now_us: u64, proposed_us: Option<u64>) -> bool {
+        self.is_sweep_due =
+            proposed_us.map_or(self.is_old, |at_us| at_us + self.max_wait_us <= now_us);
         if !self.is_sweep_due {
             self.next_sweep_us = now_us + self.pause_us;
         }
@@ -248,8 +250,9 @@ mod tests {
     fn a_command_of_the_leader_waits_before_it_is_refused() {
         let mut overload = after(MB, 3000, true);
         assert!(!overload.holds(4 * MB), "a sweep is due");
-        assert!(overload.sweeps(10_000_000, 7_000_000));
-        assert!(!overload.sweeps(10_000_000, 7_100_000));
+        assert!(overload.sweeps(10_000_000, Some(7_000_000)));
+        assert!(overload.sweeps(10_000_000, None), "its caller has given up");
+        assert!(!overload.sweeps(10_000_000, Some(7_100_000)));
         assert!(overload.holds(4 * MB));
     }
 

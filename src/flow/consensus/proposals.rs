@@ -54,9 +54,11 @@ impl Engine {
         self.core.is_leader() && !self.core.is_paused() && self.shared.stop() == Stop::No
     }
 
-    /// Decides whether to write runs, after the members or their connections have changed.
+    /// Decides whether to write runs and to expect reports, after the members or their connections have changed.
     pub(super) fn follow_levels(&mut self) {
         self.writes_runs = self.shared.check_level(Level::RUNS).is_ok();
+        self.core
+            .set_reporting(|id| self.shared.levels.of(id) >= Level::FITNESS);
     }
 
     /// A writer for the next entries of this leader.
@@ -183,12 +185,9 @@ impl Engine {
         }
         let is_refused = batch.is_overloaded && is_load(slot);
         let token = Token(slot.token);
-        if is_refused
-            && batch.leads
-            && !self
-                .overload
-                .sweeps(now_us, self.shared.table.since_us(token))
-        {
+        let table = &self.shared.table;
+        let proposed_us = || table.is_open(token).then(|| table.since_us(token));
+        if is_refused && batch.leads && !self.overload.sweeps(now_us, proposed_us()) {
             return Take::Stop;
         }
         let large = slot.take_large();

@@ -339,3 +339,39 @@ fn a_removal_waits_until_the_remaining_voters_can_commit() {
     group.run(1);
     assert_eq!(group.keep_voters(&[1, 3]), Ok(()));
 }
+
+#[test]
+fn a_stalled_state_machine_hands_over_only_to_a_voter_that_would_report_its_own() {
+    for reporting in [2, 3] {
+        let mut group = Group::new(&[]);
+        group.cluster.input(1).0.set_reporting(|id| id == reporting);
+        group.set(&[1], |it| it.apply_us = HUNG);
+        group.run(7);
+        assert_eq!(group.leadership(), Some((reporting, 2)));
+    }
+}
+
+#[test]
+fn a_slow_disk_that_a_transfer_does_not_need_does_not_lengthen_its_pause() {
+    let mut group = Group::new(&[]);
+    group.set(&[3], |it| it.flush_us = 2 * TIMEOUT_US);
+    group.run(5);
+    let core = group.cluster.node(1).core();
+    assert!(core.transfer_time_us(Some(2)) < 2 * TIMEOUT_US);
+    assert!(core.transfer_time_us(Some(3)) > 10 * TIMEOUT_US);
+}
+
+#[test]
+fn a_node_that_was_suspended_has_to_catch_up() {
+    let mut group = Group::new(&[]);
+    group.set(&[3], |it| it.apply_us = HUNG);
+    group.run(1);
+    let (core, now_us, _) = group.cluster.input(3);
+    let now_us = now_us + 20 * TIMEOUT_US;
+    core.check_fitness(now_us, Sample::default());
+    assert!(core.accept_leader(1, 1));
+    assert_eq!(
+        core.check_fitness(now_us, Sample::default()),
+        Some(Unfit::CatchingUp)
+    );
+}

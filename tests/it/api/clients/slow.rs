@@ -169,3 +169,20 @@ fn a_feed_gets_a_slow_batch_from_the_only_node_that_has_it() {
     let batch = batch.expect("a node has it").expect("a batch");
     assert_eq!(batch.items().next().map(|item| item.index), Some(first));
 }
+
+#[test]
+fn a_reader_leaves_a_stalled_follower() {
+    let journals = [Journal::default(), Journal::default()];
+    let started = std::cell::Cell::new(0);
+    let machine = || Machine::new(&journals[started.replace(1)]);
+    let service = Service::start(2, &ServeOptions::new(), machine, |it| it);
+    let options = Options::new().prefer_leader(false);
+    let reader = Client::new(service.addresses.clone(), &options).expect("a client");
+    until("the reader is at the follower", || reader.node() == Some(1));
+    let _gate = journals[0].shut();
+    service.nodes[1]
+        .propose(b"+")
+        .and_then(answer)
+        .expect("applied");
+    until("the reader has moved", || reader.node() == Some(2));
+}
