@@ -332,7 +332,7 @@ impl State {
         [row_len, rows.as_slice()].concat()
     }
 
-    /// Drops the small frames of a group that are in flight. On a real connection they precede the next announcement, so a later
+    /// Drops the small frames of a group that are in flight or behind a cut. On a real connection they precede the next announcement, so a later
     /// generation of the group never gets them. Here an announcement overtakes frames that are delayed.
     pub(crate) fn drop_small_frames(&mut self, group: u32) {
         let is_dropped = |delivery: &Delivery| {
@@ -341,6 +341,9 @@ impl State {
         };
         for in_flight in &mut self.in_flight {
             in_flight.retain(|_, delivery| !is_dropped(delivery));
+        }
+        for channel in &mut self.channels {
+            channel.held_back.retain(|delivery| !is_dropped(delivery));
         }
     }
 
