@@ -558,3 +558,22 @@ fn a_refused_command_that_is_applied_is_found() {
     world.groups[0].reference.lock().refuse(op, "for this test");
     assert_eq!(check_of(world.check_reference(0)), "state machines agree");
 }
+
+/// The sender was deposed, and the next leader has the entries in its log.
+#[test]
+fn a_node_that_commits_again_does_not_wait_for_the_rest_of_a_snapshot() {
+    let world = running_cluster();
+    let processes = world
+        .nodes
+        .of_group(0)
+        .filter_map(|node| node.process.as_ref());
+    let current = processes
+        .map(|it| &it.shared)
+        .max_by_key(|it| it.watermarks.applied.get());
+    let shared = current.expect("all run");
+    let committed = shared.watermarks.committed.get();
+    shared.set_receiving(Some(committed));
+    assert!(shared.awaits_snapshot());
+    shared.set_receiving(Some(committed - 1));
+    assert!(!shared.awaits_snapshot());
+}

@@ -116,8 +116,9 @@ pub(crate) struct Shared {
     reader: Mutex<Reader>,
     stop: AtomicU8,
     fault: OnceLock<Box<Fault>>,
-    /// A snapshot is being received.
-    is_receiving: AtomicBool,
+    /// The commit index when the last part of an unfinished snapshot was offered or has arrived; `u64::MAX` without one. A later commit
+    /// shows that a leader sends its log instead, so that the rest will never come.
+    receiving_at: AtomicU64,
     /// The consensus stage is gone.
     consensus_has_ended: AtomicBool,
     /// The last stage on the path of an entry is gone.
@@ -203,7 +204,7 @@ impl Shared {
             reader: Mutex::new(log.reader()),
             stop: AtomicU8::new(Stop::No as u8),
             fault: OnceLock::new(),
-            is_receiving: AtomicBool::new(false),
+            receiving_at: AtomicU64::new(u64::MAX),
             consensus_has_ended: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             wakers: wakers.all().into(),
@@ -268,8 +269,9 @@ impl Shared {
         self.wakers.iter().for_each(Waker::wake);
     }
 
-    pub(crate) fn set_receiving(&self, is_receiving: bool) {
-        self.is_receiving.store(is_receiving, Ordering::Relaxed);
+    pub(crate) fn set_receiving(&self, at: Option<Index>) {
+        self.receiving_at
+            .store(at.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// The last entry of the received snapshot that is replacing the state.
@@ -280,7 +282,8 @@ impl Shared {
 
     /// Whether a snapshot is being received or installed.
     pub(crate) fn awaits_snapshot(&self) -> bool {
-        self.is_receiving.load(Ordering::Relaxed) || self.installing().is_some()
+        self.receiving_at.load(Ordering::Relaxed) == self.watermarks.committed.get()
+            || self.installing().is_some()
     }
 
     /// Whether this node can serve. Takes no lock.

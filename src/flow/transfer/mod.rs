@@ -201,7 +201,7 @@ impl<D: Dir> Transfer<D> {
             let mut view = tools.shared.report.snapshots();
             sending.report(&mut view.sending, now_us);
             view.receiving = receiving.status(now_us);
-            tools.shared.set_receiving(view.receiving.is_some());
+            tools.shared.set_receiving(receiving.committed_then());
         }
         recorded + work
     }

@@ -30,6 +30,8 @@ struct Download<D: Dir> {
     began_us: u64,
     /// When a chunk was last written.
     progress_us: u64,
+    /// The commit index at that time.
+    committed: u64,
     /// The offset last acknowledged.
     acked: u64,
     /// An acknowledgement is due.
@@ -100,6 +102,7 @@ impl<D: Dir> Receiving<D> {
                     began_at: offset,
                     began_us: now_us,
                     progress_us: now_us,
+                    committed: tools.shared.watermarks.committed.get(),
                     acked: offset,
                     owes_ack: false,
                     gap: None,
@@ -152,6 +155,7 @@ impl<D: Dir> Receiving<D> {
         match stored {
             Ok(()) => {
                 download.progress_us = now_us;
+                download.committed = tools.shared.watermarks.committed.get();
                 download.owes_ack = true;
                 // Acknowledged within the turn, so that the sender need not pause.
                 let unacked = download.incoming.offset().saturating_sub(download.acked);
@@ -240,6 +244,11 @@ impl<D: Dir> Receiving<D> {
                 .complete
                 .as_ref()
                 .is_some_and(|it| is_installed(tools, it.1))
+    }
+
+    /// The commit index when the unfinished download last made progress.
+    pub(super) fn committed_then(&self) -> Option<u64> {
+        self.download.as_ref().map(|download| download.committed)
     }
 
     pub(super) fn status(&self, now_us: u64) -> Option<TransferStatus> {
