@@ -63,6 +63,7 @@ fn a_read_beside_other_reads_takes_one_round_trip() {
 #[test]
 fn a_follower_that_is_far_behind_in_applying_is_not_the_successor() {
     passes(6, &["is weak: SlowMachine"]);
+    passes(166, &["is weak: SlowMachine"]);
 }
 
 #[test]
