@@ -366,6 +366,9 @@ fn a_node_that_was_suspended_has_to_catch_up() {
     let mut group = Group::new(&[]);
     group.set(&[3], |it| it.apply_us = HUNG);
     group.run(1);
+    // An outstanding write would count as a hung disk after the pause.
+    let writes = group.cluster.pending_writes(3);
+    group.cluster.persist(3, writes);
     let (core, now_us, _) = group.cluster.input(3);
     let now_us = now_us + 20 * TIMEOUT_US;
     core.check_fitness(now_us, Sample::default());
