@@ -222,6 +222,7 @@ fn run(
     let shared = Arc::new(Shared::default());
     let mut config = node_config(&options, listening)?;
     setup.timing.apply(&mut config);
+    let request_timeout = config.group.proposal_timeout;
     let mut start = (StartOptions::new().renumber(true)).follow_list(setup.follows_list);
     if let Some(pod) = &setup.pod {
         (config.host.cluster, start) = (pod.cluster_name(), pod.start_options());
@@ -248,6 +249,7 @@ fn run(
         shared,
         options,
         operators_log_in: setup.operators_log_in,
+        request_timeout,
         naming: Local::new(&budgets),
         budgets,
         connections: Connections::new(incarnation),

@@ -18,6 +18,7 @@ pub(crate) mod turns;
 pub(crate) mod yaml;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use common::monitor::Monitor;
 use ringraft::Node;
@@ -44,6 +45,8 @@ pub(crate) struct App {
     pub(crate) options: Options,
     /// True also if clients have to log in.
     pub(crate) operators_log_in: bool,
+    /// The node's timeout of a request. Its limits of overload are parts of this time.
+    pub(crate) request_timeout: Duration,
     pub(crate) budgets: Budgets,
     pub(crate) connections: Connections,
     pub(crate) liveness: Liveness,

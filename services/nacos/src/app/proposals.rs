@@ -8,7 +8,6 @@ use tokio::time::{Duration, Instant, sleep, timeout_at};
 use super::App;
 use super::many::{self, Outcome};
 use crate::error::Refusal;
-use crate::options::LIMIT;
 use crate::store::command::{Change, Proposal};
 use crate::store::version::Version;
 
@@ -51,7 +50,7 @@ impl App {
             Ok((tag, command))
         });
         let commands = commands.collect::<Result<Vec<_>, Refusal>>()?;
-        let node = self.node.with_timeout(LIMIT);
+        let node = self.node.clone();
         let proposed = spawn_blocking(move || (many::propose(&node, &commands), commands));
         let (outcomes, commands) = proposed.await.map_err(Refusal::internal)?;
         let (mut outcomes, mut answers) = (outcomes.into_iter(), Vec::new());
@@ -83,7 +82,7 @@ impl App {
         command: &[u8],
         mut first: Option<Outcome>,
     ) -> Result<C::Answer, Refusal> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + self.request_timeout;
         let mut watch = None;
         loop {
             let left = deadline.duration_since(Instant::now());

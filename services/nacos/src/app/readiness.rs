@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::App;
 use crate::error::Refusal;
-use crate::options::LIMIT;
 
 /// Whether the server has caught up since it was started, or became a member again.
 #[derive(Debug, Default)]
@@ -50,7 +49,7 @@ impl App {
     /// # Errors
     /// No majority has answered within the time that a change may take.
     pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
-        match timeout(LIMIT, self.read_barrier()).await {
+        match timeout(self.request_timeout, self.read_barrier()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(Refusal::down()),
         }

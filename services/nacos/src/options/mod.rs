@@ -20,7 +20,7 @@ use ringraft::{Guard, Member, NodeId};
 
 pub use self::token_key::TokenKey;
 
-/// How long a change waits for a leader and for room. Clients give up after a few seconds more.
+/// How long a change waits for a leader and for room, with the default election timeout. Clients give up after a few seconds more.
 pub(crate) const LIMIT: Duration = Duration::from_secs(5);
 
 /// The host by which the list names this server. The first of these counts.
