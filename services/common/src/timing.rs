@@ -11,6 +11,8 @@ const ELECTION_TIMEOUTS_MS: RangeInclusive<u64> = 100..=3_600_000;
 const MIN_SNAPSHOT_BYTES_PER_SECOND: u64 = 10_000;
 /// With a longer timeout, pings would be too rare for a peer that has the default.
 const MAX_CONNECTION_TIMEOUT: Duration = Duration::from_secs(9);
+/// With rarer heartbeats, a follower that still has the default election timeout would campaign.
+const MAX_HEARTBEAT: Duration = Duration::from_millis(300);
 
 /// The election timeout and the rate of snapshots of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,6 +66,9 @@ impl Timing {
         let (host, group) = (&mut config.host, &mut config.group);
         let election = self.election_timeout.unwrap_or(group.election_timeout);
         group.election_timeout = election;
+        if election / 10 > MAX_HEARTBEAT {
+            group.heartbeat.get_or_insert(MAX_HEARTBEAT);
+        }
         // A request outlasts an election.
         group.proposal_timeout = group.proposal_timeout.max(election.saturating_mul(4));
         // A broken connection to the leader starts an election early.
@@ -107,6 +112,16 @@ mod tests {
         assert!(config.group.proposal_timeout > 2 * election);
         assert!(config.host.connection_timeout >= election);
         assert_eq!(config.host.snapshot_bytes_per_second, Some(2_000_000));
+    }
+
+    /// The setting arrives by a rolling restart, or by an upgrade from a release that ignores it.
+    #[test]
+    fn a_leader_with_a_long_election_timeout_keeps_followers_with_the_default() {
+        let (mut timing, mut raised) = (Timing::default(), config());
+        timing.set_election_timeout("20000").expect("valid");
+        timing.apply(&mut raised);
+        let heartbeat = raised.group.heartbeat.expect("it is bounded");
+        assert!(3 * heartbeat < config().group.election_timeout);
     }
 
     #[test]
