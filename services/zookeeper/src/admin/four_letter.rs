@@ -52,7 +52,8 @@ pub(crate) fn answer(first: &[u8], context: &Context<'_>) -> Option<String> {
 
 impl Context<'_> {
     pub(crate) fn is_serving(&self) -> bool {
-        self.status.is_member && self.status.leader.is_some()
+        let is_stalled = self.status.unfit.is_some_and(ringraft::Unfit::is_stall);
+        self.status.is_member && self.status.leader.is_some() && !is_stalled
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
