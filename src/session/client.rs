@@ -434,9 +434,11 @@ impl<W: Wait> Client<W> {
         let mut pause = FIRST_PAUSE;
         let mut in_doubt = false;
         let mut stopped = 0; // Attempts in a row that found no running node.
+        let mut overtaken = Vec::new();
         loop {
             let mut next = (self.at + 1) % self.nodes.len().max(1);
-            let refused = match self.attempt(time_left(deadline), &mut next).await {
+            let attempt = self.attempt(time_left(deadline), &mut next, &mut overtaken);
+            let refused = match attempt.await {
                 Ok(Reply { bytes, .. }) => return Ok(Answered { bytes, in_doubt }),
                 Err(refused) => refused,
             };
@@ -466,7 +468,13 @@ impl<W: Wait> Client<W> {
 
     /// Proposes `bytes` on the present node, and waits for `limit` at most. If a probe overtakes
     /// the attempt, the outcome is `Unknown`, and `next` becomes the position of the probe's node.
-    async fn attempt(&mut self, limit: Duration, next: &mut usize) -> Outcome {
+    /// The attempt then joins the `overtaken` ones, which may still be answered.
+    async fn attempt(
+        &mut self,
+        limit: Duration,
+        next: &mut usize,
+        overtaken: &mut Vec<Pending>,
+    ) -> Outcome {
         // The list may have become shorter, or empty.
         let node = self.nodes.get(self.at).ok_or(ProposeError::Stopped)?;
         let deadline = deadline(limit);
@@ -483,11 +491,14 @@ impl<W: Wait> Client<W> {
                 Err(_) if time_left(deadline).is_zero() => return Err(ProposeError::Unknown),
                 Err(unanswered) => pending = unanswered,
             }
-            if let Some(at) = self.probe(&mut probes, time_left(deadline)) {
+            let faster = self.probe(&mut probes, time_left(deadline));
+            if let Some(reply) = late_reply(overtaken) {
+                return Ok(reply);
+            }
+            if let Some(at) = faster {
                 *next = at;
-                return pending
-                    .wait_timeout(Duration::ZERO)
-                    .unwrap_or(Err(ProposeError::Unknown));
+                overtaken.push(pending);
+                return late_reply(overtaken).ok_or(ProposeError::Unknown);
             }
         }
     }
@@ -510,6 +521,18 @@ impl<W: Wait> Client<W> {
         }
         None
     }
+}
+
+/// Returns the reply to one of these attempts, and keeps those that still wait.
+fn late_reply(attempts: &mut Vec<Pending>) -> Option<Reply> {
+    for attempt in std::mem::take(attempts) {
+        match attempt.wait_timeout(Duration::ZERO) {
+            Ok(Ok(reply)) => return Some(reply),
+            Ok(Err(_)) => {}
+            Err(unanswered) => attempts.push(unanswered),
+        }
+    }
+    None
 }
 
 fn unexpected(answer: Answer<'_>, request: &str) -> SessionError {
