@@ -1,7 +1,7 @@
 //! The engine of both `Client` and `Pipeline`: the requests, the connection that carries them, and the session. No call blocks.
 //!
 //! When a better node is found, the present one first answers the requests in flight. So a move puts no outcome in doubt.
-//! It is left earlier only if it makes no progress with them, and they can be repeated.
+//! It is left earlier if it cannot serve, or if it makes no progress with requests that can be repeated.
 
 use std::io;
 use std::time::{Duration, Instant};

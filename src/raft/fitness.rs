@@ -16,7 +16,7 @@ use crate::unfit::Unfit;
 
 /// Work may wait for this many election timeouts. With the defaults a request times out then, and a
 /// vote of several flushes of two seconds still fits.
-const LIMIT_TIMEOUTS: u64 = 10;
+pub(crate) const LIMIT_TIMEOUTS: u64 = 10;
 /// A report is repeated this often in an election timeout, in case that one is lost.
 const REPORTS_PER_TIMEOUT: u64 = 4;
 /// A delay below this fraction of an election timeout counts as none: the flushes of a leadership

@@ -80,7 +80,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 pub(crate) use self::change::ChangeRefused;
-pub(crate) use self::fitness::{Delays, Sample};
+pub(crate) use self::fitness::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::heal::DataLoss;
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;

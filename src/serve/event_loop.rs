@@ -124,6 +124,8 @@ pub(super) struct EventLoop {
     watch: Watch,
     requests: Requests,
     now_us: u64,
+    /// When a stall of the node has outlasted the timeout of a request; `u64::MAX` without a stall.
+    useless_from_us: u64,
     refusals: LogLimiter,
 }
 
@@ -182,6 +184,7 @@ impl EventLoop {
                 node,
             },
             now_us: 0,
+            useless_from_us: u64::MAX,
             refusals: LogLimiter::default(),
             options,
             poller,
@@ -219,19 +222,20 @@ impl EventLoop {
             }
         };
         let (node, before) = (&self.requests.node, self.requests.status);
+        let shared = node.shared();
+        self.useless_from_us = match shared.fitness_at(self.now_us) {
+            Err(unfit) if unfit.is_stall() => {
+                let patience_us = shared.published_fitness.patience_us();
+                self.useless_from_us.min(self.now_us + patience_us)
+            }
+            _ => u64::MAX,
+        };
         let role = match node.leader() {
             _ if node.shared().is_stopping() || !node.is_member() => Role::OutOfService,
             None => Role::Leaderless,
             Some(leader) if leader.0 == before.node => Role::Leader,
             // Clients of every release leave a node with this role. A stalled leader hands over.
-            Some(_)
-                if node
-                    .shared()
-                    .fitness_at(self.now_us)
-                    .is_err_and(|it| it.is_stall()) =>
-            {
-                Role::Leaderless
-            }
+            Some(_) if self.useless_from_us <= self.now_us => Role::Leaderless,
             Some(_) => Role::Follower,
         };
         let status = Status {

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use crate::config::group::GroupConfig;
+use crate::raft::LIMIT_TIMEOUTS;
 use crate::unfit::Unfit;
 
 /// Stands for a fit node, among the positions in [`Unfit::ALL`].
@@ -12,18 +14,25 @@ pub(crate) struct PublishedFitness {
     verdict: AtomicU8,
     /// A consensus stage that has not renewed the verdict by this time is blocked.
     expires_us: AtomicU64,
-}
-
-impl Default for PublishedFitness {
-    fn default() -> Self {
-        Self {
-            verdict: AtomicU8::new(Unfit::NoLeader as u8),
-            expires_us: AtomicU64::new(u64::MAX),
-        }
-    }
+    patience_ms: u32,
 }
 
 impl PublishedFitness {
+    pub(crate) fn new(config: &GroupConfig) -> Self {
+        let limit = config.election_timeout * LIMIT_TIMEOUTS as u32;
+        let patience = config.proposal_timeout.saturating_sub(limit);
+        Self {
+            verdict: AtomicU8::new(Unfit::NoLeader as u8),
+            expires_us: AtomicU64::new(u64::MAX),
+            patience_ms: patience.as_millis().try_into().unwrap_or(u32::MAX),
+        }
+    }
+
+    /// For how long requests may still succeed on a node that counts as stalled.
+    pub(crate) fn patience_us(&self) -> u64 {
+        u64::from(self.patience_ms) * 1000
+    }
+
     pub(crate) fn set(&self, verdict: Option<Unfit>, expires_us: u64) {
         self.verdict
             .store(verdict.map_or(FIT, |it| it as u8), Ordering::Relaxed);
@@ -45,8 +54,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_stall_is_borne_until_requests_time_out() {
+        let mut config = GroupConfig::new(0, Vec::new());
+        assert_eq!(PublishedFitness::new(&config).patience_us(), 0);
+        config.proposal_timeout = std::time::Duration::from_secs(60);
+        assert_eq!(PublishedFitness::new(&config).patience_us(), 50_000_000);
+    }
+
+    #[test]
     fn every_verdict_holds_until_it_expires() {
-        let published = PublishedFitness::default();
+        let published = PublishedFitness::new(&GroupConfig::new(0, Vec::new()));
         for verdict in Unfit::ALL.iter().copied().map(Some).chain([None]) {
             published.set(verdict, 10);
             assert_eq!(published.get(9), verdict);

@@ -190,7 +190,7 @@ impl Shared {
             ack_metadata: AckMetadata::default(),
             digests: Digests::default(),
             readiness: Readiness::default(),
-            published_fitness: PublishedFitness::default(),
+            published_fitness: PublishedFitness::new(&context.config.group),
             levels: PeerLevels::default(),
             log_offset_us: AtomicU64::new(0),
             log_reference_us: AtomicU64::new(0),
