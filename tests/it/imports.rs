@@ -72,7 +72,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "net/src",
         order: &[
-            "frame gather listener secrets tls_check",
+            "frame gather keepalive listener secrets tls_check",
             "hello no_tls receive_buffer send_queue",
             "event fuzzing",
             "tls waker",
@@ -116,7 +116,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "budget clients fairness monitor outbox pod properties queue secrets start",
+            "budget clients fairness monitor outbox pod properties queue secrets start timing",
             "event_loop java log process",
         ],
         exceptions: &[],
