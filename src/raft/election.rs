@@ -42,6 +42,14 @@ impl Core {
         self.election_due_us = self.now_us + wait_us;
     }
 
+    /// A peer has connected. The earlier terms may have failed for want of it, so the next one does not wait for a grown timeout.
+    pub(super) fn cut_grown_timeout(&mut self) {
+        if self.leader.is_none() && self.leaderless_terms > 1 && !self.excluded {
+            let timeout = self.config.election_timeout_us;
+            self.campaign_within(self.flush_allowance_us() + timeout, timeout);
+        }
+    }
+
     fn grown_timeout_us(&self) -> u64 {
         let failed = self.leaderless_terms.saturating_sub(1);
         self.config.election_timeout_us << failed.min(MAX_DOUBLINGS)
@@ -157,12 +165,12 @@ impl Core {
             self.election_due_us = self.election_due_us.min(until_us + spread);
             return;
         }
+        self.fail_forwarded_reads(); // The leader is silent.
         if self.defers_to_others() {
             return;
         }
         self.leader = None;
         self.role = Role::PreCandidate;
-        self.fail_forwarded_reads();
         self.announce_role();
         self.votes.clear();
         self.count_vote(self.id(), true);

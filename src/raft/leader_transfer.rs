@@ -226,6 +226,7 @@ impl Core {
                 self.is_fit_to_lead(id),
                 self.is_long_connected(id),
                 rank(members.priority(id)),
+                self.is_as_quick(self.delays_of(id).write_us),
             )
         };
         let choices = self.active_voters().filter(|id| self.may_succeed(to, *id));

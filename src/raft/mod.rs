@@ -542,6 +542,7 @@ impl Core {
         if self.role == Role::Leader {
             self.wake(now_us); // The peer may lack something.
         }
+        self.cut_grown_timeout();
         let peer = &mut self.peers[at];
         peer.connected = true;
         peer.backlog_end = peer.backlog_end.max(self.commit);

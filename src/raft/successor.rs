@@ -168,8 +168,17 @@ impl Core {
 
     /// Whether a peer could serve as the leader right away, about as well as this node.
     pub(crate) fn is_fit_to_lead(&self, id: u64) -> bool {
-        let bound_us = self.config.election_timeout_us / 2 + 2 * self.own_delays().expected_us();
-        self.is_active(id) && self.has_caught_up(id) && self.delays_of(id).waiting_us() <= bound_us
+        let (own_us, other) = (self.own_delays().expected_us(), self.delays_of(id));
+        self.is_active(id)
+            && self.has_caught_up(id)
+            && self.is_as_quick(other.waiting_us())
+            && !self.is_stall(other.write_us, own_us)
+    }
+
+    /// Whether a peer's delay is about as short as those of this node.
+    pub(super) fn is_as_quick(&self, delay_us: u64) -> bool {
+        let own_us = self.own_delays().expected_us();
+        delay_us <= self.config.election_timeout_us / 2 + 2 * own_us
     }
 
     /// Whether a node would acknowledge the next entry about as soon as this leader's disk.
@@ -232,7 +241,9 @@ impl Core {
                 .peer(id)
                 .is_some_and(|peer| peer.reports_delays || peer.matched > self.own_matched);
             let assumed_us = if is_known { 0 } else { own.write_us };
-            let other_us = other.disk_us.max(other.write_us).max(assumed_us);
+            // Its last write may be from an outage of all disks, and this leader sends no further one.
+            let write_us = other.write_us.min(self.config.disk_stall_us);
+            let other_us = other.disk_us.max(write_us).max(assumed_us);
             self.is_active(id) && self.is_stall(own.disk_us, other_us)
         };
         let members = self.memberships.current();

@@ -310,6 +310,50 @@ fn the_successor_is_the_voter_that_can_serve_soonest() {
 }
 
 #[test]
+fn a_near_voter_with_a_slow_disk_is_not_the_successor() {
+    let mut group = Group::new(&[]);
+    group.set(&[2], |it| it.flush_us = 2 * TIMEOUT_US);
+    group.set(&[3], |it| it.link_us = STEP_US);
+    group.run(3);
+    group.has_load = false;
+    while group.cluster.pending_writes(2) > 0 {
+        group.step();
+    }
+    group.step();
+    assert_eq!(group.successor(), 3);
+}
+
+#[test]
+fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead() {
+    let mut group = Group::new(&[]);
+    group.set(&[2], |it| it.flush_us = 5 * TIMEOUT_US);
+    group.run(6);
+    group.has_load = false;
+    while group.cluster.pending_writes(2) > 0 {
+        group.step();
+    }
+    group.run(1);
+    let core = group.cluster.node(1).core();
+    assert!(!core.is_fit_to_lead(2) && core.is_fit_to_lead(3));
+}
+
+#[test]
+fn a_leader_that_stays_hung_after_an_outage_of_all_disks_hands_over() {
+    let mut group = Group::new(&[]);
+    group.set(&[1, 2, 3], |it| it.flush_us = HUNG);
+    group.run(1);
+    group.has_load = false;
+    group.run(11);
+    for id in [2, 3] {
+        let writes = group.cluster.pending_writes(id);
+        group.cluster.persist(id, writes);
+    }
+    group.set(&[2, 3], |it| (it.flush_us, it.flush) = (0, None));
+    group.run(14);
+    assert!(group.leadership().is_some_and(|(id, _)| id != 1));
+}
+
+#[test]
 fn a_priority_counts_beside_voters_without_one() {
     let mut group = Group::new(&[(2, 1), (3, 0)]);
     group.run(10);

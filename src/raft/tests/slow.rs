@@ -252,3 +252,36 @@ fn the_read_of_an_open_seat_needs_a_round() {
     let is_round = |it: &Envelope| matches!(it.message, Message::Heartbeat { round: 1, .. });
     assert!(group.cluster.net.len() == 2 && group.cluster.net.iter().all(is_round));
 }
+
+#[test]
+fn a_new_connection_ends_the_wait_for_a_grown_timeout() {
+    let mut group = Timed::new(1, 0, &[0, 0, 0]);
+    let (core, now_us, _) = group.cluster.input(2);
+    core.become_follower(2, None);
+    core.leaderless_terms = 6;
+    core.await_outcome();
+    assert!(core.election_due_us >= now_us + 32 * TIMEOUT_MS * 1000);
+    group.cluster.peer_up(2, 3);
+    let due_us = group.cluster.node(2).core().election_due_us;
+    assert!(due_us <= now_us + 3 * TIMEOUT_MS * 1000);
+}
+
+#[test]
+fn a_follower_that_leaves_the_campaign_to_others_fails_its_reads() {
+    let membership = Membership {
+        priorities: vec![(2, 0)],
+        ..Membership::of_voters(vec![1, 2, 3])
+    };
+    let mut group = Timed::new(1, 0, &[0, 0, 0]);
+    group.cluster = Cluster::new(membership, &[], config());
+    group.cluster.campaign(1);
+    group.until_committed(1);
+    group.run(10);
+    group
+        .cluster
+        .call(2, |core, now_us, _| core.read(now_us, 1));
+    group.cluster.now_us += 2 * TIMEOUT_MS * 1000;
+    group.cluster.tick(2);
+    let core = group.cluster.node(2).core();
+    assert_eq!((core.reads.len(), core.leader()), (0, Some(1)));
+}
