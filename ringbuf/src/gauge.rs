@@ -7,8 +7,11 @@ use std::any::Any;
 use std::fmt;
 use std::mem::offset_of;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+/// Number of threads that can send simultaneously without yielding.
+pub(crate) const STRIPES: usize = 16;
 
 /// Reads the counters of a ring, from any thread at any time. Cheap to clone.
 ///
@@ -77,13 +80,17 @@ pub(crate) struct Counters {
     pub(crate) sender: SenderCounters,
     pub(crate) name: &'static str,
     capacity: u32,
-    /// Marks that lead the reader to another array; of a ring with one writer.
-    marks: AtomicU32,
+    /// Marks that lead the reader to another array; of a ring with one writer. The count wraps:
+    /// the reader is behind by one mark for each size of array at most.
+    marks: AtomicU16,
+    /// `larger` holds an array.
+    has_larger: AtomicBool,
     /// The stripes, in a ring with many writers.
-    pub(crate) stripes: OnceLock<Box<[Line<Stripe>]>>,
-    reader: ReaderCounters,
+    pub(crate) stripes: OnceLock<Box<[Line<Stripe>; STRIPES]>>,
     /// The arrays of slots that the reader has not reached yet.
     larger: Mutex<Option<Box<Larger>>>,
+    /// The reader's counter.
+    received: AtomicU64,
 }
 
 /// A larger array of slots: the poller of a type that the gauge does not know.
@@ -94,7 +101,7 @@ struct Larger {
 
 const _: () = {
     const CACHE_LINE: usize = 64;
-    let (sender, reader) = (offset_of!(Counters, sender), offset_of!(Counters, reader));
+    let (sender, reader) = (offset_of!(Counters, sender), offset_of!(Counters, received));
     assert!(sender + CACHE_LINE <= reader);
 };
 
@@ -112,14 +119,6 @@ pub(crate) struct Stripe {
     pub(crate) counters: SenderCounters,
 }
 
-/// The reader's counters. Only the reader writes them, apart from `has_larger`, which it only clears.
-#[derive(Default)]
-struct ReaderCounters {
-    received: AtomicU64,
-    /// There is an array of slots that the reader has not reached yet.
-    has_larger: AtomicBool,
-}
-
 /// Counters with one writer at a time.
 #[derive(Default)]
 pub(crate) struct SenderCounters {
@@ -132,10 +131,11 @@ impl Counters {
         Arc::new(Self {
             name,
             capacity: capacity as u32,
-            marks: AtomicU32::new(0),
+            marks: AtomicU16::new(0),
+            has_larger: AtomicBool::new(false),
             stripes: OnceLock::new(),
             sender: SenderCounters::default(),
-            reader: ReaderCounters::default(),
+            received: AtomicU64::new(0),
             larger: Mutex::default(),
         })
     }
@@ -152,12 +152,12 @@ impl Counters {
     /// Whether a ring with one writer has more slots or marks than the reader has found. Both are counted before the reader is
     /// woken for them.
     #[inline]
-    pub(crate) fn has_more(&self, received: u64, marks: u32) -> bool {
+    pub(crate) fn has_more(&self, received: u64, marks: u16) -> bool {
         self.sender.sent.load(Acquire) > received || self.marks.load(Acquire) != marks
     }
 
     fn sum(&self, counter: impl Fn(&SenderCounters) -> &AtomicU64) -> u64 {
-        let stripes = self.stripes.get().into_iter().flatten();
+        let stripes = self.stripes.get().into_iter().flat_map(|all| all.iter());
         let many = stripes.map(|stripe| &stripe.0.counters);
         let all = many.chain([&self.sender]);
         all.map(|counters| counter(counters).load(Relaxed)).sum()
@@ -167,13 +167,13 @@ impl Counters {
     /// rely on them being free.
     #[inline]
     pub(crate) fn set_received(&self, received: u64) {
-        self.reader.received.store(received, Release);
+        self.received.store(received, Release);
     }
 
     /// Not read for a ring with one writer that has slots: a mark in one of them leads to the next.
     #[inline]
     pub(crate) fn has_larger(&self) -> bool {
-        self.reader.has_larger.load(Acquire)
+        self.has_larger.load(Acquire)
     }
 
     /// Adds an array of slots after those that the reader is to follow first.
@@ -184,7 +184,7 @@ impl Counters {
             end = &mut other.next;
         }
         *end = Some(Box::new(Larger { poller, next: None }));
-        self.reader.has_larger.store(true, Release);
+        self.has_larger.store(true, Release);
     }
 
     /// Called by the reader, which is done with the array before.
@@ -196,7 +196,7 @@ impl Counters {
             first.poller
         });
         if larger.is_none() {
-            self.reader.has_larger.store(false, Release);
+            self.has_larger.store(false, Release);
         }
         poller
     }
@@ -209,7 +209,7 @@ impl Counters {
 
     #[inline]
     pub(crate) fn received(&self) -> u64 {
-        self.reader.received.load(Acquire)
+        self.received.load(Acquire)
     }
 }
 

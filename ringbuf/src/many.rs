@@ -27,16 +27,13 @@ use disruptor::{
     build_multi_producer,
 };
 
-use crate::gauge::{Counters, Gauge, Line, SenderCounters, Stripe};
+use crate::gauge::{Counters, Gauge, Line, STRIPES, SenderCounters, Stripe};
 use crate::receiver::{ManyPoller, Mark, Poller, Receiver, Slot};
 use crate::ring::Full;
 use crate::sleeper::Waker;
 
 /// Minimum capacity of a ring with many writers, and the slots that it gets with the first send.
 pub const MIN_MANY_CAPACITY: usize = 64;
-
-/// Number of threads that can send simultaneously without yielding.
-const STRIPES: usize = 16;
 
 /// Creates a ring of `capacity` slots with any number of writers and one reader. The parameters are
 /// those of [`ring`](crate::ring()), and it grows in the same way.
@@ -302,9 +299,9 @@ impl<T> Shared<T> {
         slots < capacity && self.counters.depth() < capacity as u64
     }
 
-    fn stripes(&self) -> &[Line<Stripe>] {
+    fn stripes(&self) -> &[Line<Stripe>; STRIPES] {
         let stripes = &self.counters.stripes;
-        stripes.get_or_init(|| (0..STRIPES).map(|_| Line::default()).collect())
+        stripes.get_or_init(Box::default)
     }
 
     /// Borrows the stripe of this thread, or the next free one.

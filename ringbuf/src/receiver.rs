@@ -37,7 +37,7 @@ pub(crate) type ManyPoller<T> = EventPoller<Slot<T>, MultiProducerBarrier>;
 /// The `disruptor` crate's poller for each kind of ring; `None` while the ring has no slots.
 pub(crate) enum Poller<T> {
     /// With the number of marks that have led it to another array.
-    One(Option<Box<OnePoller<T>>>, u32),
+    One(Option<Box<OnePoller<T>>>, u16),
     Many(Option<Box<ManyPoller<T>>>),
 }
 
@@ -142,7 +142,11 @@ impl<T: Send + Sync + 'static> Receiver<T> {
             return;
         }
         let counters = &self.progress.counters;
-        let stripes = counters.stripes.get().into_iter().flatten();
+        let stripes = counters
+            .stripes
+            .get()
+            .into_iter()
+            .flat_map(|all| all.iter());
         let handles = stripes.map(|stripe| match stripe.0.handle.try_lock() {
             Err(TryLockError::Poisoned(handle)) => Some(handle.into_inner()),
             handle => handle.ok(),
@@ -190,7 +194,7 @@ impl Progress {
     /// Whether a ring with one writer has something for the reader. Reads one cache line, where a look at the slots reads
     /// several: a thread with many rings mostly finds them empty.
     #[inline]
-    fn has_more(&self, marks: u32) -> bool {
+    fn has_more(&self, marks: u16) -> bool {
         self.counters.has_more(self.received, marks)
     }
 

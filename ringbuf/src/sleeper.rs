@@ -119,6 +119,15 @@ impl Waker {
         waker
     }
 
+    /// Whether both wakers have the same effect.
+    #[doc(hidden)]
+    pub fn is_same(&self, other: &Self) -> bool {
+        let target = |waker: &Self| waker.target.as_ref().map(Arc::as_ptr);
+        target(self) == target(other)
+            && self.reader == other.reader
+            && self.ring_bit == other.ring_bit
+    }
+
     /// Wakes the sleeper. Call it after publishing anything that the sleeper checks for. It costs a
     /// fence and a load while the sleeper is awake, and a notification otherwise. It never blocks,
     /// and may be called on the sleeper's own thread.

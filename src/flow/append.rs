@@ -215,11 +215,8 @@ impl<D: Dir> Append<D> {
         watermarks.set_durable(durable);
         self.shared.hops.pass(Stamp::Flushed, durable);
         let entries = durable.saturating_sub(before);
-        watermarks.count_flush_size(entries);
+        watermarks.count_flush(entries, self.log.take_flush_time().map(micros));
         watermarks.set_direct_flushes(self.log.direct_flushes());
-        if let Some(took) = self.log.take_flush_time() {
-            watermarks.count_flush_time(micros(took));
-        }
         if covered > written {
             watermarks.set_durable_write(covered);
             self.wakers.consensus.wake();

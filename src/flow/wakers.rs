@@ -15,16 +15,23 @@ pub(crate) struct Wakers {
 }
 
 impl Wakers {
+    /// One waker for each thread: stages on the same thread share theirs.
     pub(crate) fn all(&self) -> Vec<Waker> {
-        vec![
-            self.consensus.clone(),
-            self.append.clone(),
-            self.network.clone(),
-            self.apply.clone(),
-            self.reply.clone(),
-            self.limits.clone(),
-            self.background.clone(),
-            self.transfer.clone(),
-        ]
+        let mut all: Vec<Waker> = Vec::new();
+        for waker in [
+            &self.consensus,
+            &self.append,
+            &self.network,
+            &self.apply,
+            &self.reply,
+            &self.limits,
+            &self.background,
+            &self.transfer,
+        ] {
+            if !all.iter().any(|known| known.is_same(waker)) {
+                all.push(waker.clone());
+            }
+        }
+        all
     }
 }

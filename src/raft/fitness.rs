@@ -62,7 +62,7 @@ pub(crate) struct Sample {
 }
 
 /// Measures the time in a queue, by following one item at a time.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Lag {
     /// The position of the followed item.
     mark: u64,
@@ -101,9 +101,9 @@ impl Lag {
     }
 }
 
-/// A node's measurements of itself.
-#[derive(Debug, Default)]
-pub(super) struct Fitness {
+/// The waits in progress on a node. The default: there is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Waits {
     /// From appended to committed.
     commit: Lag,
     /// From committed to applied.
@@ -111,6 +111,16 @@ pub(super) struct Fitness {
     reads: Lag,
     /// From committed on the leader to applied here.
     behind: Lag,
+    commit_stall: Stopwatch,
+    leaderless: Stopwatch,
+    catching_up: Stopwatch,
+}
+
+/// A node's measurements of itself.
+#[derive(Debug, Default)]
+pub(super) struct Fitness {
+    /// `None` on a quiescent node, and until the next wait begins.
+    waits: Option<Box<Waits>>,
     applied: u64,
     /// The commit index in the leader's last append, which may be beyond this node's log.
     pub(super) leader_commit: Option<u64>,
@@ -119,17 +129,26 @@ pub(super) struct Fitness {
     sampled_us: Option<u64>,
     /// The commit index at the last sample; `None` before the first.
     sampled_commit: Option<u64>,
-    commit_stall: Stopwatch,
-    leaderless: Stopwatch,
-    catching_up: Stopwatch,
     verdict: Option<Unfit>,
     report_due_us: u64,
     /// Whether the last report had a wait in progress, and whether it had any delay.
     reported: (bool, bool),
 }
 
+impl Fitness {
+    fn set_waits(&mut self, waits: Waits) {
+        if self.waits.is_some() || waits != Waits::default() {
+            **self.waits.get_or_insert_default() = waits;
+        }
+    }
+
+    pub(super) fn release_memory(&mut self) {
+        self.waits.take_if(|waits| **waits == Waits::default());
+    }
+}
+
 /// Measures for how long a condition has held.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Stopwatch(Option<u64>);
 
 impl Stopwatch {
@@ -150,18 +169,23 @@ impl Core {
         self.now_us = now_us;
         let has_leader = self.has_working_leader();
         let is_uncommitted = has_leader && self.commit < self.log.last();
-        let behind_us = self.measure_distance(sample, has_leader);
+        let mut waits = self.fitness.waits.as_deref().copied().unwrap_or_default();
+        let behind_us = self.measure_distance(&mut waits, sample, has_leader);
         let own = &mut self.fitness;
         own.applied = sample.applied;
-        own.commit.observe(now_us, self.commit, self.log.last());
-        own.apply.observe(now_us, sample.applied, sample.committed);
-        own.reads
+        waits.commit.observe(now_us, self.commit, self.log.last());
+        waits
+            .apply
+            .observe(now_us, sample.applied, sample.committed);
+        waits
+            .reads
             .observe(now_us, sample.reads_taken, sample.reads_sent);
         let is_same_commit = own.sampled_commit.replace(self.commit) == Some(self.commit);
-        let commit_us = own
+        let commit_us = waits
             .commit_stall
             .observe(now_us, is_uncommitted && is_same_commit);
-        let leaderless_us = own.leaderless.observe(now_us, !has_leader);
+        let leaderless_us = waits.leaderless.observe(now_us, !has_leader);
+        own.set_waits(waits);
 
         let (delays, limit_us) = (self.own_delays(), self.fitness_limit_us());
         // A cause comes before its effects.
@@ -201,7 +225,7 @@ impl Core {
     }
 
     /// Returns how far the state is behind the leader's commit index, in time.
-    fn measure_distance(&mut self, sample: Sample, has_leader: bool) -> u64 {
+    fn measure_distance(&mut self, waits: &mut Waits, sample: Sample, has_leader: bool) -> u64 {
         // A new leader's commit index may be far too low, until an entry of its term is committed.
         let is_current = self.log.term(self.commit) == Some(self.term);
         let sampled_us = (!self.is_resting()).then_some(self.now_us);
@@ -219,13 +243,13 @@ impl Core {
         match own.leader_commit.filter(|_| is_known) {
             Some(commit) => {
                 let goal = commit.max(self.commit);
-                own.has_caught_up |= own.behind.observe(self.now_us, sample.applied, goal);
+                own.has_caught_up |= waits.behind.observe(self.now_us, sample.applied, goal);
             }
-            None => own.behind = Lag::default(),
+            None => waits.behind = Lag::default(),
         }
         let is_catching_up = has_leader && !own.has_caught_up;
-        let catching_up_us = own.catching_up.observe(self.now_us, is_catching_up);
-        own.behind.delay_us().max(catching_up_us)
+        let catching_up_us = waits.catching_up.observe(self.now_us, is_catching_up);
+        waits.behind.delay_us().max(catching_up_us)
     }
 
     /// This node's notable delays.
@@ -233,17 +257,20 @@ impl Core {
         let least_us = self.config.election_timeout_us / NOTABLE_FRACTION;
         let notable = |delay_us| if delay_us < least_us { 0 } else { delay_us };
         let own = &self.fitness;
+        let apply_us = |waits: &Waits| waits.apply.delay_us().max(waits.reads.delay_us());
         Delays {
             disk_us: notable(self.writes.stalled_us(self.now_us)),
             write_us: notable(self.writes.last_took_us().min(self.fitness_limit_us())),
-            apply_us: notable(own.apply.delay_us().max(own.reads.delay_us())),
+            apply_us: notable(own.waits.as_deref().map_or(0, apply_us)),
             applied: own.applied,
         }
     }
 
     /// How long an entry takes to be committed under the present load; 0 without load.
     pub(super) fn commit_time_us(&self) -> u64 {
-        self.fitness.commit.previous_us.min(self.fitness_limit_us())
+        let waits = self.fitness.waits.as_ref();
+        let commit_us = waits.map_or(0, |waits| waits.commit.previous_us);
+        commit_us.min(self.fitness_limit_us())
     }
 
     /// Returns the leader and the delays to send to it, if a report is due. Called after a sample.
@@ -267,7 +294,10 @@ impl Core {
     pub(super) fn needs_samples(&self) -> bool {
         let own = &self.fitness;
         own.verdict.is_some()
-            || own.apply.is_waiting
+            || own
+                .waits
+                .as_ref()
+                .is_some_and(|waits| waits.apply.is_waiting)
             || self.own_delays().apply_us > 0
             || own
                 .sampled_commit

@@ -177,7 +177,7 @@ impl Core {
             let may_send = peer.connected
                 && match peer.mode {
                     Mode::Probe { sent } => !sent,
-                    Mode::Replicate => !is_idle && peer.window.room() > 0,
+                    Mode::Replicate => !is_idle && self.config.room_in(&peer.window) > 0,
                     Mode::Snapshot { .. } => false,
                 };
             if !may_send {
@@ -222,10 +222,13 @@ impl Core {
         let (peer, last) = (&self.peers[at], self.log.last());
         let mut append = self.empty_append(peer.next - 1);
         if peer.next <= last {
-            let room = peer.window.room().min(self.config.max_append_bytes);
+            let room = self
+                .config
+                .room_in(&peer.window)
+                .min(self.config.max_append_bytes);
             let (_, cut) = self.log.runs_from(peer.next, last);
             let (fits, bytes) = sizes.fit(peer.next, cut, room);
-            if bytes > peer.window.room() && !peer.window.is_empty() {
+            if bytes > self.config.room_in(&peer.window) && !peer.window.is_empty() {
                 return None;
             }
             (append.runs, append.last) = self.log.runs_from(peer.next, fits);

@@ -41,6 +41,10 @@ impl TermRuns {
         }
     }
 
+    pub(crate) fn release_memory(&mut self) {
+        self.runs.shrink_to_fit();
+    }
+
     pub(crate) fn base_index(&self) -> u64 {
         self.base_index
     }

@@ -148,11 +148,7 @@ impl Core {
                     peer.forget_acknowledged();
                 }
                 None => {
-                    let (messages, bytes) = (
-                        self.config.max_inflight_messages,
-                        self.config.max_inflight_bytes,
-                    );
-                    let mut peer = Progress::new(id, messages, bytes);
+                    let mut peer = Progress::new(id);
                     peer.reset(next, now_us);
                     self.peers.push(peer);
                 }

@@ -101,7 +101,7 @@ use self::lease::Lease;
 use self::log::TermRuns;
 use self::membership::Memberships;
 use self::priority::Preference;
-use self::progress::Progress;
+use self::progress::{Progress, Window};
 use self::quiesce::Rest;
 use self::read::Reads;
 use self::rng::Rng;
@@ -145,6 +145,13 @@ pub(crate) struct CoreConfig {
     pub(crate) rest_after_us: u64,
     /// How long a new commit index may wait for an append that carries it.
     pub(crate) commit_delay_us: u64,
+}
+
+impl CoreConfig {
+    /// The number of bytes that the next message to a peer may carry.
+    fn room_in(&self, window: &Window) -> u64 {
+        window.room(self.max_inflight_messages, self.max_inflight_bytes)
+    }
 }
 
 /// The state that recovery has found on disk.
@@ -270,7 +277,7 @@ pub(crate) struct Core {
     connections: Vec<(u64, u64)>,
 
     data_loss: Option<DataLoss>,
-    lost_vote: Option<LostVote>,
+    lost_vote: Option<Box<LostVote>>,
     heal_requests: HealRequests,
 
     rng: Rng,
@@ -283,14 +290,13 @@ pub(crate) struct Core {
 /// Entry points. Each takes the time, which must not go backwards.
 impl Core {
     pub(crate) fn new(config: CoreConfig, initial: InitialState, now_us: u64) -> Self {
-        let lost_vote = LostVote::new(&initial, config.id);
+        let lost_vote = LostVote::new(&initial, config.id).map(Box::new);
         let (base_index, last_index) = (initial.base_index, initial.last_index);
         let commit = base_index.max(initial.committed.min(last_index));
         let memberships = Memberships::new(initial.memberships, commit);
         let is_sole_voter = memberships.is_sole_voter(config.id);
         let members = memberships.current().members();
         let peer_ids: Vec<u64> = members.filter(|&id| id != config.id).collect();
-        let peer = |&id| Progress::new(id, config.max_inflight_messages, config.max_inflight_bytes);
 
         let log = TermRuns::new(base_index, initial.base_term, initial.term_runs, last_index);
         // Entries and vote are in different files: a crash may have kept an entry of a term that the vote file lacks.
@@ -305,7 +311,7 @@ impl Core {
             leader: None,
             commit,
             known_committed: initial.committed,
-            peers: peer_ids.iter().map(peer).collect(),
+            peers: peer_ids.iter().copied().map(Progress::new).collect(),
             writes: Writes::new(),
             own_matched: 0,
             term_start: 0,
@@ -592,6 +598,11 @@ impl Core {
         if self.is_resting() {
             self.votes = Vec::new(); // It is no candidate.
         }
+        for peer in &mut self.peers {
+            peer.window.release_memory();
+        }
+        self.log.release_memory();
+        self.fitness.release_memory();
         self.memberships.release_memory();
         self.writes.release_memory();
         self.reads.release_memory();

@@ -6,31 +6,20 @@
 use std::collections::VecDeque;
 
 /// The appends in flight: sent, and not yet acknowledged.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
     /// `(last index, bytes)`, in the order they were sent.
     sent: VecDeque<(u64, u64)>,
     bytes: u64,
-    max_messages: usize,
-    max_bytes: u64,
 }
 
 impl Window {
-    fn new(max_messages: usize, max_bytes: u64) -> Self {
-        Self {
-            sent: VecDeque::new(),
-            bytes: 0,
-            max_messages,
-            max_bytes,
-        }
-    }
-
     /// The number of bytes that the next message may carry; 0 when the window is full.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn room(&self, max_messages: usize, max_bytes: u64) -> u64 {
         match self.sent.len() {
-            0 => self.max_bytes,
-            sent if sent >= self.max_messages => 0,
-            _ => self.max_bytes.saturating_sub(self.bytes),
+            0 => max_bytes,
+            sent if sent >= max_messages => 0,
+            _ => max_bytes.saturating_sub(self.bytes),
         }
     }
 
@@ -57,6 +46,10 @@ impl Window {
     fn clear(&mut self) {
         self.sent.clear();
         self.bytes = 0;
+    }
+
+    pub(crate) fn release_memory(&mut self) {
+        self.sent.shrink_to_fit();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -93,6 +86,14 @@ pub(crate) struct LongFrames {
     pub(crate) contact_us: u64,
 }
 
+/// The state that only a peer behind a slow link needs (`slow_links.rs`).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SlowLink {
+    /// The hint of the last conflict that a probe behind entries has met.
+    pub(crate) doubted_hint: Option<u64>,
+    pub(crate) long_frames: LongFrames,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) id: u64,
@@ -117,9 +118,8 @@ pub(crate) struct Progress {
     pub(crate) congested_until_us: u64,
     /// The entry for which the last probe behind entries has asked.
     pub(crate) probed: u64,
-    /// The hint of the last conflict that such a probe has met.
-    pub(crate) doubted_hint: Option<u64>,
-    pub(crate) long_frames: LongFrames,
+    /// `None` until the link has been slow.
+    pub(crate) slow_link: Option<Box<SlowLink>>,
     /// Latest read round that the peer has answered.
     pub(crate) round: u64,
     /// Highest commit index sent to the peer.
@@ -135,13 +135,13 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(id: u64, max_messages: usize, max_bytes: u64) -> Self {
+    pub(crate) fn new(id: u64) -> Self {
         Self {
             id,
             matched: 0,
             next: 1,
             mode: Mode::Probe { sent: false },
-            window: Window::new(max_messages, max_bytes),
+            window: Window::default(),
             connected: true,
             is_stand_in: false,
             reports_delays: true,
@@ -149,8 +149,7 @@ impl Progress {
             progress_us: 0,
             congested_until_us: 0,
             probed: 0,
-            doubted_hint: None,
-            long_frames: LongFrames::default(),
+            slow_link: None,
             round: 0,
             sent_commit: 0,
             commit_due_us: u64::MAX,

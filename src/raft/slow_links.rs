@@ -58,7 +58,12 @@ impl Core {
         let is_doubtful = peer.mode == Mode::Replicate
             && prev <= peer.probed
             && self.log.term(prev).is_some()
-            && peer.doubted_hint.replace(hint_index) != Some(hint_index);
+            && peer
+                .slow_link
+                .get_or_insert_default()
+                .doubted_hint
+                .replace(hint_index)
+                != Some(hint_index);
         if is_doubtful {
             self.send(self.peers[at].id, Message::Append(self.empty_append(prev)));
         }
@@ -91,7 +96,7 @@ impl Core {
             Role::Leader => Some(peer.contact_us),
             _ => self.leader_contact_us,
         };
-        let frames = &mut peer.long_frames;
+        let frames = &mut peer.slow_link.get_or_insert_default().long_frames;
         let count = if contact_us > Some(frames.contact_us) {
             1 // A message has come since.
         } else {

@@ -103,7 +103,7 @@ impl Driver {
     }
 
     pub(super) fn of_node(thread: DrivenThread, handles: Handles) -> Self {
-        handles.ending.enter(NAME, false);
+        handles.ending.enter(&NAME, false);
         Self::new(thread, handles)
     }
 

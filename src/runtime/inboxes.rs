@@ -223,7 +223,7 @@ struct Parts {
 
 impl Parts {
     fn register<A>(&self, label: &'static Label, agent: A) -> Part<A> {
-        self.ending.enter(label.0, label.1);
+        self.ending.enter(&label.0, label.1);
         Part {
             agent,
             shared: self.shared.clone(),

@@ -1,6 +1,6 @@
 //! Histograms that one thread writes and any thread reads.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 const BUCKETS: usize = Histogram::BUCKETS;
 
@@ -59,6 +59,33 @@ impl SharedHistogram {
         };
         add(&self.buckets[bucket(value)], 1);
         add(&self.sum, value);
+    }
+}
+
+/// A [`SharedHistogram`] for the first values, in a fifth of the memory: each bucket holds 255.
+#[derive(Debug, Default)]
+pub(crate) struct SmallHistogram {
+    sum: AtomicU64,
+    buckets: [AtomicU8; BUCKETS],
+}
+
+impl SmallHistogram {
+    /// The values so far, together with `later` ones.
+    pub(crate) fn with(&self, later: Option<&SharedHistogram>) -> Histogram {
+        let mut all = later.map(SharedHistogram::get).unwrap_or_default();
+        all.sum += self.sum.load(Ordering::Relaxed);
+        for (count, own) in all.buckets.iter_mut().zip(&self.buckets) {
+            *count += u64::from(own.load(Ordering::Relaxed));
+        }
+        all
+    }
+
+    /// Returns whether there is room for any further value. For one thread only, and only while there is room.
+    pub(crate) fn record(&self, value: u64) -> bool {
+        let before = self.buckets[bucket(value)].fetch_add(1, Ordering::Relaxed);
+        assert!(before < u8::MAX, "the bucket of {value} is full");
+        self.sum.fetch_add(value, Ordering::Relaxed);
+        before + 1 < u8::MAX
     }
 }
 

@@ -18,7 +18,6 @@ mod snapshots;
 pub(crate) mod timers;
 mod waiting;
 
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -51,6 +50,7 @@ use crate::request::token::Token;
 use crate::state_machine::call::attempt;
 use crate::state_machine::{Batch, Effects, Kind, StateMachine};
 use crate::types::{Index, Term};
+use crate::util::lazy_deque::LazyDeque;
 use crate::util::log_limiter::LogLimiter;
 use crate::util::panic::{self, text};
 
@@ -70,7 +70,7 @@ pub(crate) struct Apply {
     events: Receiver<ApplyEvent>,
     waiting: WaitingReads,
     /// Changes of leadership that the state machine has not been notified of.
-    leadership: VecDeque<ApplyEvent>,
+    leadership: LazyDeque<ApplyEvent>,
     shared: Arc<Shared>,
     consensus: Waker,
     /// The state contains everything up to this index. It may start ahead of the log, see `runtime/group/restore.rs`.
@@ -150,7 +150,7 @@ impl Apply {
             _lock: log.hold_lock(),
             reader,
             waiting: WaitingReads::new(events.gauge().capacity()),
-            leadership: VecDeque::new(),
+            leadership: LazyDeque::default(),
             events,
             shared,
             consensus: wakers.consensus.clone(),

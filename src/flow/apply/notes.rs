@@ -42,5 +42,6 @@ impl Apply {
 
     pub(crate) fn release_memory(&mut self) {
         self.effects.feed.release_memory();
+        self.leadership.release_memory();
     }
 }

@@ -1,11 +1,10 @@
 //! A queue for the log writes that timeouts have caused while ring 3 was full. They go before all later ones, in their order.
 
-use std::collections::VecDeque;
-
 use crate::flow::rings::LogOperation;
+use crate::util::lazy_deque::LazyDeque;
 
 #[derive(Debug, Default)]
-pub(super) struct HeldWrites(VecDeque<(u64, LogOperation)>);
+pub(super) struct HeldWrites(LazyDeque<(u64, LogOperation)>);
 
 impl HeldWrites {
     #[cfg(any(test, feature = "sim"))]
@@ -32,7 +31,7 @@ impl HeldWrites {
     }
 
     pub(super) fn release_memory(&mut self) {
-        self.0.shrink_to_fit();
+        self.0.release_memory();
     }
 }
 

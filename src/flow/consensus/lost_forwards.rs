@@ -20,18 +20,18 @@ impl Engine {
         }
         let term = self.core.term();
         // Connections that end again and again must not put it off.
-        let earlier = self.lost_forwards.filter(|lost| lost.term == term);
+        let earlier = self.lost_forwards.take().filter(|lost| lost.term == term);
         let due_us = earlier.map_or(now_us + self.limits.election_timeout_us, |lost| lost.due_us);
-        self.lost_forwards = Some(LostForwards {
+        self.lost_forwards = Some(Box::new(LostForwards {
             term,
             before_us: now_us,
             due_us,
-        });
+        }));
     }
 
     /// When to give up what has no answer by then; `u64::MAX`: there is nothing, or the next term tells.
     pub(super) fn lost_forwards_due_us(&self) -> u64 {
-        let lost = self.lost_forwards;
+        let lost = self.lost_forwards.as_ref();
         let lost = lost.filter(|lost| lost.term == self.core.term());
         lost.map_or(u64::MAX, |lost| lost.due_us)
     }

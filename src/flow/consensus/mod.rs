@@ -147,7 +147,7 @@ struct Engine {
     appended: Appended,
     /// Proposals being gathered for the leader; likewise.
     forwards: Vec<u8>,
-    lost_forwards: Option<LostForwards>,
+    lost_forwards: Option<Box<LostForwards>>,
     /// Tokens of forwarded proposals that are refused; likewise.
     refused: Vec<u8>,
     trim_entry: Trim,

@@ -7,13 +7,12 @@
 //! - Forwarded proposals are refused, and their callers get `Busy`.
 //! - A small message takes the place of the oldest: a newer acknowledgement or heartbeat covers the earlier ones.
 
-use std::collections::VecDeque;
-
 use ringbuf::Sender;
 
 use crate::config::group::GroupConfig;
 use crate::flow::rings::trim::Trim;
 use crate::flow::rings::{InBulk, InBulkMessage, InSmall, PeerEvent, RecordSummary};
+use crate::util::lazy_deque::LazyDeque;
 
 /// Maximum small messages that wait. Changes of connections come on top.
 const MAX_SMALL: usize = 4096;
@@ -33,8 +32,8 @@ pub(crate) fn max_waiting_bytes(config: &GroupConfig) -> usize {
 pub(super) struct Backlog {
     small: Sender<InSmall>,
     bulk: Sender<InBulk>,
-    waiting_small: VecDeque<InSmall>,
-    waiting_bulk: VecDeque<InBulk>,
+    waiting_small: LazyDeque<InSmall>,
+    waiting_bulk: LazyDeque<InBulk>,
     /// Bytes of `waiting_bulk`.
     bytes: usize,
     max_bytes: usize,
@@ -47,8 +46,8 @@ impl Backlog {
             trim: Trim::default(),
             small,
             bulk,
-            waiting_small: VecDeque::new(),
-            waiting_bulk: VecDeque::new(),
+            waiting_small: LazyDeque::default(),
+            waiting_bulk: LazyDeque::default(),
             bytes: 0,
             max_bytes,
         }
@@ -77,8 +76,7 @@ impl Backlog {
                         | PeerEvent::Delays(_)
                 )
             };
-            let oldest = self.waiting_small.iter().position(is_message);
-            oldest.and_then(|at| self.waiting_small.remove(at));
+            self.waiting_small.remove_first(is_message);
         }
         let mut slot = InSmall::slot();
         fill(&mut slot);
@@ -128,8 +126,8 @@ impl Backlog {
     pub(super) fn release_memory(&mut self) {
         self.small.release_slots();
         self.bulk.release_slots();
-        self.waiting_small.shrink_to_fit();
-        self.waiting_bulk.shrink_to_fit();
+        self.waiting_small.release_memory();
+        self.waiting_bulk.release_memory();
     }
 
     /// Moves waiting messages to the rings as far as there is room. Returns how many.
@@ -149,9 +147,7 @@ impl Backlog {
             let sent = self.bulk.try_send(|slot| *slot = next);
             assert!(sent.is_ok(), "room was checked before");
         }
-        if self.waiting_bulk.is_empty() {
-            self.waiting_bulk.shrink_to(0);
-        }
+        self.waiting_bulk.release_memory();
         before - self.waiting_small.len() - self.waiting_bulk.len()
     }
 

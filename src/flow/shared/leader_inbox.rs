@@ -1,8 +1,9 @@
 //! The leader's inbox: messages that the members of a group send to their leader, and that are neither replicated nor stored. They wait
 //! here until the embedder takes them.
 
-use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::util::lazy_deque::LazyDeque;
 
 /// Most messages that wait.
 const MAX_MESSAGES: usize = 1024;
@@ -14,7 +15,7 @@ pub(crate) struct Messages(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    messages: VecDeque<(u32, Box<[u8]>)>,
+    messages: LazyDeque<(u32, Box<[u8]>)>,
     bytes: usize,
 }
 

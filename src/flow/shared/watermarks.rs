@@ -4,11 +4,12 @@
 //! can write its numbers. These are the edges that run against the flow of entries, and the commit index: a newer value replaces an
 //! older one, so such an edge is never full.
 
+use std::mem::offset_of;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crate::status::histogram::{Histogram, SharedHistogram};
+use crate::status::histogram::{Histogram, SharedHistogram, SmallHistogram};
 
 /// A number that one stage writes.
 #[derive(Debug, Default)]
@@ -25,10 +26,15 @@ impl Watermark {
     }
 }
 
-/// Keeps what follows off the cache lines of what stands before.
-type Gap = [u64; 7];
+/// The durations and sizes of flushes. An idle group has had few, and needs no such histograms.
+#[derive(Debug, Default)]
+struct FlushHistograms {
+    times: SharedHistogram,
+    sizes: SharedHistogram,
+}
 
-/// All numbers of a node. Those of a stage are on the same cache lines, apart from those of the others.
+/// All numbers of a node. Those of a stage are on the same cache lines, apart from those of the others. Fields that
+/// are written only at first fill the gaps.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(crate) struct Numbers {
@@ -42,13 +48,14 @@ pub(crate) struct Numbers {
     pub(crate) compact: Watermark,
     /// background → consensus: the log has to be compacted up to this index, whoever still needs it. The disk is full, or damaged there.
     pub(crate) must_compact: Watermark,
-    _gap_before_apply: Gap,
+    first_flush_times: SmallHistogram,
+    /// Made when a small histogram is full.
+    later_flushes: OnceLock<Arc<FlushHistograms>>,
     /// apply → all: entries up to this index are applied.
     pub(crate) applied: Watermark,
     /// See [`Numbers::apply_times`]. Made for the first batch.
     apply_times: OnceLock<Box<SharedHistogram>>,
-    /// With `apply_times`, which is written once, as long as a [`Gap`].
-    _gap_before_append: [u64; 5],
+    first_flush_sizes: SmallHistogram,
     /// append → consensus: every write up to this number is durable.
     pub(crate) durable_write: Watermark,
     /// append → status: the last durable index.
@@ -57,9 +64,13 @@ pub(crate) struct Numbers {
     pub(crate) first: Watermark,
     /// append → status: the number of flushes that were one direct write.
     pub(crate) direct_flushes: Watermark,
-    flush_times: SharedHistogram,
-    flush_sizes: SharedHistogram,
 }
+
+const _: () = {
+    const CACHE_LINE: usize = 64;
+    assert!(offset_of!(Numbers, must_compact) + CACHE_LINE <= offset_of!(Numbers, applied));
+    assert!(offset_of!(Numbers, applied) + CACHE_LINE <= offset_of!(Numbers, durable_write));
+};
 
 /// The read side of all numbers of a node.
 #[derive(Clone, Debug, Default)]
@@ -75,32 +86,50 @@ impl Deref for Watermarks {
 
 /// The watermarks that the append stage writes.
 #[derive(Debug)]
-pub(crate) struct AppendWatermarks(Watermarks);
+pub(crate) struct AppendWatermarks {
+    numbers: Watermarks,
+    /// A copy of [`Numbers::later_flushes`].
+    later_flushes: Option<Arc<FlushHistograms>>,
+}
 
 impl AppendWatermarks {
     pub(crate) fn set_durable_write(&mut self, number: u64) {
-        self.0.durable_write.set(number);
+        self.numbers.durable_write.set(number);
     }
 
     pub(crate) fn set_durable(&mut self, index: u64) {
-        self.0.durable.set(index);
+        self.numbers.durable.set(index);
     }
 
     pub(crate) fn set_first(&mut self, index: u64) {
-        self.0.first.set(index);
+        self.numbers.first.set(index);
     }
 
     pub(crate) fn set_direct_flushes(&mut self, count: u64) {
-        self.0.direct_flushes.set(count);
+        self.numbers.direct_flushes.set(count);
     }
 
-    /// Counts the entries that a flush made durable.
-    pub(crate) fn count_flush_size(&mut self, entries: u64) {
-        self.0.flush_sizes.record(entries);
+    /// Counts a flush that made so many entries durable. It has no duration if it had nothing to write.
+    pub(crate) fn count_flush(&mut self, entries: u64, took_us: Option<u64>) {
+        let Some(histograms) = &self.later_flushes else {
+            return self.count_early_flush(entries, took_us);
+        };
+        histograms.sizes.record(entries);
+        if let Some(took_us) = took_us {
+            histograms.times.record(took_us);
+        }
     }
 
-    pub(crate) fn count_flush_time(&mut self, took_us: u64) {
-        self.0.flush_times.record(took_us);
+    #[cold]
+    fn count_early_flush(&mut self, entries: u64, took_us: Option<u64>) {
+        let numbers = &self.numbers;
+        let mut has_room = numbers.first_flush_sizes.record(entries);
+        if let Some(took_us) = took_us {
+            has_room &= numbers.first_flush_times.record(took_us);
+        }
+        if !has_room {
+            self.later_flushes = Some(numbers.later_flushes.get_or_init(Arc::default).clone());
+        }
     }
 }
 
@@ -166,7 +195,10 @@ pub(crate) fn watermarks() -> (Watermarks, Writers) {
     let watermarks = Watermarks::default();
     // The only place that makes writers: one of each.
     let writers = Writers {
-        append: AppendWatermarks(watermarks.clone()),
+        append: AppendWatermarks {
+            numbers: watermarks.clone(),
+            later_flushes: None,
+        },
         consensus: ConsensusWatermarks(watermarks.clone()),
         apply: ApplyWatermarks(watermarks.clone()),
         background: BackgroundWatermarks(watermarks.clone()),
@@ -177,12 +209,14 @@ pub(crate) fn watermarks() -> (Watermarks, Writers) {
 impl Numbers {
     /// Durations of the flushes, in microseconds.
     pub(crate) fn flush_times(&self) -> Histogram {
-        self.flush_times.get()
+        let later = self.later_flushes.get();
+        self.first_flush_times.with(later.map(|later| &later.times))
     }
 
     /// How many entries each flush made durable.
     pub(crate) fn flush_sizes(&self) -> Histogram {
-        self.flush_sizes.get()
+        let later = self.later_flushes.get();
+        self.first_flush_sizes.with(later.map(|later| &later.sizes))
     }
 
     /// How long the state machine took for each batch of commands, in microseconds.
@@ -206,6 +240,20 @@ impl Numbers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_flushes_count_when_the_small_histograms_are_full() {
+        let (watermarks, mut writers) = watermarks();
+        let (mut times, mut sizes) = (Histogram::default(), Histogram::default());
+        for flush in 0..1000 {
+            let took_us = (flush % 7 > 0).then_some(100);
+            writers.append.count_flush(flush % 5, took_us);
+            sizes.record(flush % 5);
+            took_us.into_iter().for_each(|us| times.record(us));
+            assert_eq!(watermarks.flush_times(), times);
+            assert_eq!(watermarks.flush_sizes(), sizes);
+        }
+    }
 
     #[test]
     fn entries_are_certain_once_applied_unless_a_snapshot_replaces_the_log() {

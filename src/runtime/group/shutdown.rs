@@ -25,8 +25,8 @@ pub(crate) struct Ending {
 
 #[derive(Debug, Default)]
 struct Running {
-    /// Names of the threads that have not left the group.
-    names: Vec<&'static str>,
+    /// Names of the threads that have not left the group. A reference to a name takes half as much as the name.
+    names: Vec<&'static &'static str>,
     /// Threads on the path of an entry that still hold something.
     holding: usize,
 }
@@ -47,7 +47,7 @@ impl Ending {
     }
 
     /// Registers a thread. Called before the thread starts, so that no other thread is mistaken for the last one.
-    pub(crate) fn enter(&self, name: &'static str, is_background: bool) {
+    pub(crate) fn enter(&self, name: &'static &'static str, is_background: bool) {
         let mut running = self.running();
         running.names.reserve_exact(1); // There are few.
         running.names.push(name);
@@ -63,7 +63,7 @@ impl Ending {
             self.shared.clear_handoff();
         }
         let mut running = self.running();
-        if let Some(at) = running.names.iter().position(|of| *of == name) {
+        if let Some(at) = running.names.iter().position(|of| **of == name) {
             running.names.swap_remove(at);
         }
         let is_over = running.names.is_empty();
@@ -87,7 +87,7 @@ impl Ending {
         while !running.names.is_empty() {
             let left = time_left(deadline);
             if left.is_zero() {
-                return Err(running.names.clone());
+                return Err(running.names.iter().map(|name| **name).collect());
             }
             running = self
                 .changed

@@ -234,7 +234,7 @@ impl Threads {
     ) -> Chosen {
         let chosen = Chosen::default();
         for (stage, label) in STAGES.iter().enumerate() {
-            ending.enter(label.0, label.1);
+            ending.enter(&label.0, label.1);
             let part = Part {
                 agent: Probe {
                     stage,
