@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::error::{Doing, StorageError};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::disk::Disk;
 use crate::medium::{Dir, File};
 
@@ -163,7 +164,7 @@ impl<F: File> NoteFile for F {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.read_at(offset, out)
+        self.read_with_retry(offset, out)
     }
 
     fn write(&self, offset: u64, parts: [&[u8]; 2]) -> Result<(), StorageError> {

@@ -17,8 +17,9 @@
 
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
+use crate::medium::Dir;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
-use crate::medium::{Dir, File};
 use crate::record::u64_at;
 
 pub(crate) const EXCLUDED_NAME: &str = "excluded";
@@ -71,7 +72,7 @@ impl ExclusionCause {
     pub(crate) fn read<D: Dir>(dir: &D) -> Self {
         let mut bytes = [0; LEN];
         let file = dir.open(EXCLUDED_NAME);
-        let read = file.and_then(|file| file.read_at(0, &mut bytes));
+        let read = file.and_then(|file| file.read_with_retry(0, &mut bytes));
         let is_intact = read.is_ok() && Exclusion::decode(&bytes).is_some();
         let cause = Self::ALL.get(usize::from(bytes[14])).filter(|_| is_intact);
         cause.copied().unwrap_or_default()
@@ -113,7 +114,7 @@ impl Exclusion {
         let path = dir.path(EXCLUDED_NAME);
         let file = dir.open(EXCLUDED_NAME).doing("open", &path)?;
         let mut bytes = [0; LEN];
-        match file.read_at(0, &mut bytes) {
+        match file.read_with_retry(0, &mut bytes) {
             Ok(()) => Ok(Some(Self::decode(&bytes).unwrap_or(damaged))),
             Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof || is_medium_error(&e) => {
                 Ok(Some(damaged))

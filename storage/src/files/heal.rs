@@ -22,6 +22,7 @@ use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::files::meta::{META_NAME, Vote};
 use crate::files::{needs_journal, small_file};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
 use crate::medium::{Dir, File};
 use crate::record::u64_at;
@@ -255,7 +256,7 @@ pub(crate) fn read_file<D: Dir>(
         return Ok(None);
     }
     let mut bytes = [0; LEN];
-    match file.read_at(0, &mut bytes) {
+    match file.read_with_retry(0, &mut bytes) {
         Err(error) if is_medium_error(&error) => return Ok(None),
         read => read.doing("read", &path)?,
     }

@@ -20,6 +20,7 @@ use std::path::Path;
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
 use crate::files::small_file;
 use crate::medium::File;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
 use crate::record::u64_at;
 
@@ -297,7 +298,7 @@ pub(crate) fn read_slots<F: File>(file: &F) -> Result<[Option<Slot>; 2], Storage
     let mut slots = [None; 2];
     for (number, slot) in (0..).zip(&mut slots) {
         let (mut bytes, at) = ([0; SLOT_LEN], number * SLOT_STEP);
-        match file.read_at(at, &mut bytes) {
+        match file.read_with_retry(at, &mut bytes) {
             // Each slot has a page of its own, so the other one may still be readable.
             Err(error) if is_medium_error(&error) => continue,
             read => read.doing_at("read", path, at)?,

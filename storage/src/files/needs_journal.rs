@@ -16,7 +16,9 @@ use std::io;
 
 use crate::error::{Doing, StorageError};
 use crate::files::meta::{META_NAME, SLOT_STEP};
+use crate::files::patch::patch;
 use crate::files::small_file;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u64_at;
 
@@ -70,7 +72,7 @@ fn read_bytes<D: Dir>(dir: &D, folder: &str) -> Result<Option<[u8; LEN]>, Storag
     use io::ErrorKind::{NotFound, UnexpectedEof};
     match dir
         .open(&name)
-        .and_then(|file| file.read_at(AT, &mut bytes))
+        .and_then(|file| file.read_with_retry(AT, &mut bytes))
     {
         Err(e) if matches!(e.kind(), NotFound | UnexpectedEof) || is_medium_error(&e) => Ok(None),
         read => read.doing_at("read", &path, AT).map(|()| Some(bytes)),
@@ -91,7 +93,7 @@ pub(crate) fn clear_if<D: Dir>(
     let name = format!("{folder}{META_NAME}");
     let path = dir.path(&name);
     let file = dir.open(&name).doing("open", &path)?;
-    file.write_at(AT, &[0; LEN]).doing_at("write", &path, AT)?;
+    patch(&file, AT, &[0; LEN])?; // The first slot may be unreadable, and in the same folio.
     file.sync().doing("flush", &path)
 }
 

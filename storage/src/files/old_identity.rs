@@ -9,7 +9,8 @@
 
 use crate::error::StorageError;
 use crate::files::small_file::{self, COPY_LEN};
-use crate::medium::{Dir, File};
+use crate::medium::Dir;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::record::{u32_at, u64_at};
 
 const LEN: usize = 48;
@@ -34,7 +35,7 @@ impl OldIdentity {
         let file = dir.open(name).ok()?;
         [0, COPY_LEN as u64].into_iter().find_map(|at| {
             let mut bytes = [0; LEN];
-            file.read_at(at, &mut bytes).ok()?;
+            file.read_with_retry(at, &mut bytes).ok()?;
             let version = small_file::version(&bytes);
             let is_known = matches!(version, VERSION | COMMITTED);
             (is_known && small_file::is_intact(&bytes, MAGIC)).then(|| Self {

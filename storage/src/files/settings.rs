@@ -9,6 +9,7 @@
 
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u16_at;
 
@@ -72,7 +73,7 @@ impl<D: Dir> SettingsFile<D> {
         };
         let longest = (HEAD + 2 * Settings::MAX_BYTES) as u64;
         let mut bytes = vec![0; file.length().doing("read", &path)?.min(longest) as usize];
-        match file.read_at(0, &mut bytes) {
+        match file.read_with_retry(0, &mut bytes) {
             Err(error) if is_medium_error(&error) => Ok(None),
             read => read.doing("read", &path).map(|()| Settings::decode(&bytes)),
         }

@@ -10,6 +10,7 @@
 
 use crate::error::StorageError;
 use crate::files::small_file;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
 use crate::record::u64_at;
 
@@ -61,7 +62,7 @@ impl<D: Dir> SkippedFile<D> {
     pub fn read(&self) -> Option<Skipped> {
         let file = self.dir.open(SKIPPED_NAME).ok()?;
         let mut bytes = vec![0; file.length().ok()? as usize];
-        file.read_at(0, &mut bytes).ok()?;
+        file.read_with_retry(0, &mut bytes).ok()?;
         Skipped::decode(&bytes)
     }
 

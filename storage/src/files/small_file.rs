@@ -10,6 +10,7 @@
 use std::path::Path;
 
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File, is_medium_error};
 use crate::membership::MembershipError;
 use crate::record::{u32_at, u64_at};
@@ -86,7 +87,7 @@ pub(crate) fn read_copies<D: Dir, T: PartialEq>(
     let read = |at| {
         let damaged = |detail| Err(StorageError::corrupt(&path, at, detail));
         let mut bytes = [0; COPY_LEN];
-        match file.read_at(at, &mut bytes) {
+        match file.read_with_retry(at, &mut bytes) {
             Ok(()) => {}
             Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => {
                 return damaged("the file is too short".to_owned());

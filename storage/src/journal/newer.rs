@@ -18,6 +18,7 @@ use crate::files::meta::{self, META_NAME};
 use crate::journal::overlay::{OverlayFile, Patch, Patches};
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
 use crate::record;
 use crate::recovery::segment_reader::SegmentReader;
@@ -61,7 +62,7 @@ pub(super) fn spare<D: Dir>(
             Newer::Slot(at) => {
                 // The slot is written again as it is, so that the flush of the replay covers it.
                 let mut bytes = vec![0; meta::SLOT_LEN];
-                if file.read_at(at, &mut bytes).is_ok() {
+                if file.read_with_retry(at, &mut bytes).is_ok() {
                     Arc::make_mut(patches).push(Patch { at, bytes });
                 }
             }
@@ -103,7 +104,7 @@ fn in_segment<F: File>(
     incarnation: u64,
 ) -> Option<Newer> {
     let (len, mut bytes) = (file.length().ok()?, [0; SEGMENT_HEADER_LEN]);
-    replayed.read_at(0, &mut bytes).ok()?;
+    replayed.read_with_retry(0, &mut bytes).ok()?;
     let header = SegmentHeader::decode(&bytes, file.path(), len).ok()?;
     if header.state != State::InUse {
         return None;

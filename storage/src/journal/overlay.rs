@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::files::meta::META_NAME;
 use crate::files::needs_journal;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::shared_bytes::SharedBytes;
 use crate::medium::{Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map};
 
@@ -200,7 +201,8 @@ impl<F: File> File for OverlayFile<F> {
         for at in (0..len).step_by(PIECE) {
             let piece = &mut piece[..PIECE.min(len - at)];
             // Memory that stays zero costs nothing.
-            if self.file.read_at(at as u64, piece).is_ok() && !crate::record::is_zero(piece) {
+            if self.file.read_with_retry(at as u64, piece).is_ok() && !crate::record::is_zero(piece)
+            {
                 copy.write(at, piece);
             }
         }

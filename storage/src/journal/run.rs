@@ -18,8 +18,10 @@ use std::io;
 
 use crate::error::{Doing, StorageError};
 use crate::files::needs_journal::Run;
+use crate::files::patch::patch;
 use crate::files::small_file::{self, COPY_LEN};
 use crate::journal::format::NAMES;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u64_at;
 
@@ -85,7 +87,7 @@ impl LastRun {
         let mut copies = Vec::new();
         for at in COPIES_AT {
             let mut bytes = [0; LEN];
-            match file.read_at(at, &mut bytes) {
+            match file.read_with_retry(at, &mut bytes) {
                 Err(e) if e.kind() == io::ErrorKind::UnexpectedEof || is_medium_error(&e) => {}
                 read => read.doing_at("read", &path, at)?,
             }
@@ -111,7 +113,7 @@ impl LastRun {
             opened => opened.doing("open", &path)?,
         };
         for at in COPIES_AT {
-            file.write_at(at, &bytes).doing_at("write", &path, at)?;
+            patch(&file, at, &bytes)?;
         }
         file.sync().doing("flush", &path)
     }

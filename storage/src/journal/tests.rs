@@ -688,3 +688,28 @@ fn a_journal_behind_symbolic_links_is_found() {
     replay(&crate::Disk::new(root.path())).expect("replayed");
     assert!(!verify(&moved).expect("sound"), "it is written back");
 }
+
+#[test]
+fn a_replay_copes_with_an_unreadable_page_in_a_large_folio() {
+    let memory = Memory::new(1);
+    let mut groups = open_all(&memory).expect("new logs");
+    for _ in 0..4 {
+        groups[0].commit(1, 300).expect("committed");
+    }
+    let places = [
+        (SEGMENT, 12 << 10),
+        ("group-1/identity", 0),
+        ("group-1/meta", 0),
+        (run::NAME, 0),
+        (run::NAME, 4096),
+    ];
+    for (name, at) in places {
+        let left = memory.power_cut(Loss::All);
+        assert!(replay::has_entries(&left, "log/0000000000000001.seg"));
+        left.set_folio_order(4);
+        left.make_unreadable(name, at).expect("there");
+        let mut opened = open_all(&left).unwrap_or_else(|error| panic!("{name} at {at}: {error}"));
+        assert_eq!(opened[0].log.contents(), groups[0].acknowledged, "{name}");
+        opened[0].commit(1, 300).expect("committed");
+    }
+}

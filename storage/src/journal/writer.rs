@@ -10,9 +10,11 @@ use std::sync::atomic::AtomicBool;
 
 use crate::error::StorageError;
 use crate::files::needs_journal::Run;
+use crate::files::patch::patch;
 use crate::journal::format::{self, LONG_HEADER_LEN, NAMES, ROUND_LEN, STEP, State};
 use crate::journal::gathered::Round;
 use crate::journal::run::{self, LastRun};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::direct::Pages;
 use crate::medium::{Dir, File};
 
@@ -230,7 +232,7 @@ pub(super) fn read_header<D: Dir>(root: &D) -> io::Result<Option<[u8; LONG_HEADE
     };
     let mut header = [0; LONG_HEADER_LEN];
     if file.length()? >= LONG_HEADER_LEN as u64 {
-        file.read_at(0, &mut header)?;
+        file.read_with_retry(0, &mut header)?;
     }
     Ok((header != [0; LONG_HEADER_LEN]).then_some(header))
 }
@@ -242,7 +244,9 @@ pub(super) fn remove<D: Dir>(root: &D) -> io::Result<()> {
             run::end(root, run).map_err(StorageError::into_io)?;
         }
         // Also if it says so already: that may not be durable.
-        write_header(&root.open(NAMES[0])?, State::Empty)?;
+        let file = root.open(NAMES[0])?;
+        patch(&file, 0, &format::header(State::Empty)).map_err(StorageError::into_io)?;
+        file.sync()?;
     }
     for name in NAMES.iter().rev() {
         match root.remove(name) {

@@ -69,6 +69,12 @@ impl Pages {
         rest.fill(0);
     }
 
+    /// All of its capacity, to read into.
+    pub(crate) fn room(&mut self) -> &mut [u8] {
+        let capacity = self.capacity();
+        &mut self.memory[self.skip..][..capacity]
+    }
+
     /// The content.
     pub fn bytes(&self) -> &[u8] {
         &self.memory[self.skip..][..self.len]

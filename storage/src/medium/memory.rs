@@ -17,7 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::buffer;
 use crate::medium::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
 use crate::medium::shared_bytes::SharedBytes;
-use crate::medium::{Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, PAGE};
+use crate::medium::{
+    ALIGNMENT, Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, PAGE,
+};
 
 /// The unit that a disk writes as a whole or not at all, in bytes.
 const SECTOR: usize = 512;
@@ -87,6 +89,8 @@ struct World {
     /// Files that a disk would have allocated without writing zeros.
     only_allocated: u64,
     fail_reads: bool,
+    /// The page cache has folios of `PAGE << folio_order` bytes.
+    folio_order: u32,
     refuses_direct_writes: bool,
     /// The next direct write ends with this outcome after its first sector.
     short_write: Option<WriteOutcome>,
@@ -159,19 +163,20 @@ impl Inode {
         }
     }
 
-    /// Whether one of these bytes is in an unreadable page.
-    fn has_unreadable(&self, bytes: Range<u64>) -> bool {
-        let pages = bytes.start / PAGE..bytes.end.div_ceil(PAGE);
+    /// Whether one of these bytes shares a block of `unit` bytes with an unreadable page.
+    fn has_unreadable(&self, bytes: Range<u64>, unit: u64) -> bool {
+        let pages = bytes.start / unit * unit / PAGE..bytes.end.next_multiple_of(unit) / PAGE;
         !bytes.is_empty() && self.unreadable.range(pages).next().is_some()
     }
 
-    /// Makes the written pages readable. A page that is written in part must be readable before, as in a page cache.
-    fn make_readable(&mut self, bytes: Range<u64>) -> io::Result<()> {
+    /// Makes the written pages readable. A block of `unit` bytes that is written in part must be readable before, as
+    /// in a page cache.
+    fn make_readable(&mut self, bytes: Range<u64>, unit: u64) -> io::Result<()> {
         let len = self.len as u64;
-        let first = bytes.start / PAGE * PAGE..bytes.start;
-        let last = bytes.end..bytes.end.next_multiple_of(PAGE).min(len.max(bytes.end));
+        let first = bytes.start / unit * unit..bytes.start;
+        let last = bytes.end..bytes.end.next_multiple_of(unit).min(len.max(bytes.end));
         for edge in [first, last].into_iter().filter(|edge| !edge.is_empty()) {
-            if self.has_unreadable(edge) {
+            if self.has_unreadable(edge, unit) {
                 return Err(io::Error::from_raw_os_error(5)); // EIO
             }
         }
@@ -433,6 +438,7 @@ impl Memory {
             live: names.clone(),
             durable: names,
             capacity: world.capacity,
+            folio_order: world.folio_order,
             refuses_direct_writes: world.refuses_direct_writes,
             random: next(&mut world.random),
             ..World::default()
@@ -489,6 +495,13 @@ impl Memory {
         inode.live.write(from, &zeros);
         put_bytes(&mut inode.durable, from, &zeros);
         Ok(())
+    }
+
+    /// Gives the page cache folios of `PAGE << order` bytes, also after a power cut. An unreadable page then fails every
+    /// cached read of its folio, and every cached write to part of it.
+    #[cfg(test)]
+    pub(crate) fn set_folio_order(&self, order: u32) {
+        self.world().folio_order = order;
     }
 
     /// Whether flushes stay incomplete until the log waits for them.
@@ -719,21 +732,22 @@ pub struct MemoryFile {
     path: Arc<Path>,
 }
 
-impl File for MemoryFile {
-    fn path(&self) -> &Path {
-        &self.path
+impl MemoryFile {
+    fn folio_bytes(&self) -> u64 {
+        PAGE << locked(&self.world).folio_order
     }
 
-    fn id(&self) -> io::Result<FileId> {
-        let number = Arc::as_ptr(&self.inode).addr() as u64;
-        Ok(FileId { device: 0, number })
+    /// The bytes that fail together in direct I/O. As on a disk, only aligned pages bypass the page cache.
+    fn unit_past_cache(&self, offset: u64, buffer: &[u8]) -> u64 {
+        let bounds = [offset as usize, buffer.as_ptr().addr(), buffer.len()];
+        if bounds.iter().all(|bound| bound.is_multiple_of(ALIGNMENT)) {
+            PAGE
+        } else {
+            self.folio_bytes()
+        }
     }
 
-    fn length(&self) -> io::Result<u64> {
-        Ok(locked(&self.inode).len as u64)
-    }
-
-    fn write_parts_at(&self, offset: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+    fn write_in_units(&self, offset: u64, parts: &[IoSlice<'_>], unit: u64) -> io::Result<()> {
         let mut world = locked(&self.world);
         world.step()?;
         world.counts.writes += 1;
@@ -751,7 +765,7 @@ impl File for MemoryFile {
             world.check_space((end - len) as u64)?;
         }
         let mut inode = locked(&self.inode);
-        inode.make_readable(offset..end as u64)?;
+        inode.make_readable(offset..end as u64, unit)?;
         if end > len {
             inode.grow(end);
         }
@@ -764,7 +778,7 @@ impl File for MemoryFile {
         Ok(())
     }
 
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read_in_units(&self, offset: u64, out: &mut [u8], unit: u64) -> io::Result<()> {
         if locked(&self.world).fail_reads {
             return Err(io::Error::from_raw_os_error(5)); // EIO
         }
@@ -772,11 +786,47 @@ impl File for MemoryFile {
         if at + out.len() > inode.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if inode.has_unreadable(offset..offset + out.len() as u64) {
+        if inode.has_unreadable(offset..offset + out.len() as u64, unit) {
             return Err(io::Error::from_raw_os_error(5)); // EIO
         }
         out.copy_from_slice(inode.live.slice(at..at + out.len()));
         Ok(())
+    }
+}
+
+impl File for MemoryFile {
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn id(&self) -> io::Result<FileId> {
+        let number = Arc::as_ptr(&self.inode).addr() as u64;
+        Ok(FileId { device: 0, number })
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        Ok(locked(&self.inode).len as u64)
+    }
+
+    fn write_parts_at(&self, offset: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        self.write_in_units(offset, parts, self.folio_bytes())
+    }
+
+    fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.read_in_units(offset, out, self.folio_bytes())
+    }
+
+    fn write_past_cache(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let unit = self.unit_past_cache(offset, bytes);
+        self.write_in_units(offset, &[IoSlice::new(bytes)], unit)
+    }
+
+    fn read_past_cache(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
+        let unit = self.unit_past_cache(offset, out);
+        let left = self.length()?.saturating_sub(offset);
+        let len = left.min(out.len() as u64) as usize;
+        self.read_in_units(offset, &mut out[..len], unit)?;
+        Ok(len)
     }
 
     fn takes_direct_writes(&self) -> bool {

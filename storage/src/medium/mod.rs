@@ -8,6 +8,7 @@
 //! - A 512-byte sector is written as a whole or not at all.
 //! - A created, renamed or removed name is durable after `sync_dir`.
 
+pub(crate) mod bad_sector;
 pub(crate) mod descriptor;
 pub mod direct;
 pub mod disk;
@@ -48,7 +49,7 @@ pub const ALIGNMENT: usize = 4096;
 /// The lock file of a directory.
 pub(crate) const LOCK_NAME: &str = "LOCK";
 
-/// Page size: the unit that the kernel reads into the page cache.
+/// Page size: the unit in which a file counts as unreadable. The page cache may fail in larger ones ([`bad_sector`]).
 pub(crate) const PAGE: u64 = 4096;
 
 /// Whether the disk failed to read bytes of an existing file: a bad sector, or a wrong checksum of the device or file

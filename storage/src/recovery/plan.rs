@@ -70,6 +70,8 @@ pub(crate) struct RecoveryPlan<F> {
     /// The highest flushed index in any other marker.
     pub(crate) known_flushed: u64,
     pub(crate) reseal: Vec<Reseal>,
+    /// Offset of the seal in each segment that stays, except the last.
+    pub(crate) seal_offsets: Vec<u64>,
     /// The files to remove, in this order.
     pub(crate) remove: Vec<String>,
     pub(crate) next_seq: u64,
@@ -172,6 +174,8 @@ struct LogScan {
     notes: Notes,
     marker_flushed: Option<u64>,
     reseal: Vec<Reseal>,
+    /// Offset of the seal in each segment from `start` on, before `ending`.
+    seal_offsets: Vec<u64>,
     decisions: Vec<Decision>,
 }
 
@@ -206,6 +210,7 @@ impl<D: Dir> LogReader<'_, D> {
             notes: Notes::default(),
             marker_flushed: None,
             reseal: Vec::new(),
+            seal_offsets: Vec::new(),
             decisions: Vec::new(),
         };
         loop {
@@ -226,7 +231,10 @@ impl<D: Dir> LogReader<'_, D> {
                 return Ok((log, End::Truncated));
             }
             match self.end_of_segment(&mut log)? {
-                None => log.ending += 1,
+                None => {
+                    log.seal_offsets.push(log.at.offset);
+                    log.ending += 1;
+                }
                 Some(end) => return Ok((log, end)),
             }
         }
@@ -405,6 +413,7 @@ fn plan_from<F: File>(
         marker_flushed: log.marker_flushed,
         known_flushed: tail.markers.flushed.min(log.at.next - 1),
         reseal: log.reseal,
+        seal_offsets: log.seal_offsets,
         remove,
         next_seq: scan.next_seq,
         decisions: scan.decisions,
@@ -532,6 +541,7 @@ fn plan_new_log<F: File>(
         marker_flushed: None,
         known_flushed: 0,
         reseal: Vec::new(),
+        seal_offsets: Vec::new(),
         remove,
         next_seq,
         decisions,

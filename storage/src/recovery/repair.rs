@@ -20,11 +20,12 @@ use crate::log::preallocate::Segment;
 use crate::log::segment::View;
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
 use crate::medium::PAGE;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
 use crate::options::Options;
 use crate::record::is_zero;
 use crate::recovery::plan::{self, RecoveryPlan, Rules, TruncationIntent};
-use crate::recovery::segment_reader::SegmentReader;
+use crate::recovery::segment_reader::{SegmentReader, zero_unreadable_pages};
 use crate::recovery::segments::Candidate;
 
 /// The result of [`recover`].
@@ -74,6 +75,7 @@ pub(crate) fn recover<D: Dir>(
     let mut segments: VecDeque<_> = mem::take(&mut plan.keep).into_iter().map(segment).collect();
     segments.shrink_to_fit(); // It took over the memory of the candidates.
     rewrite_seals(&plan, &segments, incarnation, sync)?;
+    zero_unreadable_after_seals(&plan, &segments, sync)?;
     let marker_flushed = repair_tail(
         &plan,
         &mut segments,
@@ -115,6 +117,27 @@ fn rewrite_seals<F: File>(
         };
         patch(&file, seal.offset, &marker.encode())?;
         if sync {
+            // Flush before closing: a reopened file may not report that the write failed.
+            flush(&file)?;
+        }
+    }
+    Ok(())
+}
+
+/// Overwrites the unreadable pages after the seals of full segments. They hold nothing, but may share a folio with
+/// records, and reading those through the map would end the process.
+fn zero_unreadable_after_seals<F: File>(
+    plan: &RecoveryPlan<F>,
+    segments: &VecDeque<Segment<F>>,
+    sync: bool,
+) -> Result<(), StorageError> {
+    for (Segment { view, file, .. }, seal) in segments.iter().zip(&plan.seal_offsets) {
+        let unused = (seal + MARKER_LEN as u64).next_multiple_of(PAGE)..view.map.len() as u64;
+        if unused.is_empty() {
+            continue;
+        }
+        let file = file.get()?;
+        if zero_unreadable_pages(&file, unused)? && sync {
             // Flush before closing: a reopened file may not report that the write failed.
             flush(&file)?;
         }
@@ -196,7 +219,7 @@ fn rewrite_unflushed<F: File>(
         while at < end {
             let next = (at + CHUNK).min(end);
             bytes.resize(next - at, 0);
-            file.read_at(at as u64, &mut bytes)
+            file.read_with_retry(at as u64, &mut bytes)
                 .doing_at("read", file.path(), at as u64)?;
             write(&file, at as u64, &bytes)?;
             at = next;

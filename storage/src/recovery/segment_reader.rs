@@ -1,8 +1,8 @@
 //! Reads a segment file piece by piece, so that an unreadable sector is an error.
 //!
 //! Through a map it would be a signal that ends the process. So everything that looks for damage reads the file: in
-//! pieces of bounded size, from the front. If a piece cannot be read, it is read page by page. The bytes of an
-//! [`UnreadablePage`] count as zeros, which are neither record nor marker.
+//! pieces of bounded size, from the front. If a piece cannot be read, it is read page by page, past the page
+//! cache where that fails. The bytes of an [`UnreadablePage`] count as zeros, which are neither record nor marker.
 //!
 //! The kernel can write part of a page only if it can read the rest. So an unreadable page is overwritten as a whole
 //! (`files/patch.rs`), and the disk remaps it.
@@ -12,6 +12,7 @@ use std::ops::Range;
 use crate::buffer;
 use crate::error::{Doing, StorageError};
 use crate::log::tail_marker::{Furthest, MARKER_LEN, TailMarker};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{File, PAGE, is_medium_error};
 use crate::record::{self, HEADER_LEN, Record, RecordError, is_zero};
 
@@ -117,7 +118,7 @@ impl<F: File> SegmentReader<F> {
     fn fill_by_pages(&mut self) -> Result<(), StorageError> {
         for (page, at) in self.buffer.chunks_mut(PAGE as usize).zip(0..) {
             let offset = self.start + at * PAGE;
-            match self.file.read_at(offset, page) {
+            match self.file.read_with_retry(offset, page) {
                 Ok(()) => {}
                 Err(error) if is_medium_error(&error) => {
                     page.fill(0);
@@ -216,7 +217,7 @@ pub(crate) fn zero_unreadable_pages<F: File>(
             let zeros = vec![0; (page.range.end - page.range.start) as usize];
             let offset = page.range.start;
             if offset < range.end {
-                file.write_at(offset, &zeros)
+                file.write_pages(offset, &zeros)
                     .doing_at("write", path, offset)?;
                 found = true;
             }

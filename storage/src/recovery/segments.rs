@@ -15,6 +15,7 @@ use crate::log::segment::{
     RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, SparseIndex, State, View, segment_name,
 };
 use crate::log::tail_marker::MARKER_LEN;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
 use crate::medium::{Dir, File};
 use crate::recovery::segment_reader::SegmentReader;
@@ -231,7 +232,7 @@ pub(crate) fn open_segment<D: Dir>(
         return Err(StorageError::corrupt(&path, 0, detail));
     }
     let mut bytes = [0; SEGMENT_HEADER_LEN];
-    match file.read_at(0, &mut bytes) {
+    match file.read_with_retry(0, &mut bytes) {
         Err(error) if is_medium_error(&error) => {
             let detail = format!("the segment header cannot be read: {error}");
             return Err(StorageError::corrupt(&path, 0, detail));

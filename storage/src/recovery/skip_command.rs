@@ -25,6 +25,7 @@ use crate::files::known_peers::KnownPeers;
 use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::log::segment::segment_name;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
 use crate::record::{
     self, HEADER_LEN, Header, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record, u16_at, u64_at,
@@ -152,7 +153,7 @@ impl SkipCommand {
         let path = dir.path(SKIP_NAME);
         let file = dir.open(SKIP_NAME).doing("open", &path)?;
         let mut bytes = [0; LEN];
-        file.read_at(0, &mut bytes).doing("read", &path)?;
+        file.read_with_retry(0, &mut bytes).doing("read", &path)?;
         if !small_file::is_intact(&bytes, MAGIC) {
             let detail =
                 "a command was about to be skipped, and the record of it may be half written";
@@ -177,7 +178,8 @@ impl SkipCommand {
             patch(&file, *offset, header)?;
             if *command_at > 0 {
                 let (at, mut byte) = (offset + u64::from(*command_at), [0]);
-                file.read_at(at, &mut byte).doing_at("read", &path, at)?;
+                file.read_with_retry(at, &mut byte)
+                    .doing_at("read", &path, at)?;
                 patch(&file, at, &[byte[0] | IS_SKIPPED])?;
             }
             file.sync().doing("flush", &path)?;

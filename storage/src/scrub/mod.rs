@@ -24,6 +24,7 @@ use crate::error::StorageError;
 use crate::log::Log;
 use crate::log::reader::Reader;
 use crate::log::segment::{SEGMENT_HEADER_LEN, SegmentHeader, State, View, segment_name};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::descriptor::is_exhausted;
 use crate::medium::is_medium_error;
 use crate::medium::{Dir, File};
@@ -222,7 +223,7 @@ impl<D: Dir> Scrub<D> {
             file.drop_cache();
         }
         let mut bytes = [0; SEGMENT_HEADER_LEN];
-        file.read_at(0, &mut bytes).map_err(unreadable)?;
+        file.read_with_retry(0, &mut bytes).map_err(unreadable)?;
         let len = file.length().map_err(unreadable)?;
         let header = SegmentHeader::decode(&bytes, file.path(), len);
         match header {
@@ -282,7 +283,7 @@ impl<D: Dir> Scrub<D> {
         while index < next {
             let mut head = [0; HEADER_LEN];
             let read = match offset + HEADER_LEN as u64 <= len {
-                true => file.read_at(offset, &mut head),
+                true => file.read_with_retry(offset, &mut head),
                 false => Err(io::ErrorKind::UnexpectedEof.into()),
             };
             let detail = match read {
@@ -385,12 +386,12 @@ impl<D: Dir> Scrub<D> {
         };
         let unread = |error: io::Error| format!("it cannot be read: {error}");
         let mut head = [0; HEADER_LEN];
-        file.read_at(offset, &mut head).map_err(unread)?;
+        file.read_with_retry(offset, &mut head).map_err(unread)?;
         let (mut crc, mut at) = (0, 4);
         while at < len {
             let n = BUFFER.min(len - at);
             buffer::resize(&mut self.buffer, n);
-            file.read_at(offset + at as u64, &mut self.buffer)
+            file.read_with_retry(offset + at as u64, &mut self.buffer)
                 .map_err(unread)?;
             crc = crc32c::crc32c_append(crc, &self.buffer);
             at += n;

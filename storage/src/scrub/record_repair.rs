@@ -26,6 +26,7 @@ use crate::log::reader::Reader;
 use crate::log::segment::{SegmentHeader, State, View, segment_name};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
 use crate::medium::PAGE;
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
 use crate::recovery::segment_reader::SegmentReader;
 use crate::{entries, record};
@@ -202,11 +203,11 @@ impl<D: Dir> RecordRepair<D> {
         self.fetched.truncate(len);
         let bytes = &self.fetched;
         match seal {
-            None => {
-                self.file
-                    .write_at(offset, bytes)
-                    .doing_at("write", self.file.path(), offset)?
-            }
+            None => self.file.write_over_bad_pages(offset, bytes).doing_at(
+                "write",
+                self.file.path(),
+                offset,
+            )?,
             // Nothing else writes after the records of this segment.
             Some(seal) => {
                 let whole = [bytes, &seal.encode()[..]].concat();
@@ -323,7 +324,7 @@ impl<D: Dir> RecordRepair<D> {
         self.place.view.map.unload();
         file.drop_cache();
         let mut found = vec![0; bytes.len()];
-        file.read_at(offset, &mut found)
+        file.read_with_retry(offset, &mut found)
             .doing_at("read", path, offset)?;
         match found.iter().zip(bytes).position(|(a, b)| a != b) {
             None => Ok(()),

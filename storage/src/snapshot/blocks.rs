@@ -8,6 +8,7 @@ use std::{fmt, io, mem};
 
 use crate::buffer;
 use crate::error::{Doing, StorageError};
+use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{ALIGNMENT, File};
 use crate::snapshot::background::Background;
 
@@ -299,7 +300,7 @@ impl<F: File> BlockReader<F> {
             let have = have.unwrap_or_default();
             if have.is_empty() {
                 if !self.load(at) {
-                    return self.file.read_at(at, out);
+                    return self.file.read_with_retry(at, out);
                 }
                 continue;
             }
@@ -470,6 +471,7 @@ mod tests {
             file.write_at(0, &all).expect("written");
             file.sync().expect("flushed");
             let bad = 2 * BLOCK + 8192..2 * BLOCK + 8192 + PAGE as usize;
+            memory.set_folio_order(4);
             memory
                 .make_unreadable("f", bad.start as u64)
                 .expect("it is there");

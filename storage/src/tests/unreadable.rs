@@ -1,13 +1,41 @@
 //! Tests of pages that the disk cannot read: each is reported as damage with its place, like a wrong checksum, and never raises
 //! a signal.
 
+use super::record_repair::repair_all;
 use super::rot::{flip, offset_of, open_small, open_with, settled, settled_small};
 use super::*;
 use crate::decision::{Action, Found};
 use crate::inspect::{ReadOnly, dump, inspect_in};
 use crate::log::segment::segment_name;
-use crate::medium::memory::Loss;
+use crate::medium::File;
+use crate::medium::memory::{Fault, Loss};
 use std::ops::ControlFlow;
+
+/// Folios of 64 KiB: each file of these tests is in a single one.
+const LARGE_FOLIOS: u32 = 4;
+
+/// Checks that the page cache can hold every segment. Otherwise reading its map would end the process.
+fn assert_mappable(memory: &Memory, log: &Log<Memory>) {
+    for segment in &log.segments {
+        let name = segment_name(segment.view.seq);
+        let file = memory.open(&name).expect("it is there");
+        let read = file.read_at(0, &mut vec![0; segment.view.map.len()]);
+        read.unwrap_or_else(|error| panic!("{name}: {error}"));
+    }
+}
+
+/// A log whose first segment has a whole page after its seal, and whose second one has a page after its end.
+fn with_unused_pages() -> (Memory, Log<Memory>) {
+    let memory = Memory::new(3);
+    let mut log = open(&memory);
+    log.append_some(2, 1, 3000);
+    log.append_some(1, 1, 7000);
+    log.flush();
+    log.settle().expect("settled");
+    assert_eq!(log.segments[1].view.base, 3);
+    memory.set_folio_order(LARGE_FOLIOS);
+    (memory, log)
+}
 
 /// Calls `story` for each page of each file, with a copy in which only that page is unreadable.
 fn every_page(memory: &Memory, mut story: impl FnMut(&str, u64, Memory)) -> u64 {
@@ -228,4 +256,78 @@ fn a_start_makes_pages_after_the_end_readable() {
         log.append_some(1, 1, 700);
     }
     log.flush();
+}
+
+#[test]
+fn an_unreadable_page_without_records_costs_no_record_of_its_folio() {
+    let (memory, log) = with_unused_pages();
+    for seq in [1, 2] {
+        // The power fails before each step of the start, and at last not at all.
+        for step in 0.. {
+            let left = memory.power_cut(Loss::All);
+            left.make_unreadable(&segment_name(seq), 12 << 10)
+                .expect("there");
+            left.fail_at(step, Fault::PowerOff);
+            let has_started = try_open(&left).is_ok();
+            let left = left.power_cut(Loss::Random(step));
+            let (mut opened, found) = try_open(&left).expect("nothing is lost");
+            assert_mappable(&left, &opened);
+            assert_eq!((opened.contents(), found.data_loss), (log.contents(), None));
+            opened.append_some(8, 1, 700);
+            opened.flush();
+            if has_started {
+                break;
+            }
+            assert!(step < 100, "the start never succeeds");
+        }
+    }
+}
+
+#[test]
+fn any_unreadable_page_costs_the_same_in_a_large_folio() {
+    let (memory, log) = settled();
+    take(&log.snapshots(), 5, 1, 10_000).expect("taken");
+    log.close().expect("closed");
+    every_page(&memory, |name, at, left| {
+        for heal in [false, true] {
+            let start = |folio_order| {
+                let left = left.power_cut(Loss::All);
+                left.set_folio_order(folio_order);
+                let seen = inspect_in(&ReadOnly::of(left.clone()));
+                let damage = format!("{:?}", seen.map(|seen| seen.damage()));
+                let opened = open_with(&left, heal).map(|(mut log, found)| {
+                    assert_mappable(&left, &log);
+                    let (contents, peers) = (log.contents(), log.known_peers().list());
+                    log.append_some(20, 3, 700);
+                    for term in [7, 8] {
+                        log.vote_for(term, 1);
+                        log.flush();
+                    }
+                    (contents, peers, found.vote, found.data_loss)
+                });
+                (damage, opened.map_err(|error| error.to_string()))
+            };
+            assert_eq!(
+                start(LARGE_FOLIOS),
+                start(0),
+                "{name} at {at}, heal: {heal}"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_scrub_repairs_only_the_unreadable_page_of_a_folio() {
+    let (memory, log) = settled();
+    let (peer, _) = open_with(&memory.power_cut(Loss::All), false).expect("sound");
+    let bad = (1..).find(|&index| offset_of(&log, index + 1) > 8192);
+    memory.set_folio_order(LARGE_FOLIOS);
+    memory
+        .make_unreadable(&segment_name(1), 8192)
+        .expect("there");
+    let repaired = repair_all(&mut log.scrub(), &peer.record_source(), log.last());
+    let indexes: Vec<_> = repaired.iter().map(|damage| damage.index).collect();
+    assert_eq!(indexes, [bad]);
+    assert_mappable(&memory, &log);
+    assert_eq!(log.contents(), peer.contents());
 }
