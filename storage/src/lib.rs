@@ -82,6 +82,7 @@ mod recovery;
 mod run_payload;
 pub mod scrub;
 pub mod snapshot;
+mod warnings;
 
 #[cfg(test)]
 mod tests;

@@ -88,12 +88,13 @@ fn log_lines() -> Vec<LogLine> {
 }
 
 /// Code that runs for any node of the process.
-const WITHOUT_NODE: [&str; 5] = [
+const WITHOUT_NODE: [&str; 6] = [
     "net/src/local.rs",
     "net/src/event_loop.rs",
     "net/src/waker.rs",
     "src/util/panic.rs",
     "src/session/table.rs",
+    "storage/src/warnings.rs", // The path of the file tells the node and the group.
 ];
 
 #[test]

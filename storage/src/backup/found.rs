@@ -23,6 +23,7 @@ use crate::membership::Membership;
 use crate::options::Options;
 use crate::record::{self, Header, KIND_MEMBERSHIP, KIND_SKIPPED, encoded_len};
 use crate::snapshot::SnapshotMeta;
+use crate::warnings::{Survived, if_present};
 
 /// Bytes of records that are written at a time.
 const BATCH_BYTES: usize = 4 << 20;
@@ -66,7 +67,7 @@ impl Backup {
         });
         if renamed.is_err() {
             // The next attempt removes it otherwise, and no node opens it.
-            let _ = remove();
+            if_present(remove(), Survived::Cleanup, &unfinished);
         }
         renamed
     }

@@ -10,6 +10,7 @@ use crate::feed::folder::{
 use crate::feed::format::{Block, HEADER_BYTES, Note, Notes};
 use crate::medium::Dir;
 use crate::snapshot::Snapshots;
+use crate::warnings::{OrWarn, Survived};
 
 /// A block ends with the entry that takes it beyond this length.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -161,7 +162,8 @@ impl FeedWriter {
     pub fn note(&mut self, index: u64, note: Note<'_>) {
         if std::mem::take(&mut self.has_bare_entries) {
             // After a failure the next block covers them, like any entries without notes.
-            let _ = self.cover_bare_entries(index);
+            let covered = self.cover_bare_entries(index);
+            covered.or_warn(Survived::FeedBlock, &self.files.folder().path(FOLDER));
         }
         self.needs_blocks = true;
         let active = self.active.get_or_insert_default();

@@ -21,6 +21,7 @@ use crate::medium::Dir;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
 use crate::record::u64_at;
+use crate::warnings::{Survived, if_present};
 
 pub(crate) const EXCLUDED_NAME: &str = "excluded";
 const LEN: usize = 40;
@@ -73,7 +74,8 @@ impl ExclusionCause {
         let mut bytes = [0; LEN];
         let file = dir.open(EXCLUDED_NAME);
         let read = file.and_then(|file| file.read_with_retry(0, &mut bytes));
-        let is_intact = read.is_ok() && Exclusion::decode(&bytes).is_some();
+        let read = if_present(read, Survived::OptionalRead, &dir.path(EXCLUDED_NAME));
+        let is_intact = read.is_some() && Exclusion::decode(&bytes).is_some();
         let cause = Self::ALL.get(usize::from(bytes[14])).filter(|_| is_intact);
         cause.copied().unwrap_or_default()
     }

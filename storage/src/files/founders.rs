@@ -9,6 +9,7 @@ use crate::error::StorageError;
 use crate::files::small_file::{self, COPY_LEN};
 use crate::medium::Dir;
 use crate::record::{u32_at, u64_at};
+use crate::warnings::{OrWarn, Survived};
 
 const FOUNDERS_NAME: &str = "founders";
 const HEAD: usize = 24;
@@ -41,7 +42,12 @@ impl Founders {
             })
         };
         let read = small_file::read_copies(dir, FOUNDERS_NAME, (MAGIC, VERSION), decode);
-        read.ok().map(|(founders, _)| founders)
+        if matches!(&read, Err(StorageError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound)
+        {
+            return None;
+        }
+        let read = read.or_warn(Survived::OptionalRead, &dir.path(FOUNDERS_NAME));
+        read.map(|(founders, _)| founders)
     }
 
     /// Writes the file. Durable when it returns.

@@ -23,6 +23,7 @@ use crate::journal;
 use crate::medium::disk::Disk;
 use crate::medium::{Dir, LOCK_NAME, LockError};
 use crate::record::{u16_at, u64_at};
+use crate::warnings::{Survived, if_present};
 
 pub(crate) const HOST_NAME: &str = "host";
 const VERSION: u16 = 1;
@@ -228,7 +229,8 @@ impl HostDirectory {
     pub fn forget(self) {
         if self.groups().is_ok_and(|groups| groups.is_empty()) {
             for name in [HOST_NAME, LOCK_NAME] {
-                let _ = std::fs::remove_file(self.root.join(name));
+                let path = self.root.join(name);
+                if_present(std::fs::remove_file(&path), Survived::Cleanup, &path);
             }
         }
     }

@@ -13,6 +13,7 @@ use crate::files::small_file;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
 use crate::record::u64_at;
+use crate::warnings::{Survived, if_present};
 
 const SKIPPED_NAME: &str = "skipped";
 const HEAD: usize = 32;
@@ -60,9 +61,11 @@ pub struct SkippedFile<D: Dir> {
 impl<D: Dir> SkippedFile<D> {
     /// Reads the file. `None`: there is none, or it is damaged or unreadable.
     pub fn read(&self) -> Option<Skipped> {
-        let file = self.dir.open(SKIPPED_NAME).ok()?;
-        let mut bytes = vec![0; file.length().ok()? as usize];
-        file.read_with_retry(0, &mut bytes).ok()?;
+        let read = self.dir.open(SKIPPED_NAME).and_then(|file| {
+            let mut bytes = vec![0; file.length()? as usize];
+            file.read_with_retry(0, &mut bytes).map(|()| bytes)
+        });
+        let bytes = if_present(read, Survived::OptionalRead, &self.dir.path(SKIPPED_NAME))?;
         Skipped::decode(&bytes)
     }
 

@@ -15,12 +15,14 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
+use crate::journal::format::NAMES;
 use crate::journal::gathered::{Gathered, Phase, Round, Writing};
 use crate::journal::writer::{self, Writer};
 use crate::journal::{Core, locked};
 use crate::medium::Dir;
 use crate::medium::descriptor::descriptor_limit;
 use crate::medium::direct::WriteOutcome;
+use crate::warnings::{OrWarn, Survived};
 
 /// A journal for short flushes takes at most this part of the free space.
 const PART_OF_FREE_SPACE: u64 = 16;
@@ -39,7 +41,9 @@ impl<D: Dir> Core<D> {
         if !has_space || limit.is_some_and(|limit| limit < AMPLE_DESCRIPTORS) {
             return false;
         }
-        writer::probe(&self.root).is_ok_and(|takes_direct| {
+        let probed =
+            writer::probe(&self.root).or_warn(Survived::JournalCreation, &self.root.path(NAMES[0]));
+        probed.is_some_and(|takes_direct| {
             self.gathered().takes_direct = takes_direct;
             takes_direct
         })

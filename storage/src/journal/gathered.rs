@@ -13,6 +13,7 @@ use crate::journal::health::Health;
 use crate::journal::pace::Demand;
 use crate::medium::ticket::Ticket;
 use crate::medium::{Dir, File, FlushError, Map};
+use crate::warnings::{OrWarn, Survived};
 
 /// Flushes without a journal after its files could not be created, until that is tried again.
 const PAUSE: u32 = 100_000;
@@ -437,7 +438,10 @@ impl<F: File> Round<F> {
             return false;
         }
         self.put(Kind::Write, (written.incarnation, name), range.start, len);
-        let is_read = written.append_to(&mut self.bytes).is_ok();
+        let read = written.append_to(&mut self.bytes);
+        let is_read = read
+            .or_warn(Survived::JournalCopy, written.file.path())
+            .is_some();
         if !is_read {
             self.bytes.truncate(before);
             self.count -= 1;

@@ -19,6 +19,7 @@ use crate::journal::run::{self, LastRun, Provenance};
 use crate::journal::{newer, writer};
 use crate::medium::{Dir, File, LOCK_NAME, LockError};
 use crate::record::is_zero;
+use crate::warnings::{OrWarn, Survived};
 
 /// Begins the name of a file with entries that were set aside.
 const SET_ASIDE: &str = "journal-of-";
@@ -51,9 +52,12 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
     }
     for log in &logs {
         // An error that persists is reported when the log opens.
+        let path = root.path(&log.folder);
         let is_restored = log.is_in(root)
-            && (log.lock(root)?).is_ok_and(|_lock| {
-                restore(root, &log.folder, &log.patches, |run| covered.contains(run)).is_ok()
+            && (log.lock(root)?.or_warn(Survived::JournalReplay, &path)).is_some_and(|_lock| {
+                let restored =
+                    restore(root, &log.folder, &log.patches, |run| covered.contains(run));
+                restored.or_warn(Survived::JournalReplay, &path).is_some()
             });
         if !is_restored {
             set_aside(root, log.incarnation, &log.patches)?;
@@ -235,7 +239,12 @@ fn find_logs<D: Dir>(root: &D, (folder, depth): (&str, usize)) -> Result<Vec<OfL
     }
     let names = match depth {
         0 => root.list_folders("").doing("list", &root.path(""))?,
-        ..MAX_DEPTH if incarnation.is_none() => root.list_folders(folder).unwrap_or_default(),
+        ..MAX_DEPTH if incarnation.is_none() => {
+            let names = root
+                .list_folders(folder)
+                .or_warn(Survived::OptionalRead, &root.path(folder));
+            names.unwrap_or_default()
+        }
         _ => Vec::new(),
     };
     for name in names {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::journal::direct::GatheredLock;
-use crate::journal::format::STEP;
+use crate::journal::format::{NAMES, STEP};
 use crate::journal::gathered::{Phase, Round, Writing};
 use crate::journal::writer::{self, Writer};
 use crate::journal::{Core, locked};
 use crate::medium::Dir;
+use crate::warnings::{OrWarn, Survived, warn};
 
 impl<D: Dir> Core<D> {
     /// Creates the files. If that fails, the logs go on without a journal.
@@ -21,7 +22,8 @@ impl<D: Dir> Core<D> {
         }
         // Many logs lose more without a journal than beside its zeros.
         let paced = (!is_shared).then_some(&self.is_stopping);
-        *writer = Writer::create(&self.root, self.options.file_bytes, paced).ok();
+        let created = Writer::create(&self.root, self.options.file_bytes, paced);
+        *writer = created.or_warn(Survived::JournalCreation, &self.root.path(NAMES[0]));
         if let Some(writer) = writer.as_mut() {
             self.flags.run.get_or_init(|| writer.run);
             let takes_direct = self.direct.is_some() && writer.allow_direct();
@@ -110,6 +112,11 @@ impl<D: Dir> Core<D> {
         match files.pop().map(|live| live.write_back(below)) {
             Some(Ok(())) => {}
             Some(Err(error)) => {
+                warn(
+                    Survived::JournalWriteBack,
+                    &self.root.path(NAMES[0]),
+                    &error,
+                );
                 files.clear();
                 self.gathered().leave();
                 // The caller may not need that file.
@@ -149,6 +156,7 @@ impl<D: Dir> Core<D> {
             && is_free(self.gathered())
             && let Err(error) = self.mark(writer)
         {
+            warn(Survived::JournalMark, &self.root.path(NAMES[0]), &error);
             self.gathered().phase = Phase::Failed(Arc::new(error));
         }
     }

@@ -713,3 +713,29 @@ fn a_replay_copes_with_an_unreadable_page_in_a_large_folio() {
         opened[0].commit(1, 300).expect("committed");
     }
 }
+
+#[test]
+fn errors_that_the_journal_survives_are_logged() {
+    let memory = Memory::new(1);
+    let journal = Journal::start(memory.clone(), SMALL).expect("it needs no thread");
+    journal.0.gathered().phase = gathered::Phase::Creating;
+    memory.fail_at(memory.steps(), Fault::Io);
+    journal.0.create();
+    warnings::assert_warned_once("journal not created", NAMES[0]);
+
+    let memory = Memory::new(1);
+    let mut groups = open_all(&memory).expect("new logs");
+    for _ in 0..4 {
+        groups[0].commit(1, 300).expect("committed");
+    }
+    let left = memory.power_cut(Loss::All);
+    left.fail_next_flush(SEGMENT).expect("there");
+    replay(&left).expect("the entries are set aside");
+    warnings::assert_warned_once("journal entries set aside", SEGMENT);
+
+    memory.fail_next_flush(SEGMENT).expect("there");
+    let core = &groups[0].log.dir.journal().0;
+    let next = core.gathered().next;
+    core.write_back_soon(next);
+    warnings::assert_warned_once("journal write-back failed", SEGMENT);
+}

@@ -17,6 +17,7 @@ use crate::journal::run::{self, LastRun};
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::direct::Pages;
 use crate::medium::{Dir, File};
+use crate::warnings::{OrWarn, Survived};
 
 /// Length of the two rounds of [`Writer::mark`].
 const MARK_LEN: u64 = 2 * STEP;
@@ -72,7 +73,9 @@ impl<D: Dir> Writer<D> {
             Ok([first, second])
         });
         // Their space may be needed. If that fails too, the next attempt or start removes them.
-        let files = files.inspect_err(|_| drop(remove(root)))?;
+        let files = files.inspect_err(|_| {
+            remove(root).or_warn(Survived::Cleanup, &root.path(NAMES[0]));
+        })?;
         Ok(Self {
             files,
             len,

@@ -28,6 +28,7 @@ use crate::log::tail_marker::{MarkerKind, TailMarker};
 use crate::medium::worker::Work;
 use crate::medium::{Dir, File, Map};
 use crate::snapshot::id::FOLDER;
+use crate::warnings::{OrWarn, Survived, if_present, warn};
 
 /// A file in reserve is created only if the disk has room for so many of them. Snapshots need the space more.
 const RESERVE_MARGIN: u64 = 16;
@@ -177,14 +178,21 @@ impl<D: Dir> SegmentFactory<D> {
     /// Creates a file that waits like a purged segment, if none waits, a purge is to be expected, and the disk has room.
     fn reserve(&mut self, is_hurried: &AtomicBool) {
         let len = self.wanted_bytes;
-        let has_snapshot = || self.dir.list(FOLDER).is_ok_and(|names| !names.is_empty());
+        let has_snapshot = || {
+            let names = self
+                .dir
+                .list(FOLDER)
+                .or_warn(Survived::OptionalRead, &self.dir.path(FOLDER));
+            names.is_some_and(|names| !names.is_empty())
+        };
         let has_room = || (self.dir.free_bytes()).is_none_or(|free| free / RESERVE_MARGIN >= len);
         if !self.idle.is_empty() || self.failed.is_some() || !has_snapshot() || !has_room() {
             return;
         }
         let header = self.spare_header(self.next_seq, len);
-        // Without it the log creates the file when it needs it, and reports the error then.
-        if let Ok(spare) = self.create(len, &[(0, &header)], is_hurried) {
+        // Without it the log creates the file when it needs it.
+        let created = self.create(len, &[(0, &header)], is_hurried);
+        if let Some(spare) = created.or_warn(Survived::Preallocation, &self.dir.path("log")) {
             let name = segment_name(spare.seq);
             let mut segment = spare.into_segment(0, 0);
             segment.file.close(&self.dir, name);
@@ -209,7 +217,7 @@ impl<D: Dir> SegmentFactory<D> {
             .map_err(|e| {
                 // Free the part that was allocated, since the disk may be full. If that fails too, the next start removes
                 // the file.
-                let _ = self.dir.remove(&temporary);
+                if_present(self.dir.remove(&temporary), Survived::Cleanup, &path);
                 StorageError::io("allocate segment", &path, e)
             })?;
         self.write_durably(&file, parts)?;
@@ -315,7 +323,12 @@ impl<D: Dir> Jobs<D> {
             };
             let done = catch_unwind(AssertUnwindSafe(|| match job {
                 Job::Preallocate { len, least } => {
-                    Some(factory.preallocate(len, least, &self.is_hurried))
+                    let spare = factory.preallocate(len, least, &self.is_hurried);
+                    // A failed purge has its own warning, and no further attempt succeeds.
+                    if let (Err(error), None) = (&spare, &factory.failed) {
+                        warn(Survived::Preallocation, &factory.dir.path("log"), error);
+                    }
+                    Some(spare)
                 }
                 Job::Reserve => {
                     factory.reserve(&self.is_hurried);
@@ -418,7 +431,7 @@ impl<D: Dir> Preallocator<D> {
             Ok(spare) if spare.map.len() as u64 >= least => return Ok(spare),
             // It was requested before this record came, which is too long for it.
             Ok(spare) => self.add(Job::Retire(spare.into_segment(0, 0))),
-            Err(_) => {}
+            Err(_) => {} // `Jobs::work` has logged it.
         }
         self.receive(before, least).inspect_err(|e| {
             // The next call tries again.

@@ -8,6 +8,7 @@ use crate::error::{Doing, StorageError};
 use crate::log::preallocate::{Segment, SegmentFactory};
 use crate::log::segment::segment_name;
 use crate::medium::Dir;
+use crate::warnings::{Survived, warn};
 
 /// Purged segments kept for reuse; any more are removed. By default a snapshot purges as many, so a log under steady
 /// load creates no new files.
@@ -44,11 +45,15 @@ impl<D: Dir> SegmentFactory<D> {
         {
             match segment.file.open() {
                 Err(error) if error.is_exhausted() => {
+                    warn(Survived::Open, segment.file.path(), &error);
                     self.retiring.push_front(segment);
                     return;
                 }
                 Err(error) => self.failed = Some(Box::new(error)),
                 Ok(_) => self.failed = self.try_retire(segment).err().map(Box::new),
+            }
+            if let Some(error) = &self.failed {
+                warn(Survived::Purge, &self.dir.path("log"), error);
             }
         }
     }

@@ -11,13 +11,14 @@ use std::io;
 
 use crate::medium::direct::Pages;
 use crate::medium::{File, PAGE, is_medium_error};
+use crate::warnings::{Survived, warn};
 
 /// Reads and writes of any [`File`] that go past the page cache when it fails.
 pub(crate) trait BesideBadSector: File {
     /// Like [`File::read_at`], but a medium error means that one of the pages of these bytes is unreadable.
     fn read_with_retry(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         match self.read_at(offset, out) {
-            Err(error) if is_medium_error(&error) => {}
+            Err(error) if is_medium_error(&error) => warn(Survived::Read, self.path(), &error),
             read => return read,
         }
         let (mut at, mut rest) = (offset, out);
@@ -65,7 +66,10 @@ pub(crate) fn is_cacheable(file: &impl File, from: u64, to: u64) -> io::Result<b
     }
     for at in [from, to - 1] {
         match file.read_at(at, &mut [0]) {
-            Err(error) if is_medium_error(&error) => return Ok(false),
+            Err(error) if is_medium_error(&error) => {
+                warn(Survived::Read, file.path(), &error);
+                return Ok(false);
+            }
             read => read?,
         }
     }
@@ -76,7 +80,11 @@ pub(crate) fn is_cacheable(file: &impl File, from: u64, to: u64) -> io::Result<b
 fn read_in_page(file: &impl File, offset: u64, out: &mut [u8]) -> io::Result<()> {
     let mut page = Pages::with_capacity(PAGE as usize);
     let (page, skip) = (page.room(), (offset % PAGE) as usize);
-    let len = file.read_past_cache(offset - skip as u64, page)?;
+    let start = offset - skip as u64;
+    let len = file.read_past_cache(start, page).inspect_err(|error| {
+        let error = format_args!("at offset {start}: {error}");
+        warn(Survived::PageRead, file.path(), &error);
+    })?;
     let found = page[..len].get(skip..skip + out.len());
     out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
     Ok(())

@@ -25,6 +25,7 @@ use crate::medium::flush::{DiskFlusher, FlushService};
 pub use crate::medium::lock::DiskLock;
 use crate::medium::worker::Work;
 use crate::medium::{Dir, FileId, FlushOptions, LockError, private, zeros};
+use crate::warnings::{Survived, warn};
 
 /// Allocates the space of a new file. `false` if the call is not supported, or interrupted again and again by a fast
 /// timer. Then zeros written to the file allocate it.
@@ -246,7 +247,10 @@ impl Dir for Disk {
             io::ErrorKind::NotFound
             | io::ErrorKind::NotADirectory
             | io::ErrorKind::StaleNetworkFileHandle => Err(error),
-            _ => Ok(()),
+            _ => {
+                warn(Survived::DirectoryCheck, &self.0.root, &error);
+                Ok(())
+            }
         };
         match metadata_in(&self.0.root, name) {
             Ok(found) if FileId::of(&found) != *id => {

@@ -22,6 +22,7 @@ use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::migration::names::{NEW, converted};
 use crate::snapshot::id::FOLDER as SNAPSHOTS;
+use crate::warnings::{OrWarn, Survived};
 
 const FOLDERS: [&str; 3] = ["log", SNAPSHOTS, ""];
 
@@ -60,7 +61,8 @@ pub fn migrate<D: Dir>(
             machine,
         };
         convert(dir, &old, identity, founding).inspect_err(|_| {
-            let _ = remove_converted(dir); // It frees the space. The first error is the one to report.
+            // It frees the space. The first error is the one to report.
+            remove_converted(dir).or_warn(Survived::Cleanup, &dir.path(""));
         })?;
         old.commit(dir, IDENTITY_NAME)?;
     }

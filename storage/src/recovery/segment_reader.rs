@@ -15,6 +15,7 @@ use crate::log::tail_marker::{Furthest, MARKER_LEN, TailMarker};
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{File, PAGE, is_medium_error};
 use crate::record::{self, HEADER_LEN, Record, RecordError, is_zero};
+use crate::warnings::{Survived, warn};
 
 /// Bytes read at once, except for longer records.
 const PIECE: usize = 256 << 10;
@@ -110,7 +111,10 @@ impl<F: File> SegmentReader<F> {
         self.unreadable.clear();
         match self.file.read_at(self.start, &mut self.buffer) {
             Ok(()) => Ok(()),
-            Err(error) if is_medium_error(&error) => self.fill_by_pages(),
+            Err(error) if is_medium_error(&error) => {
+                warn(Survived::Read, self.file.path(), &error);
+                self.fill_by_pages()
+            }
             Err(error) => Err(error).doing_at("read", self.file.path(), self.start),
         }
     }

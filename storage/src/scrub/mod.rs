@@ -31,6 +31,7 @@ use crate::medium::{Dir, File};
 use crate::record::{self, HEADER_LEN, RecordError};
 use crate::recovery::segment_reader::SegmentReader;
 use crate::scrub::record_repair::{DamageLocation, Owner, RecordRepair};
+use crate::warnings::{Survived, if_present, warn};
 
 /// The most bytes read at once.
 const BUFFER: usize = 256 << 10;
@@ -214,7 +215,10 @@ impl<D: Dir> Scrub<D> {
         let unreadable = |error: io::Error| damaged(0, format!("it cannot be read: {error}"));
         let name = segment_name(view.seq);
         let file = match self.dir.open(&name) {
-            Err(error) if is_exhausted(&error) => return Err(Fault::NoDescriptor),
+            Err(error) if is_exhausted(&error) => {
+                warn(Survived::Open, &self.dir.path(&name), &error);
+                return Err(Fault::NoDescriptor);
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Fault::Missing),
             opened => opened.map_err(unreadable)?,
         };
@@ -323,6 +327,7 @@ impl<D: Dir> Scrub<D> {
                 let detail = format!("it cannot be read: {error}");
                 return self.damaged(self.next, start, detail);
             }
+            warn(Survived::Read, file.path(), &error);
             return self.read_by_record(start, limit, want as u64);
         }
         let (mut next, mut at) = (self.next, 0);
@@ -424,7 +429,12 @@ impl<D: Dir> Scrub<D> {
     /// same on every node that has it, and for the header of a segment that is not the last. Otherwise `None`.
     pub fn start_repair(&mut self, applied: u64) -> Option<RecordRepair<D>> {
         let place = *self.found.take()?;
-        let file = self.dir.open(&segment_name(place.view.seq)).ok()?;
+        let name = segment_name(place.view.seq);
+        let file = if_present(
+            self.dir.open(&name),
+            Survived::OptionalRead,
+            &self.dir.path(&name),
+        )?;
         let (owner, sync) = (self.owner, self.sync);
         RecordRepair::new(place, file, self.reader.clone(), applied, owner, sync)
     }

@@ -29,6 +29,7 @@ use crate::medium::PAGE;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
 use crate::recovery::segment_reader::SegmentReader;
+use crate::warnings::{Survived, if_present};
 use crate::{entries, record};
 
 /// The longest range of damaged records that is repaired, in bytes. For a longer one, use a snapshot or restart the node.
@@ -384,8 +385,13 @@ impl<D: Dir> RecordSource<D> {
         // Holding the view keeps the file from being reused.
         let (view, following) = self.reader.segment_of(first).ok_or(NotFetched::Purged)?;
         let last = following.map_or(last, |following| last.min(following.base - 1));
-        let file = self.dir.open(&segment_name(view.seq));
-        let file = file.map_err(|_| NotFetched::Bad)?;
+        let name = segment_name(view.seq);
+        let file = if_present(
+            self.dir.open(&name),
+            Survived::OptionalRead,
+            &self.dir.path(&name),
+        );
+        let file = file.ok_or(NotFetched::Bad)?;
         let mut source = SegmentReader::new(file, view.map.len() as u64);
         let (mut index, mut offset) = view.floor(first, u64::MAX);
         let begin = out.len();

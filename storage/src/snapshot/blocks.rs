@@ -11,6 +11,7 @@ use crate::error::{Doing, StorageError};
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{ALIGNMENT, File};
 use crate::snapshot::background::Background;
+use crate::warnings::{OrWarn, Survived};
 
 /// Chunks per block, within [`MAX_BLOCK_BYTES`].
 const CHUNKS_PER_BLOCK: usize = 16;
@@ -123,7 +124,8 @@ impl Block {
             let left = length.saturating_sub(from).min(most as u64) as usize;
             most = left.next_multiple_of(ALIGNMENT);
         }
-        self.filled += file.read_past_cache(from, self.room(most)).unwrap_or(0);
+        let read = file.read_past_cache(from, self.room(most));
+        self.filled += read.or_warn(Survived::Read, file.path()).unwrap_or(0);
     }
 }
 

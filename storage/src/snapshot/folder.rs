@@ -11,6 +11,7 @@ use crate::medium::{Dir, File};
 use crate::snapshot::blocks::IoMode;
 use crate::snapshot::check::Owner;
 use crate::snapshot::id::{FOLDER, SnapshotId, WHOLE};
+use crate::warnings::{Survived, if_present};
 
 pub(super) struct Folder<D: Dir> {
     pub(super) dir: D,
@@ -91,7 +92,7 @@ impl<D: Dir> Folder<D> {
         let to = id.file(WHOLE);
         if inventory.whole.contains(&id) {
             // The same content is there already. If removing this file fails, a start or `prune` does it.
-            let _ = self.dir.remove(from);
+            if_present(self.dir.remove(from), Survived::Cleanup, &self.path(from));
             return Ok(());
         }
         self.dir
@@ -100,7 +101,11 @@ impl<D: Dir> Folder<D> {
         if let Err(e) = self.sync_names() {
             // The new name may or may not be durable, so no caller may rely on it: undo the rename. If that fails
             // too, the next start finds the complete file under either name.
-            let _ = self.dir.rename(&to, from);
+            if_present(
+                self.dir.rename(&to, from),
+                Survived::Cleanup,
+                &self.path(&to),
+            );
             return Err(e);
         }
         inventory.whole.insert(id);

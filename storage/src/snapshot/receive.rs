@@ -20,6 +20,7 @@ use crate::snapshot::folder::Folder;
 use crate::snapshot::format::{FOOTER_LEN, HEAD_LEN};
 use crate::snapshot::id::{PARTIAL, SnapshotId, SnapshotMeta};
 use crate::snapshot::read::{SnapshotReader, read_piece};
+use crate::warnings::{OrWarn, Survived};
 
 /// A snapshot that is being received. If it is dropped before [`Incoming::finish`], the next attempt continues there.
 #[derive(Debug)]
@@ -261,7 +262,8 @@ impl<D: Dir> Drop for Incoming<D> {
     fn drop(&mut self) {
         if let (Some(out), None) = (&mut self.out, &self.failed) {
             // Saves the last block for the next attempt. If that fails, it is received again.
-            let _ = out.write_rest();
+            let path = self.folder.path(&self.id.file(PARTIAL));
+            out.write_rest().or_warn(Survived::PartialSnapshot, &path);
         }
         let mut inventory = self.folder.inventory();
         inventory.receiving.retain(|id| *id != self.id);

@@ -4,6 +4,7 @@
 //! of the device, and every flush of the log waits for it.
 
 use crate::medium::{Dir, File};
+use crate::warnings::{Survived, warn};
 
 /// Bytes freed at a time.
 const STEP: u64 = 8 << 20;
@@ -35,10 +36,20 @@ impl<D: Dir> Reclaim<D> {
         let Some(file) = self.files.last() else {
             return;
         };
-        let length = file.length().unwrap_or(0);
-        if length <= STEP || file.reclaim(length - STEP).is_err() {
-            self.files.pop();
+        let has_more = file.length().and_then(|length| {
+            if length <= STEP {
+                return Ok(false);
+            }
+            file.reclaim(length - STEP).map(|()| true)
+        });
+        match has_more {
+            Ok(true) => return,
+            Err(error) if error.kind() != std::io::ErrorKind::Unsupported => {
+                warn(Survived::Cleanup, file.path(), &error)
+            }
+            _ => {}
         }
+        self.files.pop();
     }
 }
 

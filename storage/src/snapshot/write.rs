@@ -13,6 +13,7 @@ use crate::snapshot::format::{
     FOOTER_LEN, Footer, Header, chunk_crc, chunk_head, digest, header_crc,
 };
 use crate::snapshot::id::{FOLDER, SnapshotId, SnapshotMeta, SnapshotPayload, UNFINISHED};
+use crate::warnings::{Survived, if_present};
 
 /// A snapshot that is being written. It counts only after [`SnapshotFile::finish`]. If it is dropped before, its file
 /// is removed.
@@ -168,7 +169,8 @@ impl<D: Dir> Drop for SnapshotFile<D> {
     fn drop(&mut self) {
         if !self.finished {
             // If that fails, the next start removes the file.
-            let _ = self.folder.dir.remove(&self.name);
+            let removed = self.folder.dir.remove(&self.name);
+            if_present(removed, Survived::Cleanup, &self.folder.path(&self.name));
         }
     }
 }

@@ -28,6 +28,7 @@ mod skip_command;
 mod snapshot;
 mod truncate;
 mod unreadable;
+pub(crate) mod warnings;
 
 use crate::entries::EntryWriter;
 use crate::medium::Dir;
