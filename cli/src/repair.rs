@@ -120,7 +120,7 @@ fn resume(inspection: &Inspection) -> RepairPlan {
     match inspection.excluded {
         None => RepairPlan::Nothing { reason: "the node is not excluded".to_owned() },
         Some(_) if inspection.exclusion_cause == storage::ExclusionCause::Diverged => RepairPlan::Nothing {
-            reason: "the node has diverged, and would drop the entries that only it has. Save them with `ringraft backup --data`, \
+            reason: "the node has diverged: it would be excluded again, or drop the entries that only it has. Save them with `ringraft backup --data`, \
                      then start it with an empty directory".to_owned(),
         },
         Some(_) => RepairPlan::Remove {

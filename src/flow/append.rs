@@ -4,6 +4,8 @@
 //! runs are written at once, so that the network stage can send them from the mapped log, and join the next flush: group commit.
 //! A failed write or flush is final: the node stops.
 //!
+//! The stage also stores the commit index, by a write without a flush: at intervals, and before the log settles or closes.
+//!
 //! Invariant: `durable_write` reaches `n` only after finished flushes have covered every write up to `n`.
 
 use std::sync::Arc;
@@ -23,6 +25,10 @@ use crate::util::clock::micros;
 /// How long after the last write the log is settled: its tail marker then says that all of it is durable.
 const SETTLE_AFTER_US: u64 = 50_000;
 
+/// The interval at which the commit index is stored while the log does not settle. A killed process forgets the commits of this
+/// time. No commit wakes the stage, so it also polls at this interval while the log ends with entries that are not known as committed.
+const SAVE_COMMIT_US: u64 = 250_000;
+
 /// After so many bytes the stage looks whether the next segment has found room.
 const CHECK_SPACE_BYTES: usize = 64 << 10;
 
@@ -37,6 +43,8 @@ pub(crate) struct Append<D: Dir> {
     /// Number of the last write that the running flush covers; `None` while no flush runs.
     covered: Option<u64>,
     last_work_us: u64,
+    /// When the commit index is stored next.
+    save_commit_at_us: u64,
     settled: bool,
     /// The running flush settles the log.
     settling: bool,
@@ -75,6 +83,7 @@ impl<D: Dir> Append<D> {
             written: 0,
             covered: None,
             last_work_us: 0,
+            save_commit_at_us: 0,
             settled: true,
             settling: false,
             unchecked_bytes: 0,
@@ -117,12 +126,17 @@ impl<D: Dir> Append<D> {
         if self.covered.is_some() {
             return Ok(0);
         }
+        if now_us >= self.save_commit_at_us {
+            self.save_commit_at_us = now_us + SAVE_COMMIT_US;
+            self.save_commit()?;
+        }
         if self.log.start_flush()? {
             self.covered = Some(self.written);
             // A backend that does not wait for a device has finished by now.
             return Ok(1 + self.finish_flush()?);
         }
         if !self.settled && now_us >= self.settle_at() {
+            self.save_commit()?;
             self.settled = true;
             if self.log.start_settle()? {
                 self.covered = Some(self.written);
@@ -130,6 +144,19 @@ impl<D: Dir> Append<D> {
             }
         }
         Ok(0)
+    }
+
+    /// Stores the commit index if it has risen. The log then has to settle again.
+    #[cold]
+    fn save_commit(&mut self) -> Result<(), StorageError> {
+        // Read in this order: a snapshot is announced before its index is published as committed.
+        let committed = self.shared.watermarks.committed.get();
+        let restore = self.shared.watermarks.restore.get();
+        // Until a snapshot has replaced the log, that may hold another leader's entries.
+        if restore < self.log.first() && self.log.save_commit(committed)? {
+            self.settled = false;
+        }
+        Ok(())
     }
 
     fn write_entries(&mut self) -> Result<usize, StorageError> {
@@ -231,10 +258,14 @@ impl<D: Dir> Append<D> {
 
     /// When this stage next has work without any input.
     pub(crate) fn deadline_us(&self) -> u64 {
-        if self.settled || self.covered.is_some() {
+        if self.covered.is_some() {
             u64::MAX
-        } else {
+        } else if !self.settled {
             self.settle_at()
+        } else if self.log.committed() < self.log.last() {
+            self.save_commit_at_us
+        } else {
+            u64::MAX
         }
     }
 
@@ -293,6 +324,7 @@ impl<D: Dir> Append<D> {
             if self.log.start_flush()? {
                 self.covered = Some(self.written);
             } else if taken == 0 {
+                self.save_commit()?;
                 return self.log.settle();
             }
         }

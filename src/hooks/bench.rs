@@ -51,6 +51,7 @@ impl Trio {
                 term_runs: Vec::new(),
                 last_index: 0,
                 committed: 0,
+                stored_commit: 0,
                 data_loss: None,
                 excluded: false,
                 has_met_nobody: false,

@@ -249,6 +249,7 @@ impl Lone {
             term_runs: vec![(1, 1), (3, 4)],
             last_index: Self::LAST,
             committed: 0,
+            stored_commit: 0,
             data_loss: None,
             excluded: false,
             has_met_nobody: false,

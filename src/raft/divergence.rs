@@ -7,7 +7,8 @@
 //!   carry a commit index only as far as the node had acknowledged. So a node whose log ends before that index knows of its loss, and
 //!   heals like one that has found damage (`heal.rs`).
 //! - **A node that has committed the lost entries**, if the loss has let a majority elect a leader without them. That cannot be undone.
-//!   The node excludes itself (`exclusion.rs`), and keeps its log for the operator.
+//!   The node excludes itself (`exclusion.rs`), and keeps its log for the operator. After a restart it knows these entries by its stored
+//!   commit index.
 //! - **The copy itself**, if it was the only voter then and leads again, in a term that the group has given to a later voter.
 //! - **A follower with entries of a term that the copy has led again.** The core cannot tell these from the leader's, see
 //!   `flow/network/comparison/term_check.rs`.
@@ -23,11 +24,16 @@ use crate::raft::message::Append;
 use crate::raft::{Core, DataLoss, EntrySizes, MAX_INDEX, Output};
 
 impl Core {
+    /// The last entry that this process or an earlier one knew to be committed.
+    fn ever_committed(&self) -> u64 {
+        self.commit.max(self.stored_commit)
+    }
+
     /// Whether another log, with an entry of `term` at `index`, contradicts what is committed here. Terms never fall along a log, so a
     /// compacted entry was of the base term at most.
     fn contradicts_committed(&self, index: u64, term: u64) -> bool {
         let base = self.log.base_index();
-        index <= self.commit
+        index <= self.ever_committed()
             && match self.log.term(index) {
                 Some(own) => own != term,
                 None => self
@@ -40,14 +46,15 @@ impl Core {
     /// Whether a valid append of the leader contradicts an entry that is committed here. If the leader has committed its own, this
     /// node excludes itself.
     pub(super) fn rejects_as_diverged(&mut self, from: u64, append: &Append) -> bool {
-        if append.prev_index > self.commit {
+        let commit = self.ever_committed();
+        if append.prev_index > commit {
             return false;
         }
         let runs = append.runs.as_slice();
         // Terms never fall along a log, so both ends of a run stand for all of it.
         let ends = runs.iter().enumerate().flat_map(|(at, &(term, first))| {
             let last = runs.get(at + 1).map_or(append.last, |next| next.1 - 1);
-            [(first, term), (last.min(self.commit).max(first), term)]
+            [(first, term), (last.min(commit).max(first), term)]
         });
         let mut entries = [(append.prev_index, append.prev_term)]
             .into_iter()
@@ -61,10 +68,11 @@ impl Core {
 
     /// Whether a snapshot contradicts the committed entries. Its last entry is committed too, so this node then excludes itself.
     pub(super) fn rejects_snapshot_as_diverged(&mut self, index: u64, term: u64) -> bool {
-        let is_older = index > self.commit && Some(term) < self.log.term(self.commit);
+        let commit = self.ever_committed();
+        let is_older = index > commit && Some(term) < self.log.term(commit);
         let has_diverged = is_older || self.contradicts_committed(index, term);
         if let Some(leader) = self.leader.filter(|_| has_diverged) {
-            self.diverge(leader, index.min(self.commit));
+            self.diverge(leader, index.min(commit));
         }
         has_diverged
     }

@@ -168,6 +168,8 @@ pub(crate) struct InitialState {
     /// The last entry known to be committed: a snapshot covers it, or the state machine has applied it. It may be beyond
     /// `last_index`: a state machine with a disk of its own can keep an entry that the log had written but not flushed.
     pub(crate) committed: u64,
+    /// The commit index that an earlier process has stored; at most `last_index`.
+    pub(crate) stored_commit: u64,
     pub(crate) data_loss: Option<DataLoss>,
     /// A peer has refused this node's directory.
     pub(crate) excluded: bool,
@@ -223,6 +225,9 @@ pub(crate) struct Core {
     /// The last entry known to be committed at the start; the log may end before it. Every leader has it, so a node that
     /// lacks it, this one included, is no candidate.
     known_committed: u64,
+    /// The commit index of an earlier process. It only keeps these entries from being replaced (`divergence.rs`): they are applied
+    /// when a leader has committed them again.
+    stored_commit: u64,
     /// All other members. On a leader, also former ones that may not know yet that they were removed.
     peers: Vec<Progress>,
     writes: Writes,
@@ -311,6 +316,7 @@ impl Core {
             leader: None,
             commit,
             known_committed: initial.committed,
+            stored_commit: initial.stored_commit.min(last_index),
             peers: peer_ids.iter().copied().map(Progress::new).collect(),
             writes: Writes::new(),
             own_matched: 0,

@@ -542,6 +542,45 @@ mod tests {
         }
     }
 
+    /// The commit index that a node finds at a restart.
+    fn stored_commit(cluster: &mut TestCluster, id: NodeId) -> u64 {
+        cluster.restart(id);
+        let process = cluster.world.nodes[cluster.place(id)].process.as_ref();
+        process.expect("it runs").stages.append.log().committed()
+    }
+
+    #[test]
+    fn an_idle_node_has_its_commit_index_after_a_power_failure() {
+        let mut cluster = TestCluster::new(1, 3, Sum::default);
+        let leader = cluster.leader();
+        add(&mut cluster, leader, 1);
+        let last = cluster.node(leader).status().last;
+        cluster.run_for(Duration::from_secs(1));
+        (1..=3).for_each(|id| cluster.power_off(NodeId(id)));
+        for id in (1..=3).map(NodeId) {
+            assert_eq!(stored_commit(&mut cluster, id), last);
+            cluster.kill(id);
+        }
+    }
+
+    #[test]
+    fn a_node_that_is_killed_under_load_has_a_recent_commit_index() {
+        let mut cluster = TestCluster::new(1, 3, Sum::default);
+        let leader = cluster.leader();
+        let mut run_for_a_second = || {
+            let end = cluster.elapsed() + Duration::from_secs(1);
+            while cluster.elapsed() < end {
+                cluster.run_for(Duration::from_millis(10));
+                add(&mut cluster, leader, 1);
+            }
+            cluster.node(leader).status().last
+        };
+        let earlier = run_for_a_second();
+        run_for_a_second();
+        (1..=3).for_each(|id| cluster.kill(NodeId(id)));
+        assert!(earlier < stored_commit(&mut cluster, leader));
+    }
+
     #[test]
     fn acknowledged_commands_survive_each_node() {
         let snapshots = |group: &mut GroupConfig| group.snapshot_every_entries = Some(10);

@@ -34,7 +34,14 @@ pub(super) fn start_core<D: Dir>(
     } else {
         founding_wait(config)
     };
-    let state = initial_state(recovered, &member.memberships, applied, has_met_nobody);
+    let stored_commit = context.log.committed();
+    let state = initial_state(
+        recovered,
+        &member.memberships,
+        applied,
+        stored_commit,
+        has_met_nobody,
+    );
     Core::new(
         core_config(config, wait, context.nonce),
         state,
@@ -76,6 +83,7 @@ fn initial_state(
     recovered: &Recovered,
     memberships: &[Arc<Membership>],
     applied: u64,
+    stored_commit: u64,
     has_met_nobody: bool,
 ) -> raft::InitialState {
     let own = Own::of(recovered);
@@ -88,6 +96,7 @@ fn initial_state(
         last_index: recovered.last_index,
         // The machine's own disk may be behind a snapshot that the log does not begin with.
         committed: applied.max(recovered.snapshot.as_ref().map_or(0, |(id, _)| id.index)),
+        stored_commit,
         data_loss: recovered.data_loss.as_ref().map(|loss| raft::DataLoss {
             upto: loss.upto,
             term: loss.term,
@@ -149,7 +158,7 @@ mod tests {
 
         let (log, recovered) = open();
         let memberships = known_memberships(&recovered);
-        let initial = initial_state(&recovered, &memberships, 0, true);
+        let initial = initial_state(&recovered, &memberships, 0, 0, true);
         let mut core = Core::new(core_config(&config, founding_wait(&config), 1), initial, 0);
         assert_eq!(core.membership().0, 2);
         let mut append = Append {

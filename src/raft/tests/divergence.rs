@@ -64,6 +64,43 @@ fn a_node_stops_whose_committed_entry_conflicts_with_its_leaders() {
     }
 }
 
+/// As `with_log(5, 0)`, after a process that knew the entries up to 4 as committed.
+fn restarted() -> Core {
+    started(InitialState {
+        term: 1,
+        term_runs: vec![(1, 1)],
+        last_index: 5,
+        stored_commit: 4,
+        ..initial(&[1, 2, 3], None)
+    })
+}
+
+#[test]
+fn a_restarted_node_keeps_the_entries_up_to_its_stored_commit_index() {
+    for (prev, leader_commit, is_excluded, last_index) in
+        [(3, 9, true, 5), (3, 3, false, 5), (4, 9, false, 9)]
+    {
+        let mut core = restarted();
+        assert_eq!(core.commit(), 0, "nothing is applied without a leader");
+        receive(&mut core, append((prev, 1), 9, leader_commit));
+        assert_eq!(
+            (core.is_excluded(), core.last_index()),
+            (is_excluded, last_index)
+        );
+    }
+}
+
+#[test]
+fn a_restarted_node_compares_a_snapshot_with_its_stored_commit_index() {
+    for (term, is_excluded, commit) in [(3, true, 0), (1, false, 3)] {
+        let mut core = restarted();
+        receive(&mut core, heartbeat(3, 0));
+        core.snapshot_received(1, 3, term, (0, Membership::of_voters(vec![1, 2, 3])));
+        assert_eq!((core.is_excluded(), core.commit()), (is_excluded, commit));
+        assert_eq!(core.last_index(), 5);
+    }
+}
+
 #[test]
 fn a_node_stops_whose_leader_has_only_the_front_of_a_record() {
     /// The entries 3 to 5 are one record.

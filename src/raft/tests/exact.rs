@@ -35,6 +35,7 @@ fn follower(terms: &[u64], commit: u64) -> Core {
         term_runs: runs_of(terms, 1),
         last_index: terms.len() as u64,
         committed: 0,
+        stored_commit: 0,
         data_loss: None,
         excluded: false,
         has_met_nobody: false,

@@ -14,6 +14,7 @@ fn initial(term: u64, excluded: bool) -> InitialState {
         term_runs: Vec::new(),
         last_index: 0,
         committed: 0,
+        stored_commit: 0,
         data_loss: None,
         excluded,
         has_met_nobody: false,

@@ -15,6 +15,7 @@ pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialSta
         term_runs: Vec::new(),
         last_index: 0,
         committed: 0,
+        stored_commit: 0,
         data_loss,
         excluded: false,
         has_met_nobody: false,

@@ -25,6 +25,7 @@ fn started(base_index: u64, seed: u64) -> Core {
         term_runs: vec![(1, base_index + 1), (3, base_index + 4)],
         last_index: base_index + 6,
         committed: 0,
+        stored_commit: 0,
         data_loss: None,
         excluded: false,
         has_met_nobody: false,

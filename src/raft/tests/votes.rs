@@ -18,6 +18,7 @@ fn initial(
         term_runs,
         last_index,
         committed: 0,
+        stored_commit: 0,
         data_loss: None,
         excluded: false,
         has_met_nobody: false,

@@ -13,7 +13,7 @@ use crate::flow::shared::Stop;
 use crate::flow::shared::members::ids_of;
 use crate::sim::coverage;
 use crate::sim::host::SimHost;
-use crate::sim::invariants::logs::{DurableState, LogModel};
+use crate::sim::invariants::logs::{DurableState, LogModel, term_in};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::journal::SimJournal;
 use crate::sim::machine::recorder::{MachineDisk, RecordingMachine};
@@ -88,6 +88,7 @@ impl World<'_> {
         else {
             return Ok(()); // The node does not run with this disk.
         };
+        self.check_stored_commit(at, &process)?;
         let last_term = model.term(model.last());
         if last_term.is_some_and(|term| term > recovered.vote.term) {
             self.counts.add("path: log ahead of the term on disk");
@@ -173,6 +174,24 @@ impl World<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The stored commit index names an entry that the group has committed.
+    fn check_stored_commit(&self, at: Replica, process: &Process) -> CheckResult {
+        let log = process.stages.append.log();
+        let index = log.committed();
+        let committed = self.groups[at.group].leadership.term(index);
+        let own = term_in(&process.reader, index);
+        if committed.is_some() && (index < log.first() || own == committed) {
+            return Ok(());
+        }
+        violation(
+            "the stored commit index is committed",
+            format!(
+                "node {} has stored {index}, where its log has term {own:?}, and the group has committed term {committed:?}",
+                at.id()
+            ),
+        )
     }
 
     /// A snapshot names the members as of its last entry. A node that joined does not know those that founded the group.

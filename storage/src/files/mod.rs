@@ -6,7 +6,7 @@
 //! | `identity` | `identity`, `origin` | cluster, group, node and incarnation of a group's directory; the founding members |
 //! | `founders` | `founders` | the founding members of the group that the node has joined |
 //! | `list` | `start_list` | the list of members with which the node was last started |
-//! | `meta` | `meta`, `needs_journal` | term, vote, an unfinished truncation or reset; whether the log needs the journal |
+//! | `meta` | `meta`, `commit`, `needs_journal` | term, vote, an unfinished truncation or reset; the commit index; whether the log needs the journal |
 //! | `peers` | `known_peers` | the incarnation of each peer's directory |
 //! | `heal` | `heal` | durable data that was lost and is not refetched yet |
 //! | `excluded` | `exclusion` | why the node takes no part |
@@ -19,6 +19,7 @@
 //! `small_file` has what they share: header, checksum, version, atomic replacement. `machine_format` is also in snapshots.
 //! `patch` repairs bytes of any file in place.
 
+pub(crate) mod commit;
 pub(crate) mod exclusion;
 pub(crate) mod founders;
 pub(crate) mod generation;

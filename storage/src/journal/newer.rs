@@ -6,7 +6,7 @@
 //!
 //! | file | stays | proves a later flush |
 //! |---|---|---|
-//! | `meta` | a slot with a higher sequence | a sequence that is higher by two: a slot is written when the one before is durable |
+//! | `meta` | a slot with a higher sequence; a higher commit index | a sequence that is higher by two: a slot is written when the one before is durable |
 //! | segment | a record or a later marker in the place of the journal's last marker | a marker that declares records durable which the journal lacks; another record in the place of one of the journal's, which takes a truncation |
 //!
 //! Unreadable data proves nothing. Recovery reports it.
@@ -14,6 +14,7 @@
 use std::sync::Arc;
 
 use crate::error::StorageError;
+use crate::files::commit::{self, Commit};
 use crate::files::meta::{self, META_NAME};
 use crate::journal::overlay::{OverlayFile, Patch, Patches};
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State};
@@ -49,6 +50,9 @@ pub(super) fn spare<D: Dir>(
             continue;
         };
         let replayed = OverlayFile::new(file.clone(), patches.clone());
+        if name == META_NAME {
+            spare_commit(&file, &replayed, patches);
+        }
         let newer = match name.as_str() {
             META_NAME => in_meta(&file, &replayed, patches),
             _ => in_segment(&file, replayed, patches, incarnation),
@@ -77,6 +81,16 @@ pub(super) fn spare<D: Dir>(
         }
     }
     Ok(())
+}
+
+/// Keeps a commit index that was stored after the last flush. A busy log stores many without one.
+fn spare_commit<F: File>(file: &F, replayed: &OverlayFile<F>, patches: &mut Arc<Vec<Patch>>) {
+    if let (Ok(own), Ok(of_journal)) = (Commit::read(file), Commit::read(replayed))
+        && of_journal.index < own.index
+    {
+        let (at, bytes) = (commit::AT, own.encode().to_vec());
+        Arc::make_mut(patches).push(Patch { at, bytes });
+    }
 }
 
 fn in_meta<F: File>(file: &F, replayed: &OverlayFile<F>, patches: &[Patch]) -> Option<Newer> {

@@ -47,6 +47,7 @@ impl<D: Dir> Log<D> {
         if meta {
             self.meta.write()?;
             self.to_flush.push(self.meta.file.clone());
+            self.is_commit_dirty = false;
         }
         // The newest segments are the dirty ones. Flush the oldest first, because io_uring may take them in several
         // rounds.
@@ -148,8 +149,8 @@ impl<D: Dir> Log<D> {
     }
 
     /// For idle moments: records in the marker at the end of the log that everything is durable, so that recovery can
-    /// tell later damage from a torn write. Also writes term and vote to the second slot of the meta file. Afterwards the
-    /// directory is complete without the journal of its host, unless that is closing, too.
+    /// tell later damage from a torn write. Also writes term and vote to the second slot of the meta file, and flushes the
+    /// stored commit index. Afterwards the directory is complete without the journal of its host, unless that is closing, too.
     ///
     /// Waits for the disk, once for each. Does nothing if they are up to date, or if something still has to be flushed.
     ///
@@ -166,6 +167,10 @@ impl<D: Dir> Log<D> {
         }
         if self.meta.needs_second_copy() && self.sync {
             let result = self.write_meta();
+            self.poison_on_error(result)?;
+        }
+        if self.is_commit_dirty {
+            let result = self.flush_commit();
             self.poison_on_error(result)?;
         }
         let result = self
@@ -187,8 +192,13 @@ impl<D: Dir> Log<D> {
         }
         let is_marker_old = self.marker_flushed < self.flushed_for_marker();
         let is_meta_old = self.meta.needs_second_copy() && self.sync;
-        if !(is_marker_old || is_meta_old) {
+        if !(is_marker_old || is_meta_old || self.is_commit_dirty) {
             return Ok(false);
+        }
+        // With a second copy to write, the flush takes that file anyway.
+        if std::mem::take(&mut self.is_commit_dirty) && !is_meta_old {
+            let meta = self.meta.file.clone();
+            self.to_flush.push(meta);
         }
         let written = match is_marker_old {
             true => self.write_tail(false, &[], self.last, MarkerKind::Tail),

@@ -42,6 +42,8 @@ pub(crate) struct Parts<D: Dir> {
     pub(crate) dir: D,
     pub(crate) identity: Identity,
     pub(crate) sync: bool,
+    /// The stored commit index.
+    pub(crate) committed: u64,
     pub(crate) meta: Meta<D::File>,
     pub(crate) known_peers: KnownPeers<D>,
     pub(crate) snapshots: Snapshots<D>,

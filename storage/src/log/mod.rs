@@ -15,6 +15,7 @@
 //! An I/O error is final. After a failed write or flush the content of the file is unknown, and a second flush may
 //! succeed although the kernel has dropped the data. From then on every call returns the same error.
 
+mod commit;
 mod flush;
 pub(crate) mod handle;
 pub(crate) mod loaded;
@@ -76,6 +77,9 @@ pub struct Log<D: Dir> {
     pub(crate) durable: u64,
     /// The flushed index in the marker at the tail.
     pub(crate) marker_flushed: u64,
+    /// The stored commit index, and whether no flush covers it.
+    committed: u64,
+    is_commit_dirty: bool,
     pub(crate) meta: Meta<D::File>,
     pub(crate) known_peers: KnownPeers<D>,
     snapshots: Snapshots<D>,
@@ -126,6 +130,7 @@ impl<D: Dir> Log<D> {
             dir,
             identity,
             sync,
+            committed,
             meta,
             known_peers,
             snapshots,
@@ -149,6 +154,8 @@ impl<D: Dir> Log<D> {
             last_term: loaded.last_term,
             durable: loaded.last,
             marker_flushed: loaded.marker_flushed,
+            committed,
+            is_commit_dirty: false,
             meta,
             known_peers,
             snapshots,

@@ -118,6 +118,7 @@ impl<D: Dir> Log<D> {
         }
         self.durable = last_kept;
 
+        self.lower_commit()?;
         self.save_meta(None)?;
         // The caller counts writes by the flushes that cover them. So the next flush has to report this truncation, and
         // a vote saved before it.
@@ -151,6 +152,7 @@ impl<D: Dir> Log<D> {
             file.sync().doing("flush", file.path())?;
         }
         self.meta.flushed();
+        self.is_commit_dirty = false;
         Ok(())
     }
 

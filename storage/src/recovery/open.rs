@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::decision::{Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
+use crate::files::commit::Commit;
 use crate::files::exclusion::Exclusion;
 use crate::files::heal::{self, HEAL_NAME, HealFile};
 use crate::files::host;
@@ -94,6 +95,7 @@ impl<D: Dir> Log<D> {
         };
         let mut opening = Opening::new(dir, recovery, identity, healing, snapshots)?;
         let mut loaded = opening.load()?;
+        let committed = opening.confirm_commit(&loaded)?;
         opening.repair_copies((&identity_file, copies), &mut known_peers)?;
         loaded.decisions.append(&mut opening.found);
 
@@ -137,6 +139,7 @@ impl<D: Dir> Log<D> {
             dir,
             identity,
             sync: options.sync,
+            committed,
             meta,
             known_peers,
             snapshots: snapshots.snapshots,
@@ -389,6 +392,18 @@ impl<D: Dir> Opening<D> {
             loaded.decisions.push(decision);
         }
         Ok(loaded)
+    }
+
+    /// Returns the stored commit index, as far as the recovered log confirms it. Lowers it durably, so
+    /// that it never applies to records that take the place of lost ones.
+    fn confirm_commit(&mut self, log: &Loaded<D::File>) -> Result<u64, StorageError> {
+        let stored = Commit::read(&self.meta.file)?;
+        let confirmed = stored.within(log.segments[0].view.base, log.last, &log.notes.term_runs);
+        if confirmed != stored {
+            confirmed.write(&self.meta.file)?;
+            self.flush_meta()?;
+        }
+        Ok(confirmed.index)
     }
 
     /// Restores damaged copies, now that it is certain that the directory opens.

@@ -85,6 +85,7 @@ impl<D: Dir> Log<D> {
         segment.dirty = false;
         self.publish_list();
 
+        self.lower_commit()?;
         self.save_reset(None)?;
         // As after a truncation: the caller counts writes by the flushes that cover them, so the next one has to report
         // this.

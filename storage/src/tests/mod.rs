@@ -2,6 +2,7 @@
 
 mod append;
 mod backup;
+mod commit;
 #[cfg(target_os = "linux")]
 mod descriptors;
 mod env;

@@ -801,6 +801,31 @@ fn a_leader_counts_a_follower_that_returns_from_an_earlier_copy() {
 }
 
 #[test]
+fn a_restarted_node_keeps_the_committed_entries_that_a_majority_has_lost() {
+    let mut site = Site::three(false);
+    let copy = site.copy(2, "1 2 3");
+    site.stop(3);
+    (0..5).for_each(|_| drop(commit(site.node(1), b"lost")));
+    site.wipe(2);
+    let Status { last, term, .. } = site.status(1);
+    site.stop(1);
+    copy_dir(&copy, &site.path(2));
+    site.start_all("2 3", "1 2 3");
+    // They may lead a term of node 1 again, which shows without any commit index. So they go on to a later one.
+    while site.status(site.leader()).term <= term {
+        site.start_all("2 3", "1 2 3");
+    }
+    (0..9).for_each(|_| drop(commit(site.node(2), b"other")));
+    site.start(1, "1 2 3");
+    let cause = site.until_excluded(1);
+    assert!(
+        matches!(cause, ExclusionCause::Diverged { .. }),
+        "{cause:?}"
+    );
+    assert_eq!(site.status(1).last, last);
+}
+
+#[test]
 fn a_node_stops_whose_committed_entries_a_majority_has_lost() {
     let mut site = Site::three(false);
     let copy = site.copy(2, "1 2 3");

@@ -274,6 +274,7 @@ impl Node {
             term_runs: self.log.term_runs(base_index),
             last_index: self.log.last(),
             committed: self.disk.snapshot.last(),
+            stored_commit: 0,
             data_loss: self.disk.lost.as_ref().map(|(loss, _)| *loss),
             excluded: false,
             has_met_nobody: false,

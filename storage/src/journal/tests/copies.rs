@@ -247,3 +247,18 @@ fn an_overlay_shows_what_a_start_finds() {
     }
     assert!(differences > 20, "the journal mattered {differences} times");
 }
+
+#[test]
+fn a_replay_brings_the_commit_index_back_and_keeps_a_higher_one() {
+    let (_, memory, mut groups) = second_run();
+    let log = &mut groups[0].log;
+    let last = log.last();
+    log.save_commit(last - 1).expect("written");
+    assert!(log.start_settle().expect("started"));
+    log.wait_flush().expect("flushed");
+    log.save_commit(last).expect("written");
+    for (loss, committed) in [(Loss::All, last - 1), (Loss::Nothing, last)] {
+        let groups = open_all(&memory.power_cut(loss)).expect("they open");
+        assert_eq!(groups[0].log.committed(), committed);
+    }
+}
