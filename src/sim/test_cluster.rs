@@ -542,6 +542,72 @@ mod tests {
         }
     }
 
+    /// How far the log time of a new entry of the leader is from the true time.
+    fn log_time_error_us(cluster: &mut TestCluster) -> u64 {
+        let leader = cluster.leader();
+        add(cluster, leader, 1);
+        let node = cluster.node(leader);
+        let entry = node.read_committed(node.status().last).expect("committed");
+        let right_us = crate::sim::node::clock::true_unix_us(cluster.world.now_us);
+        entry.time_us.abs_diff(right_us)
+    }
+
+    /// Stops three nodes for a while, and starts some, of which only the one with the wrong clock can lead.
+    fn restart_with_a_wrong_clock(seed: u64, error_us: i64, count: u32) -> TestCluster {
+        let mut cluster = TestCluster::new(seed, 3, Sum::default);
+        let wrong = cluster.leader();
+        let others = [1, 2].map(|step| NodeId((wrong.0 + step - 1) % 3 + 1));
+        add(&mut cluster, wrong, 1);
+        others.into_iter().for_each(|id| cluster.kill(id));
+        let _longer_log = cluster.node(wrong).propose(b"").expect("it leads");
+        cluster.run_for(Duration::from_secs(600));
+        cluster.kill(wrong);
+        cluster.world.hosts[wrong.0 as usize - 1].wall_offset_us = error_us;
+        cluster.cut_link(others[0], others[1]);
+        cluster.restart(wrong);
+        (others.into_iter().take(count as usize - 1)).for_each(|id| cluster.restart(id));
+        assert_eq!(cluster.leader(), wrong);
+        cluster
+    }
+
+    #[test]
+    fn one_wrong_clock_does_not_decide_log_time_after_all_nodes_were_down() {
+        const YEAR_US: i64 = 365 * 86_400_000_000;
+        for (seed, (error_us, count)) in (1..).zip([(YEAR_US, 3), (-YEAR_US, 3), (YEAR_US, 2)]) {
+            let mut cluster = restart_with_a_wrong_clock(seed, error_us, count);
+            let off_us = log_time_error_us(&mut cluster);
+            // The other clocks are off by up to a second.
+            assert!(off_us < 1_100_000, "{off_us} with {error_us} among {count}");
+        }
+    }
+
+    #[test]
+    fn a_follower_that_was_paused_asks_for_log_time_on_its_next_connection() {
+        for is_leader_lost in [false, true] {
+            let mut cluster = TestCluster::new(1, 3, Sum::default);
+            let first = cluster.leader();
+            let paused = NodeId(first.0 % 3 + 1);
+            cluster.run_for(Duration::from_secs(5));
+            cluster.disconnect(paused);
+            cluster.run_for(Duration::from_secs(60));
+            let at = cluster.place(paused);
+            let process = cluster.world.nodes[at].process.as_mut().expect("it runs");
+            process.stages.consensus.miss_time(60_000_000);
+            if is_leader_lost {
+                cluster.kill(first);
+            }
+            cluster.reconnect(paused);
+            cluster.run_for(Duration::from_secs(20));
+            let leader = cluster.leader();
+            if leader != paused {
+                let moved = cluster.node(leader).transfer_leadership(Some(paused));
+                cluster.block_on(moved.expect("it runs")).expect("moved");
+            }
+            let off_us = log_time_error_us(&mut cluster);
+            assert!(off_us < 1_100_000, "{off_us}");
+        }
+    }
+
     /// The commit index that a node finds at a restart.
     fn stored_commit(cluster: &mut TestCluster, id: NodeId) -> u64 {
         cluster.restart(id);

@@ -130,6 +130,9 @@ fn lines() -> String {
         applied: 9,
     };
     add(DELAYS, delays::encode(report).as_ref(), &report);
+    let wall_us = 1_000;
+    let message = TimeMessage::WallClock { token, wall_us };
+    add(TIME, time::encode(message).as_ref(), &message);
     lines
 }
 

@@ -1,8 +1,9 @@
 //! The question for a peer's log time, and its answer (`flow/consensus/log_clock.rs`).
 
-use crate::wire::{Head, HeadError, exactly, flag};
+use crate::wire::level::Level;
+use crate::wire::{Head, HeadError, exactly};
 
-/// The kind of their frames. Only for peers of `Level::LOG_TIME`.
+/// The kind of their frames. Only for peers of [`TimeMessage::level`].
 pub(crate) const TIME: u8 = 42;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +16,21 @@ pub(crate) enum TimeMessage {
         token: u64,
         log_us: u64,
     },
+    /// The answer of a node that does not know the log time.
+    WallClock {
+        token: u64,
+        wall_us: u64,
+    },
+}
+
+impl TimeMessage {
+    /// The level from which a peer reads it.
+    pub(crate) fn level(self) -> Level {
+        match self {
+            Self::Question { .. } | Self::Answer { .. } => Level::LOG_TIME,
+            Self::WallClock { .. } => Level::WALL_CLOCKS,
+        }
+    }
 }
 
 pub(crate) fn encode(message: TimeMessage) -> Head {
@@ -22,15 +38,16 @@ pub(crate) fn encode(message: TimeMessage) -> Head {
     head.u64s(match message {
         TimeMessage::Question { token } => [token, 0, 0],
         TimeMessage::Answer { token, log_us } => [token, 1, log_us],
+        TimeMessage::WallClock { token, wall_us } => [token, 2, wall_us],
     });
     head
 }
 
 pub(super) fn decode(head: &[u8]) -> Result<TimeMessage, HeadError> {
-    let [token, is_answer, log_us] = exactly(TIME, head)?;
-    match (flag(TIME, is_answer)?, log_us) {
-        (true, _) => Ok(TimeMessage::Answer { token, log_us }),
-        (false, 0) => Ok(TimeMessage::Question { token }),
-        (false, _) => Err(HeadError::Value { kind: TIME }),
+    match exactly(TIME, head)? {
+        [token, 0, 0] => Ok(TimeMessage::Question { token }),
+        [token, 1, log_us] => Ok(TimeMessage::Answer { token, log_us }),
+        [token, 2, wall_us] => Ok(TimeMessage::WallClock { token, wall_us }),
+        _ => Err(HeadError::Value { kind: TIME }),
     }
 }

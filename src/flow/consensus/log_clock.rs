@@ -3,10 +3,13 @@
 //! Each node keeps log time running on its monotonic clock, from a *reference*: a log time, and when it was the present one.
 //!
 //! - A node that does not lead gets its reference by asking a peer (`wire/time.rs`). An entry or a snapshot gives none: its timestamp
-//!   may have any age, and nothing in it tells an old one from a wall clock that is ahead.
+//!   may have any age, and nothing in it tells an old one from a wall clock that is ahead. It asks again on each new connection:
+//!   the monotonic clock of a virtual machine may miss a pause.
 //! - A leader steers log time towards its wall clock, at 0.5 to 1.5 times the speed of its monotonic clock. It ignores a difference
 //!   of more than [`TOLERANCE_US`] until that has lasted for [`PATIENCE_US`].
-//! - A leader without a reference begins with its wall clock. That is the case after all nodes were down.
+//! - A leader without a reference begins with the median of the voters' wall clocks. That is the case after all nodes were down: a node
+//!   without a reference answers with its wall clock. The answers arrive during the election, which never waits for them. Of an even
+//!   number the earlier middle one counts, because log time can catch up, and never goes back.
 //!
 //! So log time is the wall clock's while all clocks are right. Timestamps never decrease, in the whole log.
 
@@ -15,6 +18,7 @@ use std::time::Duration;
 
 use crate::flow::consensus::Engine;
 use crate::flow::rings::BulkMessage;
+use crate::raft::Message;
 use crate::types::NodeId;
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::time::TimeMessage;
@@ -35,6 +39,10 @@ pub(crate) struct LogClock {
     /// The newest timestamp.
     last_us: u64,
     reference: Option<Reference>,
+    /// This node leads, or its leader has answered since the last new connection. Until then it repeats the question.
+    is_confirmed: bool,
+    /// The latest answer of each voter, while this node has no reference.
+    wall_clocks: Vec<WallClock>,
     /// Set while this leader's wall clock disagrees with log time.
     doubt: Option<Doubt>,
     /// No question is repeated before this time on the monotonic clock.
@@ -61,6 +69,16 @@ impl Reference {
     }
 }
 
+/// The wall clock of a peer.
+#[derive(Clone, Copy, Debug)]
+struct WallClock {
+    peer: u64,
+    /// The reading, and when it arrived.
+    reading: Reference,
+    /// The reading was at most this old then.
+    age_us: u64,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Doubt {
     /// When the disagreement was first seen, on the monotonic clock.
@@ -79,8 +97,12 @@ impl Engine {
 
     /// The log time of the first entry of this leader's term.
     pub(super) fn first_stamp(&mut self) -> u64 {
-        self.log_clock.doubt = None;
-        self.steer(self.shared.clock.unix_us())
+        let wall_us = self.shared.clock.unix_us();
+        let (_, members) = self.core.membership();
+        let is_voter = |peer| members.is_voter(peer);
+        self.log_clock
+            .lead(self.shared.clock.now_us(), wall_us, is_voter);
+        self.steer(wall_us)
     }
 
     #[cold]
@@ -107,12 +129,24 @@ impl Engine {
         }
     }
 
-    /// A peer has connected, or sent a message.
-    pub(super) fn ask_for_unknown_time(&mut self, now_us: u64, peer: u64, is_new: bool) {
-        match self.log_clock.reference {
-            Some(_) => {}
-            None if is_new => self.ask_for_time(now_us, peer),
-            None => self.ask_for_time_again(now_us, peer),
+    /// A peer has connected.
+    pub(super) fn ask_new_peer_for_time(&mut self, now_us: u64, peer: u64) {
+        if !self.core.is_leader() {
+            self.log_clock.is_confirmed = false;
+            self.ask_for_time(now_us, peer);
+        }
+    }
+
+    /// A peer has sent a message.
+    pub(super) fn ask_for_unconfirmed_time(&mut self, now_us: u64, peer: u64, message: &Message) {
+        if self.log_clock.is_confirmed {
+            return;
+        }
+        if let Message::VoteReply { pre: true, .. } = message {
+            // This node may be about to lead. The answer takes one round trip, and the votes take flushes too.
+            self.ask_for_time(now_us, peer);
+        } else if self.log_clock.reference.is_none() || self.core.leader() == Some(peer) {
+            self.ask_for_time_again(now_us, peer);
         }
     }
 
@@ -140,7 +174,10 @@ impl Engine {
     pub(super) fn exchange_time(&mut self, peer: u64, message: TimeMessage) {
         let (wall_us, now_us) = (self.shared.clock.unix_us(), self.shared.clock.now_us());
         match (message, self.log_clock.reference) {
-            (TimeMessage::Question { .. }, None) => {}
+            (TimeMessage::Question { token }, None) => {
+                let answer = BulkMessage::Time(TimeMessage::WallClock { token, wall_us });
+                self.try_send_bulk(peer, answer, |_| {});
+            }
             (TimeMessage::Question { token }, Some(reference)) => {
                 let log_us = match self.core.is_leader() {
                     true => self.steer(wall_us),
@@ -151,12 +188,35 @@ impl Engine {
             }
             (TimeMessage::Answer { token, log_us }, reference) => {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);
-                let counts = reference.is_none() || self.core.leader() == Some(peer);
+                let counts = match (reference, self.core.leader()) {
+                    (None, _) => true,
+                    (Some(_), Some(leader)) => leader == peer,
+                    // A clock that has missed a pause is behind, so the later of two references is the better one.
+                    (Some(own), None) => own.at(now_us).saturating_add(TOLERANCE_US) < log_us,
+                };
                 if counts && round_trip_us <= now_us {
                     self.log_clock.set(now_us, wall_us, log_us, round_trip_us);
+                    self.log_clock.is_confirmed |= self.core.leader() == Some(peer);
                 }
             }
+            (TimeMessage::WallClock { token, wall_us }, None) => {
+                let round_trip_us = self.time_token(now_us).wrapping_sub(token);
+                if self.core.membership().1.is_voter(peer) && round_trip_us <= now_us {
+                    self.log_clock
+                        .note_wall_clock(now_us, peer, wall_us, round_trip_us);
+                }
+            }
+            (TimeMessage::WallClock { .. }, Some(_)) => {}
         }
+    }
+}
+
+#[cfg(all(test, feature = "sim"))]
+impl crate::flow::consensus::Consensus {
+    /// Sets this node's log time back, as if its monotonic clock had missed a pause.
+    pub(crate) fn miss_time(&mut self, pause_us: u64) {
+        let reference = self.engine.log_clock.reference.as_mut();
+        reference.expect("it knows the time").log_us -= pause_us;
     }
 }
 
@@ -168,6 +228,8 @@ impl LogClock {
             group,
             last_us,
             reference: None,
+            is_confirmed: false,
+            wall_clocks: Vec::new(),
             doubt: None,
             next_question_us: 0,
             warned: false,
@@ -189,6 +251,42 @@ impl LogClock {
             log_us: own_us.clamp(log_us, log_us.saturating_add(age_us)),
             at_us: now_us,
         });
+        self.wall_clocks = Vec::new();
+    }
+
+    /// A peer's wall clock showed `wall_us`, at most `age_us` ago.
+    fn note_wall_clock(&mut self, now_us: u64, peer: u64, wall_us: u64, age_us: u64) {
+        let reading = Reference {
+            log_us: wall_us,
+            at_us: now_us,
+        };
+        self.wall_clocks.retain(|clock| clock.peer != peer);
+        self.wall_clocks.push(WallClock {
+            peer,
+            reading,
+            age_us,
+        });
+    }
+
+    /// This node begins to lead. Without a reference it takes the median of the voters' wall clocks, unless its own is near that.
+    fn lead(&mut self, now_us: u64, wall_us: u64, is_voter: impl Fn(u64) -> bool) {
+        self.doubt = None;
+        self.is_confirmed = true;
+        let clocks = std::mem::take(&mut self.wall_clocks);
+        if self.reference.is_some() {
+            return;
+        }
+        let present = |clock: &WallClock| {
+            let earliest_us = clock.reading.at(now_us);
+            wall_us.clamp(earliest_us, earliest_us.saturating_add(clock.age_us))
+        };
+        let of_voters = clocks.iter().filter(|clock| is_voter(clock.peer));
+        let mut times: Vec<u64> = of_voters.map(present).chain([wall_us]).collect();
+        times.sort_unstable();
+        let median_us = times[(times.len() - 1) / 2];
+        if median_us.abs_diff(wall_us) > TOLERANCE_US {
+            self.set(now_us, wall_us, median_us, 0);
+        }
     }
 
     /// The wall clock as the next timestamp, if nothing needs [steering](Self::steer). `now_us` may be a little old.
@@ -354,6 +452,42 @@ mod tests {
             assert_eq!(log.stamp(now, wall + now), EPOCH + now + age);
             assert!(log.warned);
         }
+    }
+
+    #[test]
+    fn a_leader_without_a_reference_begins_with_the_median_of_the_voters_clocks() {
+        let (right, ahead, behind) = (EPOCH, EPOCH + TEN_YEARS, EPOCH - TEN_YEARS);
+        let cases: [(u64, &[u64], u64); 9] = [
+            (ahead, &[], ahead),
+            (ahead, &[right, right], right),
+            (behind, &[right, right], right),
+            (right, &[ahead, behind], right),
+            (ahead, &[ahead, right, right, right], right),
+            (right, &[right - SECOND / 2, right - SECOND / 2], right),
+            // Of two clocks the earlier one counts, but log time does not go back.
+            (ahead, &[right], right),
+            (right, &[ahead], right),
+            (right, &[behind], EPOCH - 600 * SECOND),
+        ];
+        for (own, peers, first) in cases {
+            let (mut log, now) = (clock(EPOCH - 600 * SECOND), 5 * SECOND);
+            // Node 9 votes no more, and the clock of each peer was set since its first answer.
+            log.note_wall_clock(0, 9, behind, 0);
+            for (peer, wall) in (2..).zip(peers) {
+                log.note_wall_clock(0, peer, 0, 0);
+                log.note_wall_clock(SECOND, peer, wall - 4 * SECOND, 0);
+            }
+            log.lead(now, own, |peer| peer != 9);
+            assert_eq!(log.stamp(now, own), first, "{own} beside {peers:?}");
+        }
+    }
+
+    #[test]
+    fn a_late_reading_of_a_right_clock_does_not_set_log_time_back() {
+        let (mut log, now) = (clock(0), 600 * SECOND);
+        log.note_wall_clock(now, 2, EPOCH + SECOND, now);
+        log.lead(now, EPOCH + now, |_| true);
+        assert_eq!(log.stamp(now, EPOCH + now), EPOCH + now);
     }
 
     #[test]

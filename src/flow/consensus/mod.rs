@@ -435,7 +435,7 @@ impl Engine {
                 self.core.read_by_round(now_us, slot.from, term, request_id);
             }
             PeerEvent::Message(mut message) => {
-                self.ask_for_unknown_time(now_us, slot.from, false);
+                self.ask_for_unconfirmed_time(now_us, slot.from, &message);
                 // The entries that name the founders' directories change no voter, so the peer asks the right ones.
                 if let Message::HealRequest { membership, .. } = &mut message
                     && public_index(&self.membership()) == 0
@@ -469,7 +469,7 @@ impl Engine {
             } => {
                 self.events.peer_up(slot.from);
                 self.sampler.expedite();
-                self.ask_for_unknown_time(now_us, slot.from, true);
+                self.ask_new_peer_for_time(now_us, slot.from);
                 let before = self.met.insert(slot.from, incarnation);
                 if before.is_some_and(|before| before != incarnation) {
                     self.core.peer_replaced(slot.from);

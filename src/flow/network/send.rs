@@ -102,9 +102,7 @@ impl Outbound {
                     AppendState::Unwritten => return Take::Stop,
                     AppendState::Outdated => {}
                 },
-                BulkMessage::Time(message)
-                    if shared.levels.of(slot.to) >= wire::level::Level::LOG_TIME =>
-                {
+                BulkMessage::Time(message) if shared.levels.of(slot.to) >= message.level() => {
                     // When it is lost, the question is repeated.
                     let _ = link.send(Outgoing {
                         to: slot.to,
