@@ -18,6 +18,7 @@ pub enum Deployment {
 
 const EMPTY: &str = "docs/operating.md#the-directory-is-empty-or-another-one";
 const TWO_GROUPS: &str = "docs/operating.md#two-groups-have-met";
+const ADDRESS: &str = "docs/operating.md#a-node-runs-at-another-address";
 const LOST: &str = "docs/operating.md#the-majority-is-lost";
 const LIST: &str = "docs/life-cycle.md#members-follow-the-list";
 const DIVERGED: &str = "docs/life-cycle.md#divergence";
@@ -32,18 +33,18 @@ pub(crate) fn replaced(peer: &str, follows: bool) -> String {
     )
 }
 
-/// The node's group shares a seat with another one, and has stopped.
+/// The node's group shares a seat with another one, and the node has stopped.
 pub(crate) fn founded_over(peer: &str) -> String {
     format!(
-        "this group has stopped, with its data intact: it shares a seat with that of {peer}. If a volume is not mounted, save this \
-         directory and mount it. To keep this group, stop both, and run `ringraft repair --resume` on its nodes. Else move this aside. See {TWO_GROUPS}"
+        "this node has stopped, with its data intact: its group shares a seat with that of {peer}. If a volume is not mounted, save this \
+         directory and mount it. To keep this group, stop both, and run `ringraft repair --resume` here. Else move this aside. See {TWO_GROUPS}"
     )
 }
 
 /// The members of the node's group were reset on a peer.
 pub(crate) fn reset_elsewhere(peer: &str) -> String {
     format!(
-        "this group has stopped, with its data intact: its members were reset on {peer}, which may lack commands. To undo that, stop \
+        "this node has stopped, with its data intact: the members were reset on {peer}, which may lack commands. To undo that, stop \
          all nodes, run `ringraft repair --resume` on the others, and start only these. Else move this directory aside. See {TWO_GROUPS}"
     )
 }
@@ -63,7 +64,15 @@ pub(crate) fn other_directory(refusal: &dyn Display, follows: bool) -> String {
         false => " with --rejoin (rejoin_with_empty_dir)",
     };
     format!(
-        "{refusal}. If its volume is not mounted, mount it. If that is lost, and the node is excluded, start it empty{start}. See {EMPTY}"
+        "{refusal}. If its volume is not mounted, mount it. If that is lost or outdated, start that node empty{start}. See {EMPTY}"
+    )
+}
+
+/// The directory of a voter runs at another address than its seat.
+pub(crate) fn other_address(id: u64) -> String {
+    format!(
+        "node {id} is not at the address of its seat, so it does not count. If it is a copy or an old machine, stop it. If it has \
+         moved, run `ringraft admin move`, or give all members the new list. See {ADDRESS}"
     )
 }
 
@@ -178,6 +187,7 @@ mod tests {
             other_directory(&refusal, false),
             restore_waits("4, 5"),
             other_history(number, number),
+            other_address(12),
             waiting_to_join(),
             open_seats("4, 5"),
             list_ignored(

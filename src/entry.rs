@@ -15,7 +15,31 @@ pub(crate) use storage::record::KIND_SKIPPED_TIMER;
 /// A timer is due (`state_machine/timers.rs`). Empty; the token is the timer's key.
 pub(crate) use storage::record::KIND_TIMER;
 
-/// Whether a caller or a state machine has caused an entry of this kind.
-pub(crate) fn is_command(kind: u8) -> bool {
-    !matches!(kind, KIND_TERM_START | KIND_MEMBERSHIP)
+/// The most that some entries have, in rising order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Content {
+    /// Only entries that begin a term or name the members.
+    Raft,
+    /// Also queries, timers, or commands of `StateMachine::housekeeping`.
+    Housekeeping,
+    ClientCommand,
+}
+
+/// The content of these verified records.
+pub(crate) fn content_of(records: &[u8], housekeeping: &[Vec<u8>]) -> Content {
+    let mut entries = storage::entries::EntryReader::new(records, 0, u64::MAX);
+    let mut most = Content::Raft;
+    while most < Content::ClientCommand && entries.advance() {
+        let is_own = || {
+            housekeeping
+                .iter()
+                .any(|it| entries.payload().starts_with(it))
+        };
+        most = most.max(match entries.header().kind {
+            KIND_TERM_START | KIND_MEMBERSHIP => Content::Raft,
+            KIND_COMMAND | KIND_SKIPPED if !is_own() => Content::ClientCommand,
+            _ => Content::Housekeeping,
+        });
+    }
+    most
 }

@@ -1,4 +1,4 @@
-//! The rules of a group's life cycle: whose votes count, and which of two groups stops when they meet.
+//! The rules of a group's life cycle: whose votes count, and when a node stops itself.
 //!
 //! A *history* is the log of a group since its founding, restore or reset. A *seat* is a voter's place in the log: its id, its
 //! address and the directory that holds it. A founder that was absent has an *open* seat.
@@ -39,12 +39,32 @@ impl History {
     pub(crate) fn drawn(founders: u64, random: u64) -> u64 {
         founders ^ (random.max(1) % u64::from(u32::MAX) + 1) << 32
     }
+}
 
-    /// Whether this history continues an `earlier` one after resets of the members. Each reset keeps the high half, and adds about
-    /// 2^24 to the low one (`storage::Membership::founding_after_reset`).
-    fn is_reset_of(self, earlier: Self) -> bool {
-        let step = (self.number as u32).wrapping_sub(earlier.number as u32);
-        self.number >> 32 == earlier.number >> 32 && (1 << 23..1 << 31).contains(&step)
+/// How another history is related to a node's own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kin {
+    #[default]
+    None,
+    /// The two differ only in the commands that they skip.
+    Same,
+    /// The other was reset from this one, once or several times.
+    Heir,
+    Ancestor,
+    /// Both were reset from one history.
+    Sibling,
+}
+
+impl Kin {
+    /// Compares two *lineages*: a history's number without skipped commands, and then those of its ancestors.
+    pub(crate) fn of(own: &[u64], other: &[u64]) -> Self {
+        match (own, other) {
+            ([ours, ..], [theirs, ..]) if ours == theirs => Self::Same,
+            ([ours, ..], _) if other.contains(ours) => Self::Heir,
+            (_, [theirs, ..]) if own.contains(theirs) => Self::Ancestor,
+            _ if own.iter().any(|number| other.contains(number)) => Self::Sibling,
+            _ => Self::None,
+        }
     }
 }
 
@@ -87,6 +107,27 @@ pub(crate) struct Directory {
     pub(crate) replaces: bool,
     /// The peer did not found its group.
     pub(crate) has_joined: bool,
+    pub(crate) place: Place,
+}
+
+/// Where a node runs. Each address is a checksum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Place {
+    /// 0: the node is of a release that does not announce it.
+    pub(crate) address: u32,
+    /// Its seat's address in its own log, which may be spelled otherwise. 0: the node *has moved*, and runs at another one.
+    pub(crate) seat: u32,
+}
+
+impl Place {
+    /// A directory that was left behind after a move has not moved. Its log lacks the move, so Raft's own rule refuses it a vote.
+    pub(crate) fn has_moved(self) -> bool {
+        self.seat == 0
+    }
+
+    pub(crate) fn is_at(self, address: u32) -> bool {
+        [self.address, self.seat].contains(&address)
+    }
 }
 
 /// The facts that a node knows when a peer with a fitting history connects.
@@ -101,6 +142,10 @@ pub(crate) struct Known {
     pub(crate) is_restored: bool,
     /// The node and the peer are the only voters.
     pub(crate) is_pair: bool,
+    /// The address of the seat, if a leader has seen its holder announce that very one.
+    pub(crate) address: Option<u32>,
+    /// The peer's own address if the node's log has it there, and otherwise the one in the node's list.
+    pub(crate) listed: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +154,8 @@ pub(crate) enum Admission {
     Admitted,
     /// The peer is heard, and its votes and acknowledgements are dropped. It may lead by entries that this node lacks.
     Heard,
+    /// The holder's directory runs at another address. It is heard like that, but gets no vote if it [has moved](Place::has_moved).
+    Elsewhere,
     /// The node expects the directory `known`.
     Refused { known: u64 },
 }
@@ -129,10 +176,24 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     };
     let was_added = peer.has_joined && peer.history.number != 0;
     match is_admitted {
+        false if !was_added && known.has_members => Admission::Refused { known: expected },
+        _ if !is_in_place(known, peer) => Admission::Elsewhere,
         true => Admission::Admitted,
-        false if was_added || !known.has_members => Admission::Heard,
-        false => Admission::Refused { known: expected },
+        false => Admission::Heard,
     }
+}
+
+/// A node that has moved counts where a list has it, so that all can move at once. In a pair it has to, for its own move.
+/// A log that lacks the peer's seat is behind, so the peer's own log decides. Otherwise a copy would get this node's vote.
+fn is_in_place(known: &Known, peer: &Directory) -> bool {
+    let place = peer.place;
+    let may_move = known.is_pair || known.listed == Some(place.address);
+    let is_at_seat = if known.seat == Seat::Held(peer.incarnation) {
+        known.address.is_none_or(|seat| place.is_at(seat))
+    } else {
+        !place.has_moved()
+    };
+    place.address == 0 || is_at_seat || place.has_moved() && may_move
 }
 
 /// Whether a peer *stands in* for a member of a restored group. It may replace a directory that has acknowledged commands. So until the
@@ -176,11 +237,13 @@ pub(crate) struct Side {
     pub(crate) is_named: bool,
     /// The node's log is not empty. For the other node: the entries are a leader's or a backup's, and it is not stopped.
     pub(crate) has_entries: bool,
-    pub(crate) has_commands: bool,
+    /// A client has written to the node's history.
+    pub(crate) is_written: bool,
     /// The node's log has seats.
     pub(crate) is_seated: bool,
     /// The node leads, or is connected to its leader.
     pub(crate) has_leader: bool,
+    pub(crate) leads: bool,
 }
 
 /// Two nodes meet, as one of them sees it.
@@ -189,6 +252,10 @@ pub(crate) struct Meeting {
     pub(crate) own: Side,
     pub(crate) other: Side,
     pub(crate) is_same_cluster: bool,
+    pub(crate) kin: Kin,
+    /// This node's log names its own directory.
+    pub(crate) has_seat: bool,
+    pub(crate) is_only_voter: bool,
     /// This node has dialed the other.
     pub(crate) was_dialed: bool,
     /// This node's log names the other's directory.
@@ -212,19 +279,19 @@ pub(crate) enum Verdict {
 /// Why a node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Cause {
-    /// Another directory has the node's place in its own history. The rest of its group goes on.
+    /// Another directory has the node's place in its own history.
     Replaced,
-    /// The node's history has no commands, and shares a seat with another one.
-    NoCommands,
-    /// A node with commands of another history is where its group has an open seat.
+    /// No client has written to the node's history, which shares a seat with a written one.
+    Unwritten,
+    /// A node of another, written history is where its group has an open seat.
     FoundedOver,
-    /// A group with a leader has a seat at its id and address, held by another directory.
+    /// The node is the only voter, and another history has its seat, or was reset from the same one.
     SeatTaken,
-    /// An operator has reset the members on a directory of its group.
+    /// An operator has reset the members on another member's directory, at that member's address.
     Reset,
 }
 
-/// Returns the verdict of a meeting for this node. `None`: it goes on. Both nodes judge, so both may stop.
+/// Returns the verdict of a meeting for this node alone. `None`: it goes on, and refuses a node that does not fit.
 pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
     if meeting.is_same_cluster && own.history.fits(other.history) {
@@ -244,76 +311,57 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         let is_listed = own.has_other >= Has::Listed || own.has_other == Has::Elsewhere && is_meant;
         return (is_listed || other.has_other >= Has::Member).then_some(Verdict::Wait);
     }
+    if meeting.kin == Kin::Heir
+        && meeting.has_seat
+        && meeting.is_holder
+        && own.has_other == Has::Seat
+    {
+        return Some(Verdict::Stop(Cause::Reset));
+    }
     let are_strangers = !meeting.is_same_cluster && own.is_named && other.is_named;
-    if are_strangers || own.history.is_reset_of(other.history) {
+    // Only a leader knows that its group is not settled: the log of any other node may be behind.
+    if !own.leads || are_strangers || matches!(meeting.kin, Kin::Same | Kin::Ancestor) {
         return None;
     }
     let shares_seat = own.has_other >= Has::Seat || other.has_other >= Has::Member;
-    let is_founded_over = own.has_other == Has::OpenSeat;
-    // The reset may be on an earlier directory of the seat, or on one of which this log has not heard yet.
-    let is_at_seat = meeting.is_holder || own.has_other == Has::Seat;
-    let cause = match (own.has_commands, other.has_commands) {
-        _ if is_at_seat && other.history.is_reset_of(own.history) => Cause::Reset,
-        (false, true) if shares_seat => Cause::NoCommands,
-        (false, false) if other.has_other >= Has::Seat && other.has_leader => Cause::NoCommands,
-        (true, true) if !own.is_seated => return None,
-        // A restore is no accident, so a leftover of the old group that cannot serve does not stop it.
-        (true, true) if is_founded_over && (other.has_leader || !meeting.is_restored) => {
-            Cause::FoundedOver
-        }
-        // A member that has skipped a command has another number too.
-        (true, true) if meeting.is_holder || !other.is_seated => return None,
-        (true, true) if other.has_other == Has::Seat && other.has_leader => Cause::SeatTaken,
+    // A restore is no accident, so a leftover of the old group that cannot serve does not stop it.
+    let is_founded_over =
+        own.has_other == Has::OpenSeat && (other.has_leader || !meeting.is_restored);
+    let is_rival = other.leads && other.has_other == Has::Seat
+        || meeting.kin == Kin::Sibling && own.has_other >= Has::Listed;
+    let cause = match (own.is_written, other.is_written) {
+        (true, false) => return None,
+        (false, true) if shares_seat => Cause::Unwritten,
+        (true, true) if is_founded_over => Cause::FoundedOver,
+        _ if meeting.is_only_voter && is_rival => Cause::SeatTaken,
         _ => return None,
     };
     Some(Verdict::Stop(cause))
 }
 
-/// The other node is of this node's history, and expects another directory.
+/// The other node is of this node's history, and expects another directory. Where there are seats, the refusal is enough.
 fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
-    let stop = Verdict::Stop(Cause::Replaced);
-    if !own.has_entries {
-        return match meeting.replaces {
-            true => Some(Verdict::Wait),
-            false => (own.has_other != Has::Not).then_some(stop),
-        };
-    }
-    // A member that catches up expects the earlier directories of a seat. The leader has the present one, and admits this node.
-    if own.has_commands && own.has_leader && meeting.is_holder {
-        return None;
-    }
-    // Two clusters of an earlier release with one name and the same ids have the same number. A wrong address stops neither.
-    let (least, most) = (
-        own.has_other.min(other.has_other),
-        own.has_other.max(other.has_other),
-    );
-    let is_same_group = most >= Has::Member || least >= Has::Listed;
-    let is_outranked = match own.is_seated {
-        true if other.has_commands => other.has_leader && other.is_seated || !own.has_commands,
-        true => other.has_leader && other.is_seated && !own.has_commands,
-        false => own.has_other != Has::Not,
+    let is_outranked = match (own.has_entries, own.is_seated) {
+        (false, _) if meeting.replaces => return Some(Verdict::Wait),
+        (false, _) => own.has_other != Has::Not,
+        // Two clusters of an earlier release with one name and the same ids have the same number. A wrong address stops neither.
+        (true, false) => {
+            let is_same_group = own.has_other.max(other.has_other) >= Has::Member
+                || own.has_other.min(other.has_other) >= Has::Listed;
+            // A member that catches up expects the earlier directories of a member.
+            is_same_group && own.has_other != Has::Not && !(own.has_leader && meeting.is_holder)
+        }
+        (true, true) => meeting.is_only_voter && other.leads && other.has_other == Has::Seat,
     };
-    (is_same_group && is_outranked).then_some(stop)
-}
-
-/// Whether a node stops because a member of its group has. That member's log may be behind, so the node checks the cause against its
-/// own. `rival`: its seat for the node that has caused the stop.
-pub(crate) fn follows_stop(cause: Cause, has_commands: bool, rival: Seat) -> bool {
-    match cause {
-        Cause::Replaced => false,
-        Cause::NoCommands => !has_commands,
-        Cause::FoundedOver => rival == Seat::Open,
-        Cause::SeatTaken => true,
-        Cause::Reset => matches!(rival, Seat::Held(_)),
-    }
+    is_outranked.then_some(Verdict::Stop(Cause::Replaced))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A group with seats, commands and a leader.
+    /// The leader of a group with seats, to which a client has written.
     fn serving(number: u64, has_other: Has) -> Side {
         Side {
             history: History {
@@ -323,9 +371,10 @@ mod tests {
             has_other,
             is_named: false,
             has_entries: true,
-            has_commands: true,
+            is_written: true,
             is_seated: true,
             has_leader: true,
+            leads: true,
         }
     }
 
@@ -335,6 +384,7 @@ mod tests {
             own: serving(1 << 32, own),
             other: serving(2 << 32 | 7, other),
             is_same_cluster: true,
+            has_seat: true,
             ..Meeting::default()
         }
     }
@@ -368,60 +418,164 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_catches_up_does_not_stop_a_node_that_has_a_leader() {
-        let refused = |has_leader, is_holder| {
-            verdict(Has::Seat, Has::Seat, |it| {
-                (it.other.history, it.is_refused) = (it.own.history, true);
-                (it.own.has_leader, it.is_holder) = (has_leader, is_holder);
-            })
-        };
-        let stop = Some(Verdict::Stop(Cause::Replaced));
-        assert_eq!(refused(true, true), None);
-        assert_eq!(refused(false, true), stop);
-        assert_eq!(refused(true, false), stop);
+    fn a_settled_group_stops_for_nothing_but_a_reset_at_a_seat() {
+        let all = [
+            Has::Not,
+            Has::Elsewhere,
+            Has::Listed,
+            Has::Member,
+            Has::Seat,
+        ];
+        for (own, other) in all
+            .into_iter()
+            .flat_map(|own| all.map(|other| (own, other)))
+        {
+            for kin in [Kin::None, Kin::Same, Kin::Heir, Kin::Ancestor, Kin::Sibling] {
+                for is_holder in [false, true] {
+                    let found = verdict(own, other, |it| (it.kin, it.is_holder) = (kin, is_holder));
+                    let is_order = (kin, is_holder, own) == (Kin::Heir, true, Has::Seat);
+                    assert_eq!(found, is_order.then_some(Verdict::Stop(Cause::Reset)));
+                }
+            }
+            let refused =
+                |it: &mut Meeting| (it.other.history, it.is_refused) = (it.own.history, true);
+            assert_eq!(verdict(own, other, refused), None);
+        }
     }
 
     #[test]
-    fn the_side_without_commands_yields_if_they_share_a_seat() {
-        let own = |it: &mut Meeting| it.own.has_commands = false;
-        let stop = Some(Verdict::Stop(Cause::NoCommands));
-        assert_eq!(verdict(Has::Not, Has::Seat, own), stop);
-        assert_eq!(verdict(Has::Not, Has::Listed, own), None);
-        assert_eq!(
-            verdict(Has::OpenSeat, Has::Seat, |it| it.other.has_commands = false),
-            None
-        );
+    fn only_a_leader_stops_because_its_group_is_not_settled() {
+        type Change = fn(&mut Meeting);
+        let cases: [(Has, Change, Cause); 3] = [
+            (Has::Seat, |it| it.own.is_written = false, Cause::Unwritten),
+            (Has::OpenSeat, |_| (), Cause::FoundedOver),
+            (Has::Not, |it| it.is_only_voter = true, Cause::SeatTaken),
+        ];
+        let harmless: [Change; 4] = [
+            |it| it.own.leads = false,
+            |it| it.kin = Kin::Same,
+            |it| it.kin = Kin::Ancestor,
+            |it| (it.is_same_cluster, it.own.is_named, it.other.is_named) = (false, true, true),
+        ];
+        for (own, unsettle, cause) in cases {
+            assert_eq!(
+                verdict(own, Has::Seat, unsettle),
+                Some(Verdict::Stop(cause))
+            );
+            for change in harmless {
+                let both = |it: &mut Meeting| [unsettle, change].iter().for_each(|one| one(it));
+                assert_eq!(verdict(own, Has::Seat, both), None, "{cause:?}");
+            }
+        }
     }
 
     #[test]
-    fn a_group_that_was_founded_over_commands_stops_as_a_whole() {
-        let stop = Some(Verdict::Stop(Cause::FoundedOver));
-        assert_eq!(
-            verdict(Has::OpenSeat, Has::Not, |it| it.other.has_leader = false),
-            stop
-        );
-        assert!(follows_stop(Cause::FoundedOver, true, Seat::Open));
-        assert!(!follows_stop(Cause::FoundedOver, true, Seat::Held(1)));
+    fn a_written_group_yields_neither_to_an_unused_node_nor_after_a_restore_to_a_leftover() {
+        let unused = |it: &mut Meeting| it.other.is_written = false;
+        assert_eq!(verdict(Has::OpenSeat, Has::Seat, unused), None);
+        let is_unused = |it: &mut Meeting| it.own.is_written = false;
+        assert_eq!(verdict(Has::Not, Has::Listed, is_unused), None);
+        let is_alone = |it: &mut Meeting| it.is_only_voter = true;
+        assert_eq!(verdict(Has::Not, Has::Member, is_alone), None);
         let leftover = |it: &mut Meeting| (it.is_restored, it.other.has_leader) = (true, false);
         assert_eq!(verdict(Has::OpenSeat, Has::Seat, leftover), None);
     }
 
     #[test]
-    fn only_a_leader_with_a_seat_here_stops_a_group_whose_seats_are_taken() {
+    fn the_only_voter_yields_to_a_listed_sibling_but_not_to_a_follower() {
+        let alone = |kin, own| {
+            verdict(own, Has::Seat, |it| {
+                (it.is_only_voter, it.kin, it.other.leads) = (true, kin, false);
+            })
+        };
         assert_eq!(
-            verdict(Has::Seat, Has::Seat, |_| ()),
+            alone(Kin::Sibling, Has::Listed),
             Some(Verdict::Stop(Cause::SeatTaken))
         );
-        assert_eq!(verdict(Has::Seat, Has::Member, |_| ()), None);
-        let harmless: [fn(&mut Meeting); 5] = [
-            |it| it.other.has_leader = false,
-            |it| it.other.is_seated = false,
-            |it| it.own.is_seated = false,
-            |it| it.is_holder = true,
-            |it| (it.is_same_cluster, it.own.is_named, it.other.is_named) = (false, true, true),
-        ];
-        for (at, change) in harmless.into_iter().enumerate() {
-            assert_eq!(verdict(Has::Seat, Has::Seat, change), None, "case {at}");
+        assert_eq!(alone(Kin::Sibling, Has::Not), None);
+        assert_eq!(alone(Kin::None, Has::Listed), None);
+    }
+
+    #[test]
+    fn an_abandoned_volume_with_more_resets_is_no_heir() {
+        assert_eq!(Kin::of(&[2, 1], &[4, 3, 1]), Kin::Sibling);
+        assert_eq!(Kin::of(&[1], &[4, 3, 1]), Kin::Heir);
+        assert_eq!(Kin::of(&[4, 3, 1], &[3, 1]), Kin::Ancestor);
+        assert_eq!(Kin::of(&[2, 1], &[2]), Kin::Same);
+        assert_eq!(Kin::of(&[2, 1], &[5]), Kin::None);
+    }
+
+    #[test]
+    fn a_node_that_lacks_the_seat_of_a_copy_does_not_count_it() {
+        for seat in [Seat::None, Seat::Founder, Seat::Open] {
+            let known = Known {
+                seat,
+                met: 7,
+                has_members: true,
+                is_restored: false,
+                is_pair: false,
+                address: None,
+                listed: None,
+            };
+            let at = |address, seat| Directory {
+                incarnation: 7,
+                place: Place { address, seat },
+                ..Directory::default()
+            };
+            assert_eq!(admit(&known, &at(10, 10)), Admission::Admitted);
+            assert_eq!(admit(&known, &at(20, 0)), Admission::Elsewhere);
+        }
+    }
+
+    #[test]
+    fn a_holder_counts_at_its_seat_and_after_a_move_where_a_list_has_it() {
+        let (old, new) = (10, 20);
+        for (case, seat, listed, is_pair, (address, own_seat), counts) in [
+            ("in place", Some(old), None, false, (old, old), true),
+            (
+                "spelled otherwise",
+                Some(old),
+                None,
+                false,
+                (new, old),
+                true,
+            ),
+            ("an earlier release", Some(old), None, false, (0, 0), true),
+            ("never announced", None, None, false, (new, 0), true),
+            ("a copy", Some(old), None, false, (new, 0), false),
+            (
+                "moved by the lists",
+                Some(old),
+                Some(new),
+                false,
+                (new, 0),
+                true,
+            ),
+            ("moved in a pair", Some(old), None, true, (new, 0), true),
+            ("left behind", Some(new), Some(old), true, (old, old), false),
+        ] {
+            let known = Known {
+                seat: Seat::Held(7),
+                met: 7,
+                has_members: true,
+                is_restored: false,
+                is_pair,
+                address: seat,
+                listed,
+            };
+            let peer = Directory {
+                incarnation: 7,
+                place: Place {
+                    address,
+                    seat: own_seat,
+                },
+                ..Directory::default()
+            };
+            assert_eq!(
+                admit(&known, &peer) == Admission::Admitted,
+                counts,
+                "{case}"
+            );
         }
     }
 }

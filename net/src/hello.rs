@@ -198,7 +198,8 @@ pub enum Refusal {
         /// The refused node.
         theirs: u64,
     },
-    /// Two running processes use the same node id. The one that started to connect last is kept, unless the owner of the network contests it.
+    /// Two running processes use the same node id. The one that started to connect last is kept, unless the owner of the network contests it,
+    /// or protects the other.
     Duplicate {
         /// The random number of the process that stays connected.
         ours: u64,
@@ -306,8 +307,8 @@ impl fmt::Display for Refusal {
             Self::Duplicate { ours, theirs } => write!(
                 f,
                 "two processes use the same node id: process {ours:#x} stays connected, and process \
-                 {theirs:#x}, which was connected before, is refused. Stop the one that should not \
-                 run, or give it an id of its own"
+                 {theirs:#x} is refused. Stop the one that should not \
+                 run, such as a node's old machine, or give it an id of its own"
             ),
             Self::Guard { ours, theirs } => write!(
                 f,
@@ -349,7 +350,7 @@ pub(crate) struct Expect {
     pub(crate) dialed: Option<u64>,
     /// Whether the sender is a peer, or there is room for another unlisted one.
     pub(crate) has_room: bool,
-    /// The connected process that has replaced the sender of the hello.
+    /// The connected process that keeps the sender of the hello out.
     pub(crate) replaced_by: Option<u64>,
     /// On the accepting side: the peer may have sent this hello before it accepted a connection
     /// dialed by this node.

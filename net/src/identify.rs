@@ -156,7 +156,7 @@ impl<B: AsRef<[u8]>> Net<B> {
             node: self.config.node_id,
             dialed,
             has_room: peer.is_some() || self.has_room_for_unlisted(),
-            replaced_by: peer.and_then(|peer| peer.replacement_of(hello.nonce)),
+            replaced_by: peer.and_then(|peer| peer.replacement_of(hello)),
             crosses: dialed.is_none() && self.may_cross(hello.node),
         }
     }

@@ -34,6 +34,15 @@ impl<B: AsRef<[u8]>> Net<B> {
         }
     }
 
+    /// Whether the process that is connected as this peer is at its right address. While it is, one that declares another address is
+    /// refused. Each new connection begins without that.
+    #[doc(hidden)]
+    pub fn protect(&mut self, id: u64, is_protected: bool) {
+        if let Some(peer) = find(&mut self.peers, id) {
+            peer.is_protected = is_protected;
+        }
+    }
+
     /// Starts to connect to the peer at this index of the list.
     fn dial(&mut self, at: usize) {
         let (waker, now) = (self.waker(), self.now);
@@ -183,7 +192,7 @@ impl<B: AsRef<[u8]>> Net<B> {
         (peer.conn, peer.up, peer.dial_at) = (Some(key), true, None);
         peer.stats.connects += 1;
         peer.stats.bytes_in += bytes as u64;
-        peer.set_nonce(hello.nonce);
+        peer.set_process(hello);
         if !peer.listed && !hello.address.is_empty() && peer.address.name != hello.address {
             peer.address = PeerAddress::new(&hello.address);
         }
@@ -220,9 +229,11 @@ impl<B: AsRef<[u8]>> Net<B> {
             tracing::debug!(target: LOG_TARGET, node = self.config.node_id, peer = claimed_id, %reason, "peer not connected");
         } else if let Some(peer) = find(&mut self.peers, claimed_id) {
             self.rejected.fetch_add(1, Ordering::Relaxed);
-            // While the peer is connected, this is another process, which does not concern the user.
+            // While the peer is connected, this is another process.
             if !peer.up {
                 peer.stats.last_reason = Some(reason);
+            }
+            if !peer.up || matches!(refusal, Refusal::Duplicate { .. }) {
                 self.notices.push_back(Notice::Refused {
                     peer: claimed_id,
                     by_peer: false,

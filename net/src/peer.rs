@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use crate::config::Config;
 use crate::conns::Key;
 use crate::event::{Reason, Stats};
+use crate::hello::Hello;
 use crate::names::PeerAddress;
 use crate::send_queue::SendQueue;
 
@@ -31,6 +32,10 @@ pub(crate) struct Peer<B> {
     replaced: Vec<u64>,
     /// The connected process keeps none of those out (`Net::contest`).
     pub(crate) is_contested: bool,
+    /// The address that the connected process has declared.
+    declared: String,
+    /// The connected process keeps out all with another address (`Net::protect`).
+    pub(crate) is_protected: bool,
     /// The peer's connection, in any state.
     pub(crate) conn: Option<Key>,
     /// The connection is established: frames may be queued.
@@ -56,6 +61,8 @@ impl<B: AsRef<[u8]>> Peer<B> {
             nonce: None,
             replaced: Vec::new(),
             is_contested: false,
+            declared: String::new(),
+            is_protected: false,
             conn: None,
             up: false,
             dial_at: Some(dial_at),
@@ -72,8 +79,11 @@ impl<B: AsRef<[u8]>> Peer<B> {
     }
 
     /// Notes which process is connected.
-    pub(crate) fn set_nonce(&mut self, nonce: u64) {
+    pub(crate) fn set_process(&mut self, hello: &Hello) {
+        let nonce = hello.nonce;
         self.is_contested = false;
+        self.is_protected = false;
+        self.declared.clone_from(&hello.address);
         let earlier = self.nonce.replace(nonce);
         if let Some(earlier) = earlier.filter(|earlier| *earlier != nonce) {
             self.replaced.retain(|replaced| *replaced != nonce);
@@ -82,11 +92,13 @@ impl<B: AsRef<[u8]>> Peer<B> {
         }
     }
 
-    /// The connected process, if it has replaced this one. A process that has ended never returns,
-    /// so both are running.
-    pub(crate) fn replacement_of(&self, nonce: u64) -> Option<u64> {
+    /// The connected process, if it keeps out the sender of this hello: it is protected, or has replaced the sender. A process that has
+    /// ended never returns, so both are running.
+    pub(crate) fn replacement_of(&self, hello: &Hello) -> Option<u64> {
+        let is_elsewhere = self.is_protected && self.declared != hello.address;
+        let was_replaced = !self.is_contested && self.replaced.contains(&hello.nonce);
         self.nonce
-            .filter(|_| self.up && !self.is_contested && self.replaced.contains(&nonce))
+            .filter(|_| self.up && (is_elsewhere || was_replaced))
     }
 }
 

@@ -8,9 +8,10 @@ use storage::{Dir, ExclusionCause, Log, Membership, Recovered, SnapshotMeta, Sto
 
 use crate::config::Config;
 use crate::config::start::StartOptions;
+use crate::flow::gap::Gap;
 use crate::flow::handoff::peer_files::SetGeneration;
 use crate::flow::life_cycle::desired::DesiredMembers;
-use crate::flow::shared::gap::Gap;
+use crate::flow::life_cycle::published::Standing;
 use crate::flow::wakers::Wakers;
 use crate::request::own_thread::HostNumber;
 use crate::state_machine::timers::Timers;
@@ -36,12 +37,36 @@ pub(crate) struct Context<'a, D: Dir> {
     pub(crate) rejected: Arc<AtomicU64>,
 }
 
+impl<D: Dir> Context<'_, D> {
+    /// The node's standing at the start.
+    pub(crate) fn standing(&self) -> Standing {
+        let (own, recovered) = (&self.member.member_status, self.recovered);
+        // The entries of a directory that was restored just now are from before its group.
+        let has_peers = !self.log.known_peers().list().is_empty();
+        let has_taken_part = has_peers || recovered.vote.voted_for.is_some();
+        Standing {
+            has_history: recovered.last_index > 0 && has_taken_part,
+            has_commands: self.member.has_commands,
+            is_written: own.is_written,
+            is_tentative: own.history.is_tentative,
+            replaces: replaces_lost_directory(recovered),
+            ..Standing::default()
+        }
+    }
+}
+
 /// The node's position in the life cycle of its group, at the start.
 pub(crate) struct MemberStart {
     /// The memberships from the last one that is certainly committed. The last one is in force.
     pub(crate) memberships: Vec<Arc<Membership>>,
     /// The parts of the node's member status that do not change while it runs.
     pub(crate) member_status: MemberStatus,
+    /// `Standing::has_commands`
+    pub(crate) has_commands: bool,
+    /// `StateMachine::housekeeping`
+    pub(crate) housekeeping: Vec<Vec<u8>>,
+    /// The checksum of another spelling of the node's address, if its log has one; otherwise 0.
+    pub(crate) alias: u32,
     /// The list with which the node was started.
     pub(crate) list: Membership,
     /// A checksum of that list (`storage::Origin::gave_up_with`).

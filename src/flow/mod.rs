@@ -2,7 +2,7 @@
 //! what the core (`src/raft`) decides, and decide nothing about terms, votes or commits themselves.
 //!
 //! No stage imports another: they meet in the rings (`rings`), in what they publish (`shared`), and in the handoffs for slow work
-//! (`handoff`). Each builds itself from the `context` of its group.
+//! (`handoff`). Each builds itself from the `context` of its group. `tests/it/imports.rs` has the order of these layers.
 
 pub(crate) mod consensus;
 
@@ -16,8 +16,10 @@ pub(crate) mod background;
 pub(crate) mod transfer;
 
 pub(crate) mod context;
+pub(crate) mod gap;
 pub(crate) mod handoff;
 pub(crate) mod life_cycle;
+pub(crate) mod members;
 pub(crate) mod rings;
 pub(crate) mod shared;
 pub(crate) mod wakers;

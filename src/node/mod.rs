@@ -593,7 +593,7 @@ impl Node {
     /// Whether this node, with its directory, is a member of the group as far as it knows. False while it waits to join, and once it is
     /// removed or excluded: its state says nothing about the group's then, and a server should answer no client. Costs one load.
     pub fn is_member(&self) -> bool {
-        self.inner.shared.life_cycle.is_member.get()
+        self.inner.shared.life_cycle.standing().is_member
     }
 
     /// Subscribes to changes of role, term, leader, health and shutdown.

@@ -265,7 +265,9 @@ pub(crate) fn open_group(
     };
     let (append, clock) = (wakers.append.clone(), host.clock());
     let (log, recovered) = open_log(config, options, format, cluster, disk, append, &clock)?;
-    let mut member = MemberStart::read(config, options, cluster, &log, &recovered)?;
+    let housekeeping = machine.housekeeping();
+    let mut member = MemberStart::read(config, options, cluster, &log, &recovered, housekeeping)?;
+    member.alias = crate::runtime::group::origin::alias(config, &recovered);
     if member.member_status.replaces && !has_generation {
         member.set_generation = Some(generation::setter(&host.directory()?, config.group.id));
     }

@@ -169,6 +169,10 @@ impl Link for Connections {
         self.net.contest(peer);
     }
 
+    fn protect(&mut self, peer: u64, is_protected: bool) {
+        self.net.protect(peer, is_protected);
+    }
+
     fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]) {
         self.multiplexer.queue_member_status(to, group, head);
         self.announce();

@@ -160,6 +160,14 @@ impl<S: StateMachine> Sessions<S> {
     }
 }
 
+/// The bytes of a request, followed by `rest`.
+fn command(request: Request, rest: &[u8]) -> Vec<u8> {
+    let mut command = Vec::new();
+    request.encode(&mut command);
+    command.extend_from_slice(rest);
+    command
+}
+
 impl<S: StateMachine> StateMachine for Sessions<S> {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         let mut filter = SessionFilter {
@@ -219,16 +227,18 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     }
 
     fn settings(&self) -> Vec<Vec<u8>> {
-        let command = |request: Request, rest: &[u8]| {
-            let mut command = Vec::new();
-            request.encode(&mut command);
-            command.extend_from_slice(rest);
-            command
-        };
         let mut all = vec![command(Request::SetLimits(self.configured), &[])];
         let inner = self.machine.settings();
         all.extend(inner.iter().map(|inner| command(Request::Plain, inner)));
         all
+    }
+
+    fn housekeeping(&self) -> Vec<Vec<u8>> {
+        let inner = self.machine.housekeeping();
+        inner
+            .iter()
+            .map(|inner| command(Request::Plain, inner))
+            .collect()
     }
 
     fn service(&self) -> Service {

@@ -129,7 +129,10 @@ fn a_node_goes_on_after_a_snapshot_inside_a_run() {
 #[test]
 fn an_earlier_member_holds_back_runs_until_it_is_upgraded() {
     let (mut cluster, leader, earlier) = cluster();
-    leader.shared().levels.set(earlier.0.into(), Level::ASSUMED);
+    leader
+        .shared()
+        .levels
+        .set(earlier.0.into(), Level::ASSUMED, 0);
     cluster.kill(earlier);
     cluster.run_for(10 * SECOND);
     let first = write(&mut cluster, &leader, b"abc");

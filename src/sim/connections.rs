@@ -100,6 +100,10 @@ impl Link for SimConnections {
     fn contest(&mut self, peer: u64) {
         self.network.state().contest(self.me, peer);
     }
+
+    fn protect(&mut self, peer: u64, is_protected: bool) {
+        self.network.state().protect(self.me, peer, is_protected);
+    }
 }
 
 impl SimConnections {

@@ -326,10 +326,10 @@ fn a_node_that_takes_no_input_leaves_nothing_on_its_connections() {
     }
 }
 
-/// Any node of the cluster can connect, and may have met a node of this id elsewhere.
+/// Any node of the cluster can connect, and may have met a node of this id elsewhere. A member may be an earlier copy.
 #[test]
-fn only_a_member_that_refuses_this_directory_excludes_a_node() {
-    for (by, is_own, excludes) in [(99, true, false), (2, false, false), (2, true, true)] {
+fn no_refusal_excludes_a_node_with_a_seat() {
+    for (by, is_own) in [(99, true), (2, false), (2, true)] {
         let mut world = running_cluster();
         let process = world.nodes[on(0)].process.as_mut().expect("it runs");
         let network = &mut process.stages.network;
@@ -348,8 +348,9 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
             history: network.announcement().history,
             incarnation: 7,
             has_history: true,
-            has_commands: true,
+            is_written: true,
             has_leader: true,
+            leads: true,
             is_seated: true,
             own_address: address_number(&address),
             places: match by {
@@ -371,7 +372,7 @@ fn only_a_member_that_refuses_this_directory_excludes_a_node() {
         process.background.transfer.poll(0);
         network.finish().expect("the files are written");
         let excluded = process.node.status().excluded;
-        assert_eq!(excluded.is_some(), excludes, "by {by}: {excluded:?}");
+        assert_eq!(excluded, None, "by {by}");
     }
 }
 

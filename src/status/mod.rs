@@ -383,7 +383,7 @@ pub struct Exclusion {
 pub enum ExclusionCause {
     /// The peer knows the node with another directory.
     OtherDirectory,
-    /// The node's group shares a seat with another group, and is the one to stop.
+    /// The node's group is not settled, and shares a seat with another one (`docs/life-cycle.md`).
     FoundedOver,
     /// An entry that is committed here differs from the one that the peer has committed as the leader; or one has the same index
     /// and term as another entry of the leader.

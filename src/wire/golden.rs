@@ -70,6 +70,7 @@ fn lines() -> String {
             replaces: true,
             has_joined: false,
             level: Default::default(),
+            place: Default::default(),
         },
         number: 4,
     };
@@ -130,6 +131,17 @@ fn lines() -> String {
         applied: 9,
     };
     add(DELAYS, delays::encode(report).as_ref(), &report);
+    let mut placed = opening;
+    placed.announcement.place = crate::life_cycle::Place {
+        address: 0xB1,
+        seat: 0xB2,
+    };
+    let head = presence::announce(&[placed]);
+    add(
+        presence::ANNOUNCE,
+        &head,
+        &"the opening above, with a place",
+    );
     let wall_us = 1_000;
     let message = TimeMessage::WallClock { token, wall_us };
     add(TIME, time::encode(message).as_ref(), &message);

@@ -5,9 +5,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use storage::Membership;
+use storage::{MAX_ANCESTORS, Membership};
 
-use crate::life_cycle::{Cause, Has, History};
+use crate::life_cycle::{Has, History};
 use crate::wire::HeadError;
 
 /// A head without a body, on the small lane.
@@ -19,12 +19,6 @@ const FIXED: usize = 32;
 const PLACE: usize = 9;
 /// The codes of how the sender has a node. Earlier releases read all but the first as a member.
 const HAS: [Has; 4] = [Has::Listed, Has::Member, Has::Seat, Has::OpenSeat];
-const CAUSES: [Cause; 4] = [
-    Cause::NoCommands,
-    Cause::FoundedOver,
-    Cause::SeatTaken,
-    Cause::Reset,
-];
 
 /// A node that the sender dials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,11 +47,11 @@ pub(crate) struct MemberStatus {
     pub(crate) has_joined: bool,
     /// The node's log has entries of a leader of its group or of a backup, and it is not excluded.
     pub(crate) has_history: bool,
-    /// True for an earlier release that has history.
-    pub(crate) has_commands: bool,
+    /// A client has written to the node's history. Earlier releases count any command, or any entry.
+    pub(crate) is_written: bool,
     pub(crate) is_seated: bool,
-    /// Why the node's group has to stop, and the node that has shown that. `None` in a note.
-    pub(crate) stop: Option<(Cause, u32)>,
+    /// See [`MemberStatus::lineage`]. Empty if the history's number is all of it.
+    pub(crate) lineage: Box<[u64]>,
     /// The node's cluster has a name.
     pub(crate) is_named: bool,
     /// If a member with the node's id has another directory, the node asks to take that member's place.
@@ -68,6 +62,9 @@ pub(crate) struct MemberStatus {
     pub(crate) is_pending: bool,
     /// The node leads, or is connected to its leader. Only peers that are refused hear when that changes.
     pub(crate) has_leader: bool,
+    pub(crate) leads: bool,
+    /// The node does not count the receiver, which is not at its seat's address.
+    pub(crate) refuses_address: bool,
     /// The [`address_number`] of its own address.
     pub(crate) own_address: u32,
     pub(crate) places: Vec<DialedNode>,
@@ -95,8 +92,16 @@ impl MemberStatus {
         self.places_of(id).map(has).max().unwrap_or(Has::Not)
     }
 
+    /// The number of the node's history without skipped commands, and then those from which it was reset.
+    pub(crate) fn lineage(&self) -> Vec<u64> {
+        match *self.lineage {
+            [] => vec![self.history.number],
+            _ => self.lineage.to_vec(),
+        }
+    }
+
     /// Only the release f7023cfe sets bits 2 and 7.
-    fn flags(&self) -> [bool; 12] {
+    fn flags(&self) -> [bool; 14] {
         [
             self.has_joined,
             self.has_history,
@@ -107,14 +112,23 @@ impl MemberStatus {
             self.is_pending,
             false,
             self.has_leader,
-            !self.has_commands,
+            !self.is_written,
             self.is_seated,
             self.history.is_tentative,
+            self.leads,
+            self.refuses_address,
         ]
     }
 
-    /// The part that a node of another cluster gets.
+    /// The form that a node of another cluster gets.
     pub(crate) fn encode_note(&self) -> Vec<u8> {
+        match *self.lineage {
+            [] => self.encode_fixed(),
+            _ => self.encode_with(&[], &[]),
+        }
+    }
+
+    fn encode_fixed(&self) -> Vec<u8> {
         let places = &self.places[..self.places.len().min(MAX_PLACES)];
         let bits = self.flags().into_iter().enumerate();
         let flags: u16 = bits.map(|(at, is_set)| u16::from(is_set) << at).sum();
@@ -129,24 +143,21 @@ impl MemberStatus {
         for place in places {
             out.extend_from_slice(&place.id.to_le_bytes());
             out.extend_from_slice(&place.address.to_le_bytes());
-            out.push(code_in(&HAS, place.has).unwrap_or(0));
+            out.push(HAS.iter().position(|it| *it == place.has).unwrap_or(0) as u8);
         }
         out
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = self.encode_note();
         let list = self.list.as_ref().map_or(Vec::new(), |list| list.encode());
-        let stop = self.stop.and_then(|(cause, rival)| {
-            Some([&rival.to_le_bytes()[..], &[code_in(&CAUSES, cause)?]].concat())
-        });
-        // The release f7023cfe has its founders in the third part.
-        for part in [
-            self.address.as_bytes(),
-            &list,
-            &[],
-            &stop.unwrap_or_default(),
-        ] {
+        self.encode_with(self.address.as_bytes(), &list)
+    }
+
+    fn encode_with(&self, address: &[u8], list: &[u8]) -> Vec<u8> {
+        let mut out = self.encode_fixed();
+        let lineage = Vec::from_iter(self.lineage.iter().flat_map(|it| it.to_le_bytes()));
+        // The release f7023cfe has its founders in the third part, and 0.1.1 the cause of its stop in the fourth.
+        for part in [address, list, &[], &[], &lineage] {
             out.extend_from_slice(&(part.len() as u16).to_le_bytes());
             out.extend_from_slice(part);
         }
@@ -178,22 +189,17 @@ impl MemberStatus {
         };
         let places =
             (count <= MAX_PLACES).then(|| (0..count).map(place).collect::<Option<_>>())??;
-        // A note has none of the parts, and an earlier release only the first ones.
+        // Most notes have none of the parts, and an earlier release has only the first ones.
         let mut part = || match bytes.0 {
             [] => Some(&[][..]),
             _ => bytes.take_part(),
         };
-        let (address, list, _, stop) = (part()?, part()?, part()?, part()?);
+        let [address, list, _, _, lineage] = [part()?, part()?, part()?, part()?, part()?];
         let list = match list {
             [] => None,
             list => Some(Membership::decode(list).ok().filter(is_list)?),
         };
-        let stop = stop.split_first_chunk().and_then(|(rival, cause)| {
-            Some((
-                *CAUSES.get(usize::from(*cause.first()?))?,
-                u32::from_le_bytes(*rival),
-            ))
-        });
+        let lineage = lineage.as_chunks().0.iter().take(1 + MAX_ANCESTORS);
         let is_set = |at: u16| flags >> at & 1 != 0;
         Some(Self {
             history: History {
@@ -203,14 +209,16 @@ impl MemberStatus {
             incarnation,
             has_joined: is_set(0),
             has_history: is_set(1),
-            has_commands: !is_set(9),
+            is_written: !is_set(9),
             is_seated: is_set(10),
-            stop,
+            lineage: lineage.map(|it| u64::from_le_bytes(*it)).collect(),
             is_named: is_set(3),
             replaces: is_set(4),
             replaces_anywhere: is_set(5),
             is_pending: is_set(6),
             has_leader: is_set(8),
+            leads: is_set(12),
+            refuses_address: is_set(13),
             own_address,
             places,
             address: String::from_utf8(address.to_vec()).ok()?,
@@ -218,10 +226,6 @@ impl MemberStatus {
             since_us: 0,
         })
     }
-}
-
-fn code_in<T: PartialEq>(all: &[T], one: T) -> Option<u8> {
-    all.iter().position(|it| *it == one).map(|at| at as u8)
 }
 
 /// Whether an operator can have written these members: each is a node, and votes or learns.
@@ -269,7 +273,7 @@ mod tests {
                 is_tentative: false,
             },
             incarnation: 8,
-            has_commands: true,
+            is_written: true,
             has_history: true,
             replaces: true,
             is_pending: true,
@@ -277,21 +281,31 @@ mod tests {
             places: (0..places).map(place).collect(),
             address: "n1:1".into(),
             list: list.ok().map(Arc::new),
-            stop: Some((Cause::SeatTaken, 2)),
             ..MemberStatus::default()
         }
     }
 
     #[test]
     fn a_member_status_round_trips_and_a_later_version_may_append_to_it() {
-        let member_status = member_status(3);
+        let member_status = MemberStatus {
+            lineage: [5, 6].into(),
+            leads: true,
+            refuses_address: true,
+            ..member_status(3)
+        };
         let head = member_status.encode();
         assert_eq!(MemberStatus::decode(&head).as_ref(), Ok(&member_status));
         let longer = [&head[..], b"new part"].concat();
         assert_eq!(MemberStatus::decode(&longer).as_ref(), Ok(&member_status));
         // A head may end before any part.
-        let note = member_status.encode_note().len();
-        let ends = [note, note + 6, head.len() - 9, head.len() - 7];
+        let note = member_status.encode_fixed().len();
+        let ends = [
+            note,
+            note + 6,
+            head.len() - 22,
+            head.len() - 20,
+            head.len() - 18,
+        ];
         for len in (0..head.len()).filter(|len| !ends.contains(len)) {
             assert!(MemberStatus::decode(&head[..len]).is_err(), "{len} bytes");
         }
@@ -308,10 +322,13 @@ mod tests {
 
     #[test]
     fn the_longest_note_fits_into_a_hello() {
-        let note = member_status(100).encode_note();
+        let mut longest = member_status(100);
+        longest.lineage = [9; 1 + MAX_ANCESTORS].into();
+        let note = longest.encode_note();
         assert!(note.len() <= 685, "{}", note.len());
         let read = MemberStatus::decode(&note).expect("it was just written");
         assert_eq!((read.places.len(), read.list), (MAX_PLACES, None));
+        assert_eq!(read.lineage, longest.lineage);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::fmt;
 
 use crate::advice;
-use crate::life_cycle::History;
+use crate::life_cycle::{History, Place};
 use crate::wire::level::Level;
 use crate::wire::{Head, HeadError, exactly};
 
@@ -16,9 +16,9 @@ pub(crate) const WITHDRAW: u8 = 0xE1;
 /// A group whose member on the other side is refused.
 pub(crate) const REFUSE: u8 = 0xE2;
 
-/// Maximum rows in one frame: with 32 bytes each, less than 32 KiB.
+/// Maximum rows in one frame: with 40 bytes each, less than the 64 KiB of a head.
 pub(crate) const MAX_ROWS: usize = 1000;
-/// Integers in a row.
+/// Integers in a row, without the place that follows them since the release 0.1.2.
 const ROW_LEN: usize = 4;
 /// Flag of a row: the directory replaces a lost one.
 const REPLACES: u64 = 1;
@@ -27,9 +27,9 @@ const JOINED: u64 = 2;
 /// Flag of a row: its history is tentative. Earlier releases take it for the highest bit of the level, which does no harm.
 const TENTATIVE: u64 = 1 << 7;
 
-/// The first bit of a row's last integer that stands for the format level.
+/// The first bit of a row's fourth integer that stands for the format level.
 const LEVEL_AT: u32 = 34;
-/// The first bit of a row's last integer that stands for the service.
+/// The first bit of a row's fourth integer that stands for the service.
 const SERVICE_AT: u32 = 40;
 
 /// A number of 24 bits for the name of a service; 0 for an empty one.
@@ -78,6 +78,7 @@ pub(crate) struct Announcement {
     pub(crate) has_joined: bool,
     /// The format level that the node can read.
     pub(crate) level: Level,
+    pub(crate) place: Place,
 }
 
 /// An announcement and the number of its opening. The node counts how often it has opened a group, so that a refusal can name
@@ -159,6 +160,8 @@ impl<'a> Rows<'a> {
     pub(crate) fn iter(self) -> impl Iterator<Item = Opening> + use<'a> {
         self.bytes.chunks_exact(self.row_bytes).map(|row| {
             let [id, incarnation, number, rest] = [0, 1, 2, 3].map(|at| u64_at(row, at));
+            let place = row.get(8 * ROW_LEN..).filter(|rest| !rest.is_empty());
+            let place = place.map_or(0, |rest| u64_at(rest, 0));
             Opening {
                 announcement: Announcement {
                     group: id as u32,
@@ -173,6 +176,10 @@ impl<'a> Rows<'a> {
                     replaces: rest >> 32 & REPLACES != 0,
                     has_joined: rest >> 32 & JOINED != 0,
                     level: Level::from_bits(rest >> LEVEL_AT),
+                    place: Place {
+                        address: place as u32,
+                        seat: (place >> 32) as u32,
+                    },
                 },
                 number: (id >> 32) as u32,
             }
@@ -181,8 +188,10 @@ impl<'a> Rows<'a> {
 }
 
 pub(crate) fn announce(openings: &[Opening]) -> Vec<u8> {
-    let mut head = Vec::with_capacity(8 + 8 * ROW_LEN * openings.len());
-    head.extend_from_slice(&(ROW_LEN as u64).to_le_bytes());
+    let has_place = |it: &Opening| it.announcement.place != Place::default();
+    let row_len = ROW_LEN + usize::from(openings.iter().any(has_place));
+    let mut head = Vec::with_capacity(8 + 8 * row_len * openings.len());
+    head.extend_from_slice(&(row_len as u64).to_le_bytes());
     for opening in openings {
         let row = &opening.announcement;
         let flag = |is_set, flag| if is_set { flag } else { 0 };
@@ -192,7 +201,8 @@ pub(crate) fn announce(openings: &[Opening]) -> Vec<u8> {
         let flags = flags | u64::from(row.service) << (SERVICE_AT - 32);
         let rest = flags << 32 | u64::from(row.version) << 16 | u64::from(row.kind);
         let id = pair(row.group, opening.number);
-        for value in [id, row.incarnation, row.history.number, rest] {
+        let place = pair(row.place.address, row.place.seat);
+        for value in &[id, row.incarnation, row.history.number, rest, place][..row_len] {
             head.extend_from_slice(&value.to_le_bytes());
         }
     }
@@ -290,6 +300,7 @@ mod tests {
     fn opening(group: u32) -> Opening {
         Opening {
             announcement: Announcement {
+                place: Default::default(),
                 group,
                 incarnation: 1 << 40 | u64::from(group),
                 history: History {
@@ -320,9 +331,10 @@ mod tests {
     #[test]
     fn longer_rows_of_a_later_version_are_understood() {
         let head = announce(&[opening(5), opening(6)]);
-        let mut longer = (ROW_LEN as u64 + 1).to_le_bytes().to_vec();
+        let mut longer = (ROW_LEN as u64 + 2).to_le_bytes().to_vec();
         for row in head[8..].chunks(8 * ROW_LEN) {
             longer.extend_from_slice(row);
+            longer.extend_from_slice(&[0; 8]); // No place.
             longer.extend_from_slice(b"new part");
         }
         assert_eq!(rows(&longer), [opening(5), opening(6)]);

@@ -41,6 +41,8 @@ const RETURNING_VOTER: u8 = 1;
 const AUTHOR_AT: u8 = 1;
 /// A flag in the first of the later fields.
 const OPEN_SINCE_RESTORE: u8 = 8;
+/// A flag in the first of the later fields.
+const CONFIRMED_ADDRESS: u8 = 16;
 
 /// The party that has chosen the members of a group whose log has seats.
 #[doc(hidden)]
@@ -170,6 +172,20 @@ impl Member {
         self.set_flags(OPEN_SINCE_RESTORE, u8::from(is_open) * OPEN_SINCE_RESTORE);
     }
 
+    /// Whether a leader has seen the member announce this very address. Otherwise it may be known by several.
+    #[doc(hidden)]
+    pub fn has_confirmed_address(&self) -> bool {
+        let flags = self.later.first();
+        flags.is_some_and(|flags| flags & CONFIRMED_ADDRESS != 0)
+    }
+
+    fn set_confirmed_address(&mut self, is_confirmed: bool) {
+        self.set_flags(
+            CONFIRMED_ADDRESS,
+            u8::from(is_confirmed) * CONFIRMED_ADDRESS,
+        );
+    }
+
     /// `None`: the log has no seats yet.
     #[doc(hidden)]
     pub fn author(&self) -> Option<Author> {
@@ -282,6 +298,7 @@ impl Membership {
             ..member.clone()
         };
         sole.set_author(self.author().map(|_| Author::Administrator));
+        sole.set_confirmed_address(false); // The directory may have been rescued to another machine.
         Some(Self {
             founding,
             index,
@@ -291,8 +308,8 @@ impl Membership {
         })
     }
 
-    /// The number of a group after a reset of its members. The former members can tell that it follows from theirs: the high half
-    /// stays, and the low one rises by 2^24 and a little.
+    /// The number of a group after a reset of its members. The high half stays, and the low one rises by 2^24 and a little:
+    /// by that, former members of the release 0.1.1 tell that it follows from theirs.
     #[doc(hidden)]
     pub fn founding_after_reset(founding: u64, random: u64) -> u64 {
         let low = (founding as u32).wrapping_add(1 << 24 | (random >> 42) as u32);
@@ -323,6 +340,14 @@ impl Membership {
         let len = self.encoded_len() - self.members[at].address.len() + address.len();
         if address.len() <= MAX_ADDRESS && len <= MAX_BYTES {
             self.members[at].address = address.into();
+        }
+    }
+
+    /// Sets [`Member::has_confirmed_address`] for each member of a group with seats.
+    #[doc(hidden)]
+    pub fn confirm_addresses(&mut self, is_confirmed: impl Fn(&Member) -> bool) {
+        for member in self.members.iter_mut().filter(|it| it.author().is_some()) {
+            member.set_confirmed_address(is_confirmed(member));
         }
     }
 

@@ -18,6 +18,19 @@ struct Layers {
     exceptions: &'static [(&'static str, &'static str)],
 }
 
+const FLOW: Layers = Layers {
+    sources: "src/flow",
+    order: &[
+        "gap handoff members wakers",
+        "life_cycle",
+        "context",
+        "shared",
+        "rings",
+        "append apply background consensus network reply transfer",
+    ],
+    exceptions: &[],
+};
+
 const LAYERS: &[Layers] = &[
     Layers {
         sources: "src",
@@ -48,7 +61,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "buffer checksum run_payload",
+            "buffer checksum run_payload warnings",
             "damage decision medium record",
             "entries membership",
             "error",
@@ -180,17 +193,6 @@ const INSIDES: [(&str, &str); 4] = [
     ("wire", "flow runtime node hooks sim"),
     ("flow", "runtime node host sim"),
     ("runtime", "node host builder sim"),
-];
-
-/// The stages in `src/flow`. They share the other files there, and do not import each other.
-const STAGES: [&str; 7] = [
-    "append",
-    "apply",
-    "background",
-    "consensus",
-    "network",
-    "reply",
-    "transfer",
 ];
 
 fn source_files(dir: &Path, found: &mut Vec<PathBuf>) {
@@ -460,21 +462,13 @@ fn few_folders_import_the_insides_of_the_library() {
 }
 
 #[test]
-fn no_stage_imports_another() {
-    let stage = |module: &str| {
-        let name = module.strip_prefix("flow::")?.split("::").next()?;
-        STAGES.into_iter().find(|stage| *stage == name)
-    };
-    let imports = imports("src");
-    let found: BTreeSet<&str> = imports.keys().filter_map(|name| stage(name)).collect();
-    assert_eq!(found.len(), STAGES.len(), "only {found:?}");
-    for (from, targets) in &imports {
-        for to in targets {
-            if let (Some(one), Some(other)) = (stage(from), stage(to)) {
-                assert_eq!(one, other, "{from} imports {to}");
-            }
-        }
-    }
+fn a_layer_of_flow_imports_only_those_below_it() {
+    let inside = |module: &String| Some(module.strip_prefix("flow::")?.to_owned());
+    let of_flow = imports("src").into_iter().filter_map(|(from, targets)| {
+        Some((inside(&from)?, targets.iter().filter_map(inside).collect()))
+    });
+    let wrong = violations(&FLOW, &of_flow.collect());
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// `crate::flow::shared::Shared`, not a name that `lib.rs` re-exports.

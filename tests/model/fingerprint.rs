@@ -3,7 +3,9 @@
 //! Directories are sorted by traits that have no names in them, and everything is numbered in that order. A tie can leave two equivalent
 //! states apart, which costs time and hides nothing.
 
-use crate::world::{CORRECT_LIST, Disk, Location, Log, MAX_NODES, Set, Slot, World, each};
+use crate::world::{
+    Address, CORRECT_LIST, Disk, FOREIGN_LIST, Location, Log, MAX_NODES, Set, Slot, World, each,
+};
 
 const MAX_DISKS: usize = Set::BITS as usize;
 
@@ -16,8 +18,7 @@ pub fn fingerprint(world: &World) -> u64 {
     for a in 0..order.len() {
         for b in 0..order.len() {
             let (own, peer) = (order[a].2, order[b].2);
-            let relation =
-                view(&disks[own], &disks[peer], peer) << 8 | view(&disks[peer], &disks[own], own);
+            let relation = view(&disks[own], &disks[peer]) << 16 | view(&disks[peer], &disks[own]);
             order[a].0 = order[a]
                 .0
                 .wrapping_add(mix(order[b].1 ^ order[a].1 << 1, relation));
@@ -25,15 +26,19 @@ pub fn fingerprint(world: &World) -> u64 {
     }
     order.sort_unstable();
 
-    // All other directories have the name 0.
-    let mut names = [0; MAX_DISKS];
+    // By origin, so a copy has the name of its original. All other directories have the name 0.
+    let mut names = [0; MAX_DISKS + 1];
     let mut ids = Vec::with_capacity(MAX_NODES);
     for (position, &(_, _, at)) in order.iter().enumerate() {
-        names[at] = position as u64 + 1;
+        names[disks[at].origin as usize] = position as u64 + 1;
         name(&mut ids, disks[at].id.into());
     }
+    let addresses = |of: &[Address; MAX_NODES]| {
+        ids.iter()
+            .fold(0, |all, &id| all << 2 | of[id as usize] as u64)
+    };
     let slots = |log: &Log| {
-        ids.iter().fold(0, |all, &id| {
+        ids.iter().fold(addresses(&log.addresses), |all, &id| {
             all << 8
                 | match log.slots[id as usize] {
                     Slot::Held(holder) => 8 + names[holder as usize],
@@ -50,25 +55,33 @@ pub fn fingerprint(world: &World) -> u64 {
     hash |= each(shelved).fold(0, |all, at| all | u64::from(disks[at].log.commands)) << 32;
     for &(_, traits, at) in &order {
         let disk = &disks[at];
-        let (mut met, mut own) = (0, 0);
+        let mut met = addresses(&disk.list);
+        let mut own = names[disk.origin as usize];
         for &id in &ids {
             met = met << 8 | disk.met[id as usize].map_or(0, |peer| 1 + names[peer as usize]);
-            own = own << 2
-                | u64::from(id == disk.id.into())
-                | u64::from(disk.stop.is_some_and(|stop| id == stop.rival.into())) << 1;
+            own = own << 1 | u64::from(id == disk.id.into());
         }
+        let mut name_of = |number: u64| {
+            name(&mut halves, number << 32) << 8 | name(&mut halves, number >> 32 | 1 << 32)
+        };
         for number in [disk.log.number, disk.history().number] {
-            own = own << 12
-                | name(&mut halves, number << 32) << 6
-                | name(&mut halves, number >> 32 | 1 << 32);
+            own = own << 16 | name_of(number);
         }
-        let committed = world
-            .committed(disk.log.number)
-            .map_or(0, |log| slots(log) << 16 | u64::from(log.commands));
-        hash = mix(
-            mix(mix(mix(mix(hash, traits), own), met), slots(&disk.log)),
-            committed,
-        );
+        hash = [traits, own, met, slots(&disk.log)]
+            .into_iter()
+            .fold(hash, mix);
+        for &ancestor in disk.ancestors.iter().take_while(|it| **it != 0) {
+            hash = mix(hash, name_of(ancestor));
+        }
+        if let Some(last) = world.committed(disk.log.number) {
+            let holders = order
+                .iter()
+                .fold(1, |all, it| all << 1 | u64::from(last.holders >> it.2 & 1));
+            hash = mix(
+                mix(hash, slots(&last.log)),
+                holders << 16 | u64::from(last.log.commands),
+            );
+        }
     }
     hash
 }
@@ -76,14 +89,15 @@ pub fn fingerprint(world: &World) -> u64 {
 /// The directories that can still run. After the last error, a volume is mounted only on advice, for which a log has to name it.
 fn in_play(world: &World) -> Set {
     let volumes = world.select(|_, disk| disk.place == Location::Unmounted);
-    let mut kept = world.select(|_, disk| disk.is_started());
+    let mut kept = world.select(|_, disk| disk.is_started() || disk.place == Location::Off);
     if world.moves_left != 0 {
         return kept | volumes;
     }
     loop {
         let is_known = |&volume: &usize| {
             let mut disks = each(kept).map(|at| &world.disks[at]);
-            disks.any(|disk| disk.log.names(volume) || disk.met.contains(&Some(volume as u8)))
+            let volume = &world.disks[volume];
+            disks.any(|disk| disk.log.names(volume) || disk.met.contains(&Some(volume.origin)))
         };
         match each(volumes & !kept).find(is_known) {
             Some(volume) => kept |= 1 << volume,
@@ -104,7 +118,7 @@ fn traits(world: &World, kept: Set, at: usize) -> u64 {
     }
     let is_current = world
         .committed(log.number)
-        .is_some_and(|last| last.version <= log.version);
+        .is_some_and(|last| last.log.version <= log.version);
     let flags = [
         disk.is_alone,
         disk.replaces,
@@ -115,29 +129,40 @@ fn traits(world: &World, kept: Set, at: usize) -> u64 {
         is_current,
         number == 0,
         log.number as u32 == CORRECT_LIST as u32,
+        log.number as u32 == FOREIGN_LIST,
+        log.has_housekeeping,
+        disk.skips(),
+        disk.stop.is_some(),
+        (disk.id as usize) < world.voter_count,
     ];
     let mut traits = 0;
     for flag in flags {
         traits = traits << 1 | u64::from(flag);
     }
-    let stop = disk.stop.map_or(0, |stop| {
-        2 + 2 * stop.cause as u64 + u64::from(stop.is_by_leaderless)
-    });
     let reset_count = log.number >> 24 & 0xff;
     traits << 48
         | u64::from(log.commands) << 32
         | reset_count << 24
         | rank << 16
-        | stop << 8
+        | (disk.twin as u64) << 8
+        | (disk.address as u64) << 4
         | disk.place as u64
 }
 
 /// Encodes the knowledge that `node` has of the directory `other`.
-fn view(node: &Disk, other: &Disk, at: usize) -> u64 {
-    let slot = node.slot_of(other);
-    let met = node.met[other.id as usize].map_or(0, |met| 1 + u64::from(met as usize == at));
-    let is_holder = matches!(slot, Slot::Held(holder) if holder as usize == at);
-    kind(slot) << 4 | met << 2 | u64::from(is_holder) << 1 | u64::from(node.id == other.id)
+fn view(node: &Disk, other: &Disk) -> u64 {
+    let id = other.id as usize;
+    let met = node.met[id].map_or(0, |met| 1 + u64::from(met == other.origin));
+    let flags = [
+        node.log.names(other),
+        node.log.locates(other),
+        node.list[id] == other.address,
+        node.id == other.id,
+    ];
+    let start = kind(node.slot_of(other)) << 2 | met;
+    flags
+        .into_iter()
+        .fold(start, |all, flag| all << 1 | u64::from(flag))
 }
 
 fn kind(slot: Slot) -> u64 {

@@ -1,15 +1,23 @@
-//! An exhaustive model of a group's life cycle. It calls the rules in `src/life_cycle.rs`, and checks the four promises (`promises.rs`).
+//! An exhaustive model of a group's life cycle. It calls the rules in `src/life_cycle.rs`, and
+//! checks the five promises and the advice (`promises.rs`).
 //!
-//! Nodes start and meet in any order (`nodes.rs`), and an operator errs a few times (`operator.rs`). Each history adds one command.
+//! Nodes start and meet in any order (`nodes.rs`), and an operator errs a few times
+//! (`operator.rs`). Each history adds one command, and one more after a directory is copied.
 //!
 //! Known limits of the product, which the model leaves out:
-//! - A voter returns from an earlier copy of its own directory. So a clone has the id and the list of its original, and no data.
-//! - A backup is restored again, beside a group that began with it.
-//! - Promise 2 holds once the nodes have judged, and have passed their stops on.
-//! - Promise 3 holds for groups with commands, and for their members that have all committed entries.
+//! - A voter returns from an earlier copy at its own address. So a clone has no data, and a
+//!   leftover of a move has no contact with a member that has missed the move.
+//! - The only voter of a group needs no vote, so its copy or its leftover elects itself. In a pair
+//!   a copy counts, for its own move, so each node can form a group with a copy of the other.
+//! - A group begins twice with one backup. So a backup is restored once, on one machine for each id.
+//! - A restored group does not stop for a leftover without a leader.
+//! - A leader has been deposed, and does not know it.
+//! - Promise 5 holds once the nodes have judged, and only a leader's own meetings count. The only
+//!   voter yields to a group that serves, and to a listed node that was reset from the same parent.
 //!
-//! Not modelled: terms and log matching, a deposed leader that still leads, cluster names, wrong addresses, earlier releases, the removal of
-//! members and the promotion of learners.
+//! Not modelled: terms and log matching, cluster names, wrong or unconfirmed addresses, a second
+//! move of one node, a copy without a client's command, the choice between two connections with one
+//! id, earlier releases, the removal of members and the promotion of learners.
 
 mod fingerprint;
 #[allow(dead_code)]
@@ -22,28 +30,72 @@ mod rules;
 mod search;
 mod world;
 
-use life_cycle::{Meeting, Side};
+use life_cycle::{Cause, Has, History, Kin, Known, Meeting, Side, Verdict};
 use operator::Move;
 use rules::Rules;
-use search::{Model, Moves};
+use search::{ADVICE, Model, Moves};
 use world::Location;
 
 const ALL: Moves = Moves {
     name: "all",
     allows: |_| true,
 };
+/// The moves that keep every directory at its address, and skip nothing.
+const DISKS: Moves = Moves {
+    name: "disks and lists",
+    allows: |action| {
+        !matches!(
+            action,
+            Move::Copy(_) | Move::Relocate { .. } | Move::Skip { .. } | Move::Reuse { .. }
+        )
+    },
+};
 const NO_CLONE: Moves = Moves {
-    name: "no clone",
-    allows: |action| !matches!(action, Move::Clone(_)),
+    name: "disks and lists, no clone",
+    allows: |action| (DISKS.allows)(action) && !matches!(action, Move::Clone(_)),
 };
 /// No clone, no restore, and a wipe only of one kind: undeclared, with the old volume kept.
 const PLAIN: Moves = Moves {
     name: "plain",
     allows: |action| match *action {
         Move::Clone(_) | Move::Restore(_) => false,
-        Move::Wipe { old, replaces, .. } => old == Location::Unmounted && !replaces,
-        _ => true,
+        Move::Wipe { .. } => is_plain_wipe(action),
+        _ => (DISKS.allows)(action),
     },
+};
+const COPIES: Moves = Moves {
+    name: "copies, moves and resets",
+    allows: |action| {
+        matches!(
+            action,
+            Move::Copy(_) | Move::Relocate { .. } | Move::Boot(_) | Move::Reset(_)
+        )
+    },
+};
+const MOVES: Moves = Moves {
+    name: "moves without new lists",
+    allows: |action| {
+        matches!(
+            action,
+            Move::Relocate { relists: false, .. } | Move::Boot(_)
+        )
+    },
+};
+const REUSE: Moves = Moves {
+    name: "a second cluster, wipes and resets",
+    allows: |action| matches!(action, Move::Reuse { .. } | Move::Reset(_)) || is_plain_wipe(action),
+};
+const RESETS: Moves = Moves {
+    name: "resets",
+    allows: |action| matches!(action, Move::Reset(_) | Move::Resume(_)),
+};
+const SKIPS: Moves = Moves {
+    name: "skips, wipes and resets",
+    allows: |action| matches!(action, Move::Skip { .. } | Move::Reset(_)) || is_plain_wipe(action),
+};
+const WIPES: Moves = Moves {
+    name: "wipes",
+    allows: is_plain_wipe,
 };
 const LISTS_AND_RESETS: Moves = Moves {
     name: "wrong lists and resets",
@@ -62,29 +114,47 @@ fn the_small_models_keep_the_promises() {
         model(3, 1, ALL),
         model(4, 0, ALL).with_faults(None),
         model(5, 0, ALL),
+        model(2, 1, COPIES),
+        model(3, 2, RESETS).connected(),
+        model(4, 1, SKIPS).connected().with_learner(),
+        model(3, 2, WIPES).connected().with_housekeeping(),
     ]);
 }
 
 #[test]
 #[ignore = "takes minutes, and needs an optimised build"]
 fn three_nodes_keep_the_promises_after_any_two_moves() {
-    prove([model(3, 2, ALL)]);
+    prove([model(3, 2, DISKS)]);
 }
 
 #[test]
 #[ignore = "takes minutes, and needs an optimised build"]
 fn the_large_models_keep_the_promises() {
     prove([
-        model(3, 1, ALL).with_faults(Some(2)),
+        model(3, 1, DISKS).with_faults(Some(2)),
         model(3, 2, PLAIN).with_faults(Some(1)),
         model(3, 3, PLAIN),
-        model(4, 1, ALL),
+        model(4, 1, DISKS),
         model(4, 2, PLAIN),
         model(4, 2, NO_CLONE).connected(),
         model(4, 3, PLAIN).connected(),
         model(5, 1, LISTS_AND_RESETS),
-        model(5, 1, ALL).connected(),
+        model(5, 1, DISKS).connected(),
         model(5, 2, PLAIN).connected(),
+    ]);
+}
+
+#[test]
+#[ignore = "takes minutes, and needs an optimised build"]
+fn copies_second_clusters_and_skips_keep_the_promises() {
+    prove([
+        model(3, 1, ALL).with_faults(Some(1)),
+        model(3, 2, COPIES).connected(),
+        model(3, 2, REUSE).connected(),
+        model(3, 3, RESETS).connected(),
+        model(3, 2, PLAIN).with_housekeeping(),
+        model(4, 1, ALL).connected().with_learner(),
+        model(4, 2, SKIPS).connected().with_learner(),
     ]);
 }
 
@@ -108,8 +178,9 @@ fn counting_the_vote_of_a_stand_in_breaks_promise_1() {
 
 #[test]
 fn following_a_tentative_leader_breaks_promise_1() {
-    let may_follow = |_, drawn, leader| life_cycle::History::may_follow(false, drawn, leader);
+    let may_follow = |_, drawn, leader| History::may_follow(false, drawn, leader);
     refute(
+        model(3, 1, DISKS),
         &[1],
         Rules {
             may_follow,
@@ -118,16 +189,22 @@ fn following_a_tentative_leader_breaks_promise_1() {
     );
 }
 
+/// A second cluster still has a seat at the address of a node.
 #[test]
-fn overlooking_the_commands_of_a_rival_breaks_promise_2() {
+fn stopping_for_any_leader_with_a_seat_here_breaks_promise_2() {
     let judge = |meeting: &Meeting| {
-        let other = Side {
-            has_commands: false,
-            ..meeting.other
-        };
-        life_cycle::judge(&Meeting { other, ..*meeting })
+        let Meeting { own, other, .. } = meeting;
+        let is_taken = !own.history.fits(other.history)
+            && own.is_written
+            && other.is_written
+            && other.has_leader
+            && other.has_other == Has::Seat
+            && !meeting.is_holder
+            && meeting.kin != Kin::Ancestor;
+        life_cycle::judge(meeting).or(is_taken.then_some(Verdict::Stop(Cause::SeatTaken)))
     };
     refute(
+        model(3, 1, REUSE).connected(),
         &[2],
         Rules {
             judge,
@@ -137,16 +214,18 @@ fn overlooking_the_commands_of_a_rival_breaks_promise_2() {
 }
 
 #[test]
-fn assuming_that_a_rival_has_a_leader_breaks_promise_3() {
+fn obeying_a_reset_on_a_copy_breaks_promise_2() {
     let judge = |meeting: &Meeting| {
-        let other = Side {
-            has_leader: true,
-            ..meeting.other
-        };
-        life_cycle::judge(&Meeting { other, ..*meeting })
+        let is_reset = meeting.kin == Kin::Heir && meeting.is_holder;
+        life_cycle::judge(meeting).or(is_reset.then_some(Verdict::Stop(Cause::Reset)))
+    };
+    let moves = Moves {
+        name: "copies and resets",
+        allows: |action| matches!(action, Move::Copy(_) | Move::Reset(_)),
     };
     refute(
-        &[3],
+        model(3, 2, moves).connected(),
+        &[2],
         Rules {
             judge,
             ..Rules::REAL
@@ -155,15 +234,18 @@ fn assuming_that_a_rival_has_a_leader_breaks_promise_3() {
 }
 
 #[test]
-fn stopping_a_declared_replacement_breaks_promise_4() {
+fn taking_a_skip_for_a_reset_breaks_promise_2() {
     let judge = |meeting: &Meeting| {
-        life_cycle::judge(&Meeting {
-            replaces: false,
-            ..*meeting
-        })
+        let kin = if meeting.kin == Kin::Same {
+            Kin::Heir
+        } else {
+            meeting.kin
+        };
+        life_cycle::judge(&Meeting { kin, ..*meeting })
     };
     refute(
-        &[4],
+        model(4, 1, SKIPS).connected().with_learner(),
+        &[2],
         Rules {
             judge,
             ..Rules::REAL
@@ -171,16 +253,135 @@ fn stopping_a_declared_replacement_breaks_promise_4() {
     );
 }
 
+/// A node moves, and its old machine boots.
+#[test]
+fn admitting_by_incarnation_alone_breaks_promise_3() {
+    let admit = |known: &Known, peer: &_| {
+        life_cycle::admit(
+            &Known {
+                address: None,
+                ..*known
+            },
+            peer,
+        )
+    };
+    refute(
+        model(3, 1, MOVES).connected(),
+        &[3],
+        Rules {
+            admit,
+            ..Rules::REAL
+        },
+    );
+}
+
+/// The old machine gets the entry that moves its seat, and a list still has its address.
+#[test]
+fn replicating_to_an_old_machine_breaks_promise_3() {
+    refute(
+        model(3, 1, MOVES).connected(),
+        &[3],
+        Rules {
+            replicates_elsewhere: true,
+            ..Rules::REAL
+        },
+    );
+}
+
+#[test]
+fn comparing_only_the_founders_breaks_promise_4() {
+    let fits = |own: History, other| {
+        History {
+            is_tentative: true,
+            ..own
+        }
+        .fits(other)
+    };
+    refute(
+        model(3, 2, WIPES).connected(),
+        &[4],
+        Rules {
+            fits,
+            ..Rules::REAL
+        },
+    );
+}
+
+#[test]
+fn overlooking_the_data_of_a_rival_breaks_promise_5() {
+    let judge = |meeting: &Meeting| {
+        let other = Side {
+            is_written: false,
+            ..meeting.other
+        };
+        life_cycle::judge(&Meeting { other, ..*meeting })
+    };
+    refute(
+        model(3, 2, WIPES).connected().with_housekeeping(),
+        &[5],
+        Rules {
+            judge,
+            ..Rules::REAL
+        },
+    );
+}
+
+/// The operator resets the members on two survivors.
+#[test]
+fn overlooking_a_sibling_breaks_promise_5() {
+    let judge =
+        |meeting: &Meeting| life_cycle::judge(meeting).filter(|_| meeting.kin != Kin::Sibling);
+    refute(
+        model(3, 2, RESETS).connected(),
+        &[5],
+        Rules {
+            judge,
+            ..Rules::REAL
+        },
+    );
+}
+
+#[test]
+fn stopping_a_declared_replacement_breaks_the_advice() {
+    let judge = |meeting: &Meeting| {
+        life_cycle::judge(&Meeting {
+            replaces: false,
+            ..*meeting
+        })
+    };
+    refute(
+        model(3, 1, DISKS),
+        &[ADVICE],
+        Rules {
+            judge,
+            ..Rules::REAL
+        },
+    );
+}
+
+fn is_plain_wipe(action: &Move) -> bool {
+    matches!(
+        action,
+        Move::Wipe {
+            old: Location::Unmounted,
+            replaces: false,
+            ..
+        }
+    )
+}
+
 /// All promises, and no faults.
 fn model(node_count: usize, move_count: u8, moves: Moves) -> Model {
     Model {
         rules: Rules::REAL,
         node_count,
+        has_learner: false,
+        keeps_house: false,
         move_count,
         fault_count: Some(0),
         starts_connected: false,
         moves,
-        promises: &[1, 2, 3, 4],
+        promises: &[1, 2, 3, 4, 5, ADVICE],
     }
 }
 
@@ -195,12 +396,13 @@ fn prove(models: impl IntoIterator<Item = Model>) {
     println!("{total} states passed");
 }
 
-/// The real rules pass this model, so a counterexample is due to the broken rule.
-fn refute(promises: &'static [u8], rules: Rules) {
+/// The real rules pass the model, so a counterexample is due to the broken rule.
+fn refute(model: Model, promises: &'static [u8], rules: Rules) {
+    prove([Model { promises, ..model }]);
     let model = Model {
         rules,
         promises,
-        ..model(3, 1, ALL)
+        ..model
     };
     println!(
         "{}",

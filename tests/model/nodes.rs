@@ -1,31 +1,24 @@
-//! The steps that nodes take by themselves: contacts, stops, and a coarse Raft.
+//! The steps that nodes take by themselves: contacts, verdicts, and a coarse Raft.
 //!
 //! Each step of a leader is a whole term, with an election by the voters that would grant their votes now. So the state has no terms,
 //! votes or roles, any timeout may fire at any moment, and a partition is a step that leaves nodes out.
 
 use crate::life_cycle::{Admission, History, Verdict, is_stand_in, names_stand_ins};
-use crate::rules::{Rules, are_in_reach};
+use crate::rules::{Role, Rules, are_in_reach, dials, place};
 use crate::world::{
-    Disk, Location, Log, MAX_NODES, Set, Slot, Stop, World, each, incarnation, subsets,
+    Disk, Location, Log, MAX_NODES, Set, Slot, Twin, World, each, incarnation, subsets,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Step {
     /// Two nodes that fit connect for the first time.
     Connect(usize, usize),
-    /// Two nodes judge. Each comes with whether it has a leader.
-    Meet((usize, bool), (usize, bool)),
-    PassStop {
-        from: usize,
-        to: usize,
-    },
+    /// Two nodes judge.
+    Meet((usize, Role), (usize, Role)),
     /// The node forgets that the seats are committed.
     Restart(usize),
     /// A leader copies its log, and commits it if the nodes are a quorum.
-    Replicate {
-        leader: usize,
-        to: Set,
-    },
+    Replicate { leader: usize, to: Set },
     /// A leader commits its log with the nodes that have it, then appends an entry and copies it.
     Append {
         leader: usize,
@@ -44,9 +37,12 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Entry {
     Seats,
+    Housekeeping,
     Command,
     /// Names the directory of an open seat.
     Name(usize),
+    /// Moves a seat to the address of this directory, as the operator has asked.
+    Address(usize),
 }
 
 /// A node that can be elected.
@@ -56,6 +52,8 @@ pub struct Leader {
     pub followers: Set,
     /// The voters whose votes and acknowledgements it counts, itself included.
     pub counted: Set,
+    /// The voters that would elect it, itself included.
+    pub electors: Set,
 }
 
 impl Leader {
@@ -67,11 +65,11 @@ impl Leader {
     /// Members are in force when they are appended, so a named directory counts for the entry that names it.
     fn commits_entry(&self, world: &World, entry: Entry, followers: Set) -> bool {
         let named = match entry {
-            Entry::Name(disk) => 1 << disk,
-            Entry::Seats | Entry::Command => 0,
+            Entry::Name(disk) | Entry::Address(disk) => 1 << disk,
+            Entry::Seats | Entry::Housekeeping | Entry::Command => 0,
         };
         let holders = first_holders(world, self.at);
-        let is_unnamed = |at: usize, disk: &Disk| holders[disk.id as usize] != Some(at as u8);
+        let is_unnamed = |_, disk: &Disk| holders[disk.id as usize] != Some(disk.origin);
         let unnamed = if entry == Entry::Seats {
             world.select(is_unnamed)
         } else {
@@ -89,7 +87,7 @@ impl Leader {
 fn first_holders(world: &World, leader: usize) -> [Option<u8>; MAX_NODES] {
     let node = &world.disks[leader];
     let mut met = node.met;
-    met[node.id as usize] = Some(leader as u8);
+    met[node.id as usize] = Some(node.origin);
     let stands_in = |at: &u8| {
         is_stand_in(
             node.log.is_restored,
@@ -113,32 +111,14 @@ pub fn leaders(rules: &Rules, world: &World) -> Vec<Leader> {
 /// Every step that is possible. The flag marks those that happen sooner or later when nothing fails.
 pub fn steps(rules: &Rules, world: &World, leaders: &[Leader]) -> Vec<(Step, bool)> {
     let mut steps = Vec::new();
-    let led = leaders
-        .iter()
-        .fold(0, |led, leader| led | leader.followers | 1 << leader.at);
     let running = world.select(|_, disk| disk.runs());
     for (a, node) in world.disks.iter().enumerate() {
         if world.faults_left != Some(0) && node.runs() && node.knows_seats && node.records_peers() {
             steps.push((Step::Restart(a), false));
         }
         for b in each(running) {
-            let other = &world.disks[b];
-            if node.runs() && a < b && are_in_reach(node, other) {
-                contacts(rules, world, (a, b), led, &mut steps);
-            } else if let Some(stop) = node.stop {
-                let log = &other.log;
-                if node.is_started()
-                    && are_in_reach(node, other)
-                    && log.names(a)
-                    && node.history().fits(other.history())
-                    && (rules.follows_stop)(
-                        stop.cause,
-                        log.commands != 0,
-                        log.slots[stop.rival as usize].seat(),
-                    )
-                {
-                    steps.push((Step::PassStop { from: a, to: b }, true));
-                }
+            if node.runs() && a < b && are_in_reach(node, &world.disks[b]) {
+                contacts(rules, world, (a, b), leaders, &mut steps);
             }
         }
     }
@@ -165,24 +145,16 @@ pub fn take(rules: &Rules, before: &World, leaders: &[Leader], step: Step) -> Wo
         }
         Step::Meet(a, b) => {
             for (own, peer) in [(a, b), (b, a)] {
-                let (node, rival) = (&mut world.disks[own.0], &before.disks[peer.0]);
-                match rules.verdict(before, own, peer) {
+                let node = &mut world.disks[own.0];
+                match rules.verdict(rules.meeting(before, own.0, peer.0), own.1, peer.1) {
                     None => {}
                     Some(Verdict::Wait) => {
                         (node.joined, node.log, node.met) = (Some(0), Log::NONE, [None; MAX_NODES])
                     }
-                    Some(Verdict::Stop(cause)) => {
-                        let was_reset = rival.log.number as u32 >> 24 != 0;
-                        node.stop = Some(Stop {
-                            cause,
-                            rival: rival.id,
-                            is_by_leaderless: !peer.1 && !was_reset,
-                        });
-                    }
+                    Some(Verdict::Stop(cause)) => node.stop = Some(cause),
                 }
             }
         }
-        Step::PassStop { from, to } => world.disks[to].stop = world.disks[from].stop,
         Step::Restart(at) => {
             world.disks[at].knows_seats = false;
             world.count_fault();
@@ -217,22 +189,34 @@ fn contacts(
     rules: &Rules,
     world: &World,
     (a, b): (usize, usize),
-    led: Set,
+    leaders: &[Leader],
     steps: &mut Vec<(Step, bool)>,
 ) {
     if !have_connected(rules, world, a, b) {
         steps.push((Step::Connect(a, b), true));
     }
-    let led = led & (1 << a | 1 << b);
-    for now in subsets(led) {
-        let (a, b) = ((a, now & 1 << a != 0), (b, now & 1 << b != 0));
-        if rules
-            .verdict(world, a, b)
-            .or(rules.verdict(world, b, a))
-            .is_some()
-        {
-            steps.push((Step::Meet(a, b), now == led));
+    let (first, second) = (rules.meeting(world, a, b), rules.meeting(world, b, a));
+    let (ours, theirs) = (roles(leaders, a), roles(leaders, b));
+    for &own in ours {
+        for &other in theirs {
+            let verdict = rules.verdict(first, own, other);
+            if verdict.or(rules.verdict(second, other, own)).is_some() {
+                let is_fair = (own, other) == (ours[0], theirs[0]);
+                steps.push((Step::Meet((a, own), (b, other)), is_fair));
+            }
         }
+    }
+}
+
+/// The roles that a node may have. It has the first one sooner or later.
+fn roles(leaders: &[Leader], at: usize) -> &'static [Role] {
+    let leads = leaders.iter().any(|leader| leader.at == at);
+    let follows = leaders.iter().any(|leader| leader.followers & 1 << at != 0);
+    match (leads, follows) {
+        (true, true) => &[Role::Leader, Role::Follower, Role::Leaderless],
+        (true, false) => &[Role::Leader, Role::Leaderless],
+        (false, true) => &[Role::Follower, Role::Leaderless],
+        (false, false) => &[Role::Leaderless],
     }
 }
 
@@ -253,7 +237,11 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
         return;
     }
     let mut append = |entry| {
-        for to in subsets(leader.followers) {
+        let reached = match entry {
+            Entry::Address(moved) if moved != at => leader.followers | 1 << moved,
+            _ => leader.followers,
+        };
+        for to in subsets(reached) {
             if may_fail || leader.commits_entry(world, entry, to) {
                 steps.push((
                     Step::Append {
@@ -262,7 +250,7 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
                         entry,
                         to,
                     },
-                    to == leader.followers,
+                    to == reached,
                 ));
             }
         }
@@ -270,12 +258,21 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
     if !log.is_seated() {
         return append(Entry::Seats);
     }
-    if !log.is_full {
+    if world.keeps_house && !log.has_commands() {
+        append(Entry::Housekeeping);
+    } else if !log.is_full {
         append(Entry::Command);
     }
     for follower in each(leader.followers) {
-        if node.slot_of(&world.disks[follower]) == Slot::Open {
+        let disk = &world.disks[follower];
+        if node.slot_of(disk) == Slot::Open && log.locates(disk) {
             append(Entry::Name(follower));
+        }
+    }
+    for moved in each(world.select(|_, disk| disk.runs() && disk.twin == Twin::Moved)) {
+        let disk = &world.disks[moved];
+        if log.names(disk) && !log.locates(disk) && disk.history() == node.history() {
+            append(Entry::Address(moved));
         }
     }
     for (waiting, disk) in world.disks.iter().enumerate() {
@@ -286,8 +283,9 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
         if !waits || node.is_alone || disk.id == node.id || !node.history().fits(disk.history()) {
             continue;
         }
-        let is_free =
-            matches!(node.slot_of(disk), Slot::None | Slot::Held(_)) && !log.names(waiting);
+        let is_free = matches!(node.slot_of(disk), Slot::None | Slot::Held(_))
+            && !log.names(disk)
+            && dials(node, disk);
         let others = with & world.select(|_, other| other.id != disk.id);
         if is_free && node.knows_seats && leader.commits_with(world, others) {
             steps.push((
@@ -305,28 +303,44 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
 fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
     let node = &world.disks[at];
     let own = node.slot_of(node);
-    if !own.votes() || !own.seat().is_of(incarnation(at), node.joined.is_some()) {
+    if !own.votes()
+        || !own
+            .seat()
+            .is_of(incarnation(node.origin), node.joined.is_some())
+    {
         return None;
     }
     let (mut followers, mut counted, mut votes) = (0, 1 << at, 1 << node.id);
-    let mut stand_ins = 0;
+    let (mut stand_ins, mut electors) = (0, 1 << at);
     for (peer, other) in world.disks.iter().enumerate() {
         let slot = node.slot_of(other);
-        let talks = other.runs()
-            && slot != Slot::None
-            && are_in_reach(node, other)
-            && rules.admission(world, at, peer) == Some(Admission::Admitted)
+        if !other.runs() || slot == Slot::None || !are_in_reach(node, other) {
+            continue;
+        }
+        let admission = rules.admission(world, at, peer);
+        let is_sent_elsewhere =
+            admission == Some(Admission::Elsewhere) && rules.replicates_elsewhere;
+        let talks = (admission == Some(Admission::Admitted) || is_sent_elsewhere)
+            && !count_a_leftover(node, other)
             && hears(rules, world, peer, at)
             && have_connected(rules, world, at, peer);
         if talks {
-            let counts = slot.votes() && slot.seat().counts();
+            let counts =
+                admission == Some(Admission::Admitted) && slot.votes() && slot.seat().counts();
             counted |= Set::from(counts) << peer;
-            votes |= Set::from(counts && other.log.version <= node.log.version) << other.id;
+            let is_asked = !place(node).has_moved()
+                || rules.admission(world, peer, at) != Some(Admission::Elsewhere);
+            let grants = counts && is_asked && other.log.version <= node.log.version;
+            votes |= Set::from(grants) << other.id;
+            electors |= Set::from(grants) << peer;
             let is_stand_in = !node.log.is_seated()
                 && (rules.is_stand_in)(node.log.is_restored, other.joined.is_some());
             stand_ins |= Set::from(is_stand_in) << other.id;
-            let drawn = Some(other.log.number).filter(|number| number >> 32 != 0);
-            let follows = (rules.may_follow)(other.log.commands != 0, drawn, node.history());
+            // A node that has joined keeps its number, so it must not take another history's seats.
+            let joined = other.joined.filter(|&number| number != 0);
+            let is_bound = other.log.has_commands() || joined.is_some();
+            let drawn = Some(joined.unwrap_or(other.log.number)).filter(|number| number >> 32 != 0);
+            let follows = (rules.may_follow)(is_bound, drawn, node.history());
             followers |= Set::from(follows) << peer;
         }
     }
@@ -336,13 +350,21 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
         at,
         followers,
         counted,
+        electors,
     })
+}
+
+/// The known limit: one of the two was left behind by a move, and the other has missed that move.
+/// If both were left behind, each has missed the other's move.
+fn count_a_leftover(a: &Disk, b: &Disk) -> bool {
+    let is_unnoticed = |disk: &Disk, by: &Disk| disk.twin != Twin::Leftover || by.log.locates(disk);
+    [a.twin, b.twin].contains(&Twin::Leftover) && is_unnoticed(a, b) && is_unnoticed(b, a)
 }
 
 fn hears(rules: &Rules, world: &World, own: usize, peer: usize) -> bool {
     matches!(
         rules.admission(world, own, peer),
-        Some(Admission::Admitted | Admission::Heard)
+        Some(Admission::Admitted | Admission::Heard | Admission::Elsewhere)
     )
 }
 
@@ -351,7 +373,7 @@ fn on_connect(rules: &Rules, world: &World, own: usize, peer: usize) -> (Option<
     let (node, other) = (&world.disks[own], &world.disks[peer]);
     let (mut met, mut joined) = (node.met[other.id as usize], node.joined);
     if node.records_peers() && rules.admission(world, own, peer) == Some(Admission::Admitted) {
-        met = Some(peer as u8);
+        met = Some(other.origin);
     }
     if joined == Some(0)
         && !other.history().is_tentative
@@ -384,11 +406,7 @@ fn replicate(world: &mut World, leader: usize, to: Set, commits: bool) {
         world.count_fault();
     } else if log.is_seated() {
         world.disks[leader].knows_seats = true;
-        world.acknowledged |= log.commands;
-        world
-            .committed
-            .retain(|earlier| earlier.number != log.number);
-        world.committed.push(log);
+        world.commit(log);
     }
     let (history, knows_seats) = (
         world.disks[leader].history(),
@@ -423,12 +441,22 @@ fn append(world: &mut World, leader: usize, entry: Entry) {
                 }
             }
         }
+        Entry::Housekeeping => {
+            node.log.has_housekeeping = true;
+            node.met = [None; MAX_NODES];
+        }
         Entry::Command => {
+            node.log.has_housekeeping = false;
             node.log.commands |= world.new_command();
             node.log.is_full = true;
             node.met = [None; MAX_NODES];
         }
-        Entry::Name(disk) => node.log.slots[world.disks[disk].id as usize] = Slot::Held(disk as u8),
+        Entry::Name(at) | Entry::Address(at) => {
+            let disk = &world.disks[at];
+            node.log.slots[disk.id as usize] = Slot::Held(disk.origin);
+            node.log.addresses[disk.id as usize] = disk.address;
+            world.note_holders(&node.log);
+        }
     }
     world.disks[leader] = node;
 }

@@ -1,6 +1,11 @@
 //! The moves of an operator who errs, and of one who obeys the first advice.
 
-use crate::world::{Disk, Location, Log, MAX_NODES, Set, Slot, World, each, subsets};
+use crate::nodes::Leader;
+use crate::rules::are_in_reach;
+use crate::world::{
+    Address, Disk, FOREIGN_LIST, LOST, Location, Log, MAX_NODES, Set, Slot, Twin, World, each,
+    subsets,
+};
 
 const BACKUP_NUMBER: u64 = 0xbac << 48 | 2;
 
@@ -28,14 +33,52 @@ pub enum Move {
     Reset(usize),
     Resume(usize),
     ShutDown(usize),
+    /// Starts a copy of the directory on a second machine. The original goes on.
+    Copy(usize),
+    /// Moves these directories to second machines, and switches the old machines off. With
+    /// `relists` every list gets the new addresses. A leader moves the seats when it can.
+    Relocate {
+        disks: Set,
+        relists: bool,
+    },
+    /// Boots a machine that a move has left behind.
+    Boot(usize),
+    /// Skips a command. `is_first`: no other directory of the history skips it yet.
+    Skip {
+        disk: usize,
+        is_first: bool,
+    },
+    /// Starts a second cluster that once had a member at this node's address. It is retired and
+    /// the other two machines boot, or it has replaced that member and one node lags.
+    Reuse {
+        id: u8,
+        is_retired: bool,
+    },
+}
+
+impl Move {
+    /// Whether the move only continues an earlier one, and so is not counted.
+    pub fn is_free(self) -> bool {
+        matches!(
+            self,
+            Self::Boot(_)
+                | Self::Skip {
+                    is_first: false,
+                    ..
+                }
+        )
+    }
 }
 
 pub fn errors(world: &World) -> Vec<Move> {
-    let mut moves = Vec::new();
+    let may_boot = |_, disk: &Disk| disk.place == Location::Off && disk.log.voter_count() > 1;
+    let mut moves = Vec::from_iter(each(world.select(may_boot)).map(Move::Boot));
+    moves.extend(further_skips(world));
     if world.moves_left == 0 {
         return moves;
     }
-    let mounted = world.select(|_, disk| disk.place == Location::Mounted);
+    let mounted =
+        world.select(|_, disk| disk.place == Location::Mounted && disk.address != Address::Foreign);
     for at in each(mounted) {
         let disk = &world.disks[at];
         if world.select(|_, disk| disk.place == Location::Clone) == 0 {
@@ -48,7 +91,13 @@ pub fn errors(world: &World) -> Vec<Move> {
                 replaces,
             }));
         }
-        if *disk == Disk::founder(disk.id, world.node_count) {
+        let origin = disk.origin;
+        if *disk
+            == (Disk {
+                origin,
+                ..world.founder(disk.id)
+            })
+        {
             let (own, all) = (1 << disk.id, world.ids(mounted));
             let lists = each(all & !own)
                 .map(|learner| all & !(1 << learner))
@@ -62,61 +111,136 @@ pub fn errors(world: &World) -> Vec<Move> {
             moves.push(Move::Reset(at));
         }
     }
+    let written = mounted & world.select(|_, disk| disk.runs() && disk.log.commands != 0);
+    if world.select(|_, disk| disk.skips()) == 0 {
+        moves.extend(each(written).map(|disk| Move::Skip {
+            disk,
+            is_first: true,
+        }));
+    }
+    let copied = world.ids(world.select(|_, disk| disk.address == Address::Second));
+    let members =
+        written & world.select(|_, disk| disk.log.names(disk) && copied & 1 << disk.id == 0);
+    for at in each(members) {
+        if world.disks[at].log.voter_count() > 1 {
+            moves.push(Move::Copy(at));
+        }
+        moves.extend([false, true].map(|relists| Move::Relocate {
+            disks: 1 << at,
+            relists,
+        }));
+    }
+    if members.count_ones() as usize == world.node_count {
+        moves.push(Move::Relocate {
+            disks: members,
+            relists: true,
+        });
+    }
+    if world.node_count == 3 && world.select(|_, disk| disk.address == Address::Foreign) == 0 {
+        for id in 0..3 {
+            moves.extend([false, true].map(|is_retired| Move::Reuse { id, is_retired }));
+        }
+    }
     moves.extend(each(world.select(|_, disk| disk.place == Location::Unmounted)).map(Move::Mount));
     if !world.was_restored {
         moves.extend(
             subsets(mounted)
-                .filter(|&disks| disks != 0)
+                .filter(|&disks| disks != 0 && world.ids(disks).count_ones() == disks.count_ones())
                 .map(Move::Restore),
         );
     }
     moves
 }
 
-/// The first advice, when the nodes have done all they can. `serves`: some history serves.
-pub fn advice(world: &World, serves: bool) -> Vec<Move> {
+/// The skips that remain once the operator has skipped a command on one directory.
+fn further_skips(world: &World) -> impl Iterator<Item = Move> {
+    let skipping = world.select(|_, disk| disk.skips());
+    let is_due = |_, disk: &Disk| {
+        each(skipping).any(|at| world.disks[at].log.number == disk.log.number)
+            && disk.place == Location::Mounted
+            && disk.log.commands != 0
+    };
+    each(world.select(is_due) & !skipping).map(|disk| Move::Skip {
+        disk,
+        is_first: false,
+    })
+}
+
+/// The first advice, when the nodes have done all they can. `leader`: that of the serving history
+/// which the operator keeps.
+pub fn advice(world: &World, leader: Option<&Leader>) -> Vec<Move> {
+    let is_stray = |disk: &Disk| {
+        disk.address == Address::Foreign || matches!(disk.twin, Twin::Copy | Twin::Leftover)
+    };
+    let strays = world.select(|_, disk| disk.is_started() && is_stray(disk));
+    let harmless = Vec::from_iter(each(strays).map(Move::ShutDown).chain(further_skips(world)));
+    if !harmless.is_empty() {
+        return harmless;
+    }
     let running = world.select(|_, disk| disk.runs());
-    let volumes = world.select(|_, disk| disk.place == Location::Unmounted && disk.stop.is_none());
+    let volumes = world.select(|_, disk| {
+        disk.place == Location::Unmounted && disk.stop.is_none() && !is_stray(disk)
+    });
     let start_empty = |disk| Move::Wipe {
         disk,
         old: Location::Unmounted,
         replaces: true,
     };
+    // The volumes that a node misses: its log names them, and they have no other history.
+    let missed_by = |at: usize| {
+        let node = &world.disks[at];
+        volumes
+            & world.select(|_, volume| {
+                let is_other = volume.log.is_seated() && volume.log.number != node.log.number;
+                volume.id != node.id && node.log.names(volume) && !is_other
+            })
+    };
+    let give_up = |at: usize, missed: Set| {
+        let disk = &world.disks[at];
+        match each(missed).find(|&volume| world.disks[volume].id == disk.id) {
+            _ if disk.place == Location::Clone => Move::ShutDown(at),
+            Some(volume) => Move::Mount(volume),
+            None => start_empty(at),
+        }
+    };
     if let Some(clone) =
-        each(running).find(|&at| !serves && world.disks[at].place == Location::Clone)
+        each(running).find(|&at| leader.is_none() && world.disks[at].place == Location::Clone)
     {
         return vec![Move::ShutDown(clone)];
     }
     if let Some(at) = each(world.select(|_, disk| disk.is_started() && !disk.runs())).next() {
-        let is_right = |&volume: &usize| {
-            world.disks[volume].id == world.disks[at].id
-                && each(running).any(|peer| world.disks[peer].log.names(volume))
+        let peers = leader.map_or(running, |leader| 1 << leader.at);
+        return vec![give_up(
+            at,
+            each(peers).fold(0, |all, peer| all | missed_by(peer)),
+        )];
+    }
+    if let Some(leader) = leader {
+        let members = leader.followers | 1 << leader.at;
+        let is_refused = |at: usize, disk: &Disk| {
+            let has_group = disk.log.version != 0 || disk.joined.is_some_and(|it| it != 0);
+            let is_met = each(members).any(|member| are_in_reach(&world.disks[member], disk));
+            has_group && is_met && members & 1 << at == 0
         };
-        return vec![match each(volumes).find(is_right) {
-            _ if world.disks[at].place == Location::Clone => Move::ShutDown(at),
-            Some(volume) => Move::Mount(volume),
-            None => start_empty(at),
-        }];
+        let refused = each(running & world.select(is_refused));
+        return refused
+            .map(|at| give_up(at, missed_by(leader.at)))
+            .collect();
     }
-    if serves {
-        return Vec::new();
-    }
-    let progress = |&at: &usize| {
-        (
-            world.disks[at].log.commands != 0,
-            world.disks[at].log.version,
-        )
-    };
-    let best = each(running).max_by_key(progress).expect("a node runs");
-    let log = &world.disks[best].log;
-    let missing = each(volumes)
-        .filter(|&volume| log.names(volume) && world.disks[volume].id != world.disks[best].id);
-    match missing.map(Move::Mount).collect::<Vec<_>>() {
-        mounts if !mounts.is_empty() => mounts,
+    let best = each(running)
+        .max_by_key(|&at| progress(&world.disks[at]))
+        .expect("a node runs");
+    match missed_by(best) {
         // No node has entries, so there are no members to reset.
-        _ if log.version == 0 => each(running).map(start_empty).collect(),
-        _ => vec![Move::Reset(best)],
+        0 if world.disks[best].log.version == 0 => each(running).map(start_empty).collect(),
+        0 => vec![Move::Reset(best)],
+        missed => each(missed).map(Move::Mount).collect(),
     }
+}
+
+/// The operator keeps the directory for which this is greatest.
+pub fn progress(disk: &Disk) -> impl Ord + use<> {
+    (disk.log.commands != 0, disk.log.version)
 }
 
 pub fn make(world: &mut World, action: Move) {
@@ -130,14 +254,15 @@ pub fn make(world: &mut World, action: Move) {
             world.disks[disk].place = old;
             world.disks.push(Disk {
                 replaces,
-                ..Disk::founder(world.disks[disk].id, node_count)
+                ..successor(world, disk)
             });
             world.acknowledged &= world.stored();
         }
         Move::Mount(volume) => {
-            let id = world.disks[volume].id;
-            for at in each(world.select(|_, disk| disk.id == id && disk.place == Location::Mounted))
-            {
+            let Disk { id, address, .. } = world.disks[volume];
+            for at in each(world.select(|_, disk| {
+                (disk.id, disk.address, disk.place) == (id, address, Location::Mounted)
+            })) {
                 world.disks[at].place = Location::Unmounted;
             }
             let disk = &mut world.disks[volume];
@@ -163,14 +288,14 @@ pub fn make(world: &mut World, action: Move) {
         Move::Clone(at) => {
             world.disks.push(Disk {
                 place: Location::Clone,
-                ..Disk::founder(world.disks[at].id, node_count)
+                ..successor(world, at)
             });
         }
         Move::Restore(disks) => {
             let (version, commands) = (world.draw(), world.new_command());
             for at in each(disks) {
                 world.disks[at].place = Location::Unmounted;
-                let mut disk = Disk::founder(world.disks[at].id, node_count);
+                let mut disk = successor(world, at);
                 disk.log = Log {
                     version,
                     number: BACKUP_NUMBER,
@@ -187,17 +312,119 @@ pub fn make(world: &mut World, action: Move) {
             let version = world.draw();
             let disk = &mut world.disks[at];
             let number = disk.log.number + (1 << 24) + (u64::from(version) << 8);
+            disk.ancestors.rotate_right(1);
+            disk.ancestors[0] = disk.log.number;
             disk.log = Log {
                 version,
                 number,
                 commands: disk.log.commands,
+                has_housekeeping: disk.log.has_housekeeping,
                 ..Log::NONE
             };
-            disk.log.slots[disk.id as usize] = Slot::Held(at as u8);
+            disk.log.slots[disk.id as usize] = Slot::Held(disk.origin);
+            disk.log.addresses[disk.id as usize] = disk.address;
+            disk.has_skipped = false;
             disk.joined = disk.joined.and(Some(number));
             (disk.knows_seats, disk.met) = (true, [None; MAX_NODES]);
         }
         Move::Resume(at) => world.disks[at].stop = None,
         Move::ShutDown(at) => world.disks[at].place = Location::Unmounted,
+        Move::Copy(at) => copy(world, at, Twin::Copy),
+        Move::Relocate { disks, relists } => relocate(world, disks, relists),
+        Move::Boot(at) => world.disks[at].place = Location::Mounted,
+        Move::Skip { disk, .. } => world.disks[disk].has_skipped = true,
+        Move::Reuse { id, is_retired } => start_second_cluster(world, id, is_retired),
     }
+}
+
+/// An empty directory with the id, the address and the listed addresses of this one.
+fn successor(world: &World, at: usize) -> Disk {
+    let Disk {
+        id,
+        address,
+        list,
+        twin,
+        ..
+    } = world.disks[at];
+    let mut disk = Disk {
+        address,
+        list,
+        twin,
+        ..world.founder(id)
+    };
+    disk.log.addresses = list;
+    disk
+}
+
+/// The history may add one more command afterwards, by which the two directories can come to differ.
+fn copy(world: &mut World, at: usize, twin: Twin) {
+    let number = world.disks[at].log.number;
+    let stored = world.disks.iter_mut().map(|disk| &mut disk.log);
+    for log in stored.chain(world.committed.iter_mut().map(|it| &mut it.log)) {
+        log.is_full &= log.number != number;
+    }
+    let mut disk = Disk {
+        twin,
+        address: Address::Second,
+        ..world.disks[at]
+    };
+    disk.list[disk.id as usize] = disk.address;
+    world.disks.push(disk);
+}
+
+fn relocate(world: &mut World, disks: Set, relists: bool) {
+    for at in each(disks) {
+        copy(world, at, Twin::Moved);
+        world.disks[at].place = Location::Off;
+        world.disks[at].twin = Twin::Leftover;
+    }
+    if relists {
+        for id in each(world.ids(disks)) {
+            for at in
+                each(world.select(|_, disk| {
+                    disk.twin != Twin::Leftover && disk.address != Address::Foreign
+                }))
+            {
+                world.disks[at].list[id] = Address::Second;
+            }
+        }
+    }
+}
+
+/// Adds a settled group of three, whose earlier log has the seat `reused` at its home address.
+fn start_second_cluster(world: &mut World, reused: u8, is_retired: bool) {
+    let mut earlier = Log {
+        version: world.draw(),
+        number: 0xf0e << 48 | u64::from(FOREIGN_LIST),
+        addresses: [Address::Foreign; MAX_NODES],
+        commands: world.new_command(),
+        is_full: true,
+        ..Log::NONE
+    };
+    let ids = [1, 2, 0].map(|step| (reused + step) % 3);
+    for (at, id) in (world.disks.len()..).zip(ids) {
+        earlier.slots[id as usize] = Slot::Held(at as u8);
+    }
+    let mut later = Log {
+        version: world.draw(),
+        ..earlier
+    };
+    earlier.slots[reused as usize] = Slot::Held(LOST);
+    earlier.addresses[reused as usize] = Address::Home;
+    if is_retired {
+        later = earlier;
+    }
+    for (id, log) in ids.into_iter().zip([earlier, later, later]) {
+        if id != reused || !is_retired {
+            world.disks.push(Disk {
+                address: Address::Foreign,
+                list: log.addresses,
+                joined: (id == reused).then_some(log.number),
+                log,
+                knows_seats: true,
+                ..world.founder(id)
+            });
+        }
+    }
+    world.commit(later);
 }

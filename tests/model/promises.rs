@@ -1,13 +1,12 @@
-//! Checks the life cycle's four promises against the model's facts: the committed logs, and where each directory is. No check calls a rule.
+//! Checks the life cycle's promises against the model's facts: the committed logs, and where each directory is. No check calls a rule.
 
 use std::collections::HashSet;
 
 use crate::fingerprint::fingerprint;
-use crate::life_cycle::Cause;
-use crate::nodes::{self, Leader};
+use crate::nodes::{self, Leader, Step};
 use crate::operator;
-use crate::rules::Rules;
-use crate::world::{Disk, Set, Slot, World};
+use crate::rules::{Rules, are_in_reach};
+use crate::world::{Disk, Log, Set, Slot, Twin, World, each, subsets};
 
 /// An operator who has obeyed this often without success goes in circles.
 const MAX_ADVICE_COUNT: usize = 12;
@@ -15,14 +14,17 @@ const MAX_ADVICE_COUNT: usize = 12;
 /// Promise 1: no automatic step removes an acknowledged command from a disk or from its history.
 pub fn keeps_commands(before: &World, after: &World) -> Result<(), String> {
     for (at, (old, new)) in before.disks.iter().zip(&after.disks).enumerate() {
-        if old.log.commands & before.acknowledged & !new.log.commands != 0 {
+        // A reset on a copy may acknowledge an entry that the original's history has not committed.
+        let own = before.committed(old.log.number);
+        let foreign = own.map_or(0, |it| !it.log.commands) & after.stored();
+        if old.log.commands & before.acknowledged & !foreign & !new.log.commands != 0 {
             return Err(format!("directory {at} has lost an acknowledged command"));
         }
     }
     for old in &before.committed {
         if after
-            .committed(old.number)
-            .is_some_and(|new| old.commands & !new.commands != 0)
+            .committed(old.log.number)
+            .is_some_and(|new| old.log.commands & !new.log.commands != 0)
         {
             return Err("a history has committed a log without an acknowledged command".into());
         }
@@ -30,63 +32,151 @@ pub fn keeps_commands(before: &World, after: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Promise 2, for a state in which all nodes have judged and passed their stops on: of two histories that share a seat at most one
-/// serves, and not one without commands.
-pub fn has_no_rivals(world: &World, leaders: &[Leader]) -> Result<(), String> {
+/// Promise 2, for a step: no holder of a seat in a settled group stops, however far it lags. The
+/// exception is a reset on a directory that has held a seat of the group, at that seat's address.
+pub fn spares_holders(before: &World, step: Step, after: &World) -> Result<(), String> {
+    let Step::Meet((a, _), (b, _)) = step else {
+        return Ok(());
+    };
+    for (at, rival) in [(a, b), (b, a)] {
+        let disk = &before.disks[at];
+        let Some(group) = before.committed(disk.log.number) else {
+            continue;
+        };
+        let has_stopped = !after.disks[at].runs() || after.disks[at].log != disk.log;
+        let is_ordered = group.holders & 1 << rival != 0
+            && before.disks[rival].ancestors.contains(&group.log.number);
+        if has_stopped && is_settled(&group.log) && holds_seat(disk, &group.log) && !is_ordered {
+            return Err(format!(
+                "directory {rival} has stopped {at}, which holds a seat of a settled group"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Promise 2, for a state: each majority of a settled group's holders can serve by itself, if they
+/// run at their addresses and agree on the skipped commands. `unconnected`: the pairs that have yet
+/// to connect.
+pub fn majorities_serve(
+    world: &World,
+    leaders: &[Leader],
+    unconnected: &[Set],
+) -> Result<(), String> {
+    for group in world
+        .committed
+        .iter()
+        .map(|it| &it.log)
+        .filter(|log| is_settled(log))
+    {
+        for skips in [false, true] {
+            let holders = world.select(|_, disk| {
+                let is_member =
+                    holds_seat(disk, group) && group.locates(disk) && disk.twin != Twin::Leftover;
+                is_member && disk.runs() && disk.skips() == skips
+            });
+            for majority in subsets(holders).filter(|&set| group.is_quorum(world.ids(set))) {
+                let serves = |leader: &Leader| {
+                    majority & 1 << leader.at != 0
+                        && leader.commits_with(world, majority & leader.electors & leader.followers)
+                };
+                let is_connected = unconnected.iter().all(|pair| pair & !majority != 0);
+                if is_connected && !leaders.iter().any(serves) {
+                    return Err(format!(
+                        "the holders {majority:b} of a settled group cannot serve"
+                    ));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Promise 3: while a copy and its original both run, no leader can commit a log that lacks entries
+/// which its history has committed.
+pub fn copies_do_not_split(world: &World, leaders: &[Leader]) -> Result<(), String> {
+    let is_running_copy = |at: usize, disk: &Disk| {
+        at != disk.origin as usize && disk.runs() && world.disks[disk.origin as usize].runs()
+    };
+    if world.select(is_running_copy) == 0 {
+        return Ok(());
+    }
+    for leader in serving(world, leaders) {
+        let log = &world.disks[leader.at].log;
+        let lacks = |last: &Log| log.version < last.version || last.commands & !log.commands != 0;
+        if world.committed(log.number).is_some_and(|it| lacks(&it.log)) {
+            return Err(format!(
+                "directory {} can commit a second log in its history",
+                leader.at
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Promise 4: when nodes of two histories meet, each refuses the other. The product reports every
+/// such refusal.
+pub fn both_refuse(rules: &Rules, world: &World) -> Result<(), String> {
+    let founded = world.select(|_, disk| disk.runs() && disk.knows_seats);
+    for (own, peer) in each(founded).flat_map(|own| each(founded).map(move |peer| (own, peer))) {
+        let (node, other) = (&world.disks[own], &world.disks[peer]);
+        let differ = node.log.number != other.log.number || node.skips() != other.skips();
+        if differ && are_in_reach(node, other) && rules.admission(world, own, peer).is_some() {
+            return Err(format!(
+                "directory {own} takes {peer} for a node of its own history"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Promise 5, for a state in which all nodes have judged: no leader of a group that is not settled
+/// serves over another history's written data, if the two share a seat.
+pub fn yields_to_data(world: &World, leaders: &[Leader]) -> Result<(), String> {
+    let has_seat_for =
+        |node: &Disk, other: &Disk| node.slot_of(other).votes() && node.log.locates(other);
     for leader in serving(world, leaders) {
         let node = &world.disks[leader.at];
         for (at, other) in world.disks.iter().enumerate() {
-            if !other.runs() || other.log.number == node.log.number || !share_seat(node, other) {
+            // A reset is the operator's order to serve in place of the earlier history.
+            let is_own =
+                other.log.number == node.log.number || node.ancestors.contains(&other.log.number);
+            if is_own || !other.runs() || other.log.commands == 0 || !are_in_reach(node, other) {
                 continue;
             }
-            if serving(world, leaders).any(|rival| rival.at == at) {
-                return Err(format!("directories {} and {at} both serve", leader.at));
-            }
-            if node.log.commands == 0 && other.log.commands != 0 {
-                return Err(format!(
-                    "directory {} serves without commands beside {at}",
-                    leader.at
-                ));
-            }
+            let serves = serving(world, leaders).any(|rival| rival.at == at);
+            let is_led = leaders
+                .iter()
+                .any(|it| (it.followers | 1 << it.at) & 1 << at != 0);
+            let is_sibling = node.ancestors[0] != 0 && node.ancestors[0] == other.ancestors[0];
+            let lists = !node.is_alone && node.list[other.id as usize] == other.address;
+            let fault = if node.log.commands == 0
+                && (has_seat_for(node, other) || has_seat_for(other, node))
+            {
+                "without a client's command"
+            } else if node.slot_of(other) == Slot::Open
+                && node.log.locates(other)
+                && (is_led || !node.log.is_restored)
+            {
+                "with an open seat"
+            } else if node.log.voter_count() == 1
+                && (serves && has_seat_for(other, node) || is_sibling && lists)
+            {
+                "as the only voter"
+            } else {
+                continue;
+            };
+            return Err(format!(
+                "directory {} serves {fault} over the data of {at}",
+                leader.at
+            ));
         }
     }
     Ok(())
 }
 
-/// Promise 3: in a group with commands, no holder of a seat stops as replaced. If all seats are taken, none stops for nodes without a leader.
-///
-/// A member that lacks committed entries is exempt: it cannot know that its group has commands, or that a seat is taken.
-pub fn spares_members(before: &World, after: &World) -> Result<(), String> {
-    for (at, (old, new)) in before.disks.iter().zip(&after.disks).enumerate() {
-        let (None, Some(stop)) = (old.stop, new.stop) else {
-            continue;
-        };
-        for group in before
-            .committed
-            .iter()
-            .filter(|log| log.commands != 0 && log.names(at))
-        {
-            let is_behind = old.log.number != group.number || old.log.version < group.version;
-            if is_behind {
-                continue;
-            }
-            if stop.cause == Cause::Replaced {
-                return Err(format!(
-                    "directory {at} holds its seat, and stops as replaced"
-                ));
-            }
-            if stop.is_by_leaderless && !group.slots.contains(&Slot::Open) {
-                return Err(format!(
-                    "a node without a leader has stopped directory {at}"
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Promise 4: when nothing fails any more and the operator obeys, a history serves without a rival, no node is stopped, and every
-/// acknowledged command is on some disk.
+/// The promise of the advice: when nothing fails any more and the operator obeys, one history
+/// serves, no node is stopped or refused, and every acknowledged command is on some disk.
 pub fn recovers(rules: &Rules, start: &World) -> Result<(), String> {
     let mut world = World {
         faults_left: Some(0),
@@ -100,9 +190,11 @@ pub fn recovers(rules: &Rules, start: &World) -> Result<(), String> {
                 "an acknowledged command is on no disk after {obeyed:?}"
             ));
         }
-        let advice = operator::advice(&world, serving(&world, &leaders).next().is_some());
+        let kept =
+            serving(&world, &leaders).max_by_key(|it| operator::progress(&world.disks[it.at]));
+        let advice = operator::advice(&world, kept);
         if advice.is_empty() {
-            return has_no_rivals(&world, &leaders)
+            return has_one_history(&world, &leaders)
                 .map_err(|text| format!("{text} after {obeyed:?}"));
         }
         if world.disks.len() + advice.len() > Set::BITS as usize {
@@ -114,6 +206,22 @@ pub fn recovers(rules: &Rules, start: &World) -> Result<(), String> {
         }
     }
     Err(format!("the advice does not end: {obeyed:?}"))
+}
+
+/// Nodes that do not know of each other are separate clusters, and may both serve.
+fn has_one_history(world: &World, leaders: &[Leader]) -> Result<(), String> {
+    for first in serving(world, leaders) {
+        for second in serving(world, leaders) {
+            let (a, b) = (&world.disks[first.at], &world.disks[second.at]);
+            if a.log.number != b.log.number && are_in_reach(a, b) {
+                return Err(format!(
+                    "directories {} and {} both serve",
+                    first.at, second.at
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Takes the steps that happen when nothing fails, until none leads to a new state.
@@ -138,6 +246,11 @@ fn serving<'a>(world: &'a World, leaders: &'a [Leader]) -> impl Iterator<Item = 
     })
 }
 
-fn share_seat(a: &Disk, b: &Disk) -> bool {
-    a.id != b.id && (a.slot_of(b).votes() || b.slot_of(a).votes())
+fn is_settled(log: &Log) -> bool {
+    log.voter_count() > 1 && !log.slots.contains(&Slot::Open) && log.commands != 0
+}
+
+/// Whether the directory holds a seat of this committed log, and has that seat in its own log.
+fn holds_seat(disk: &Disk, group: &Log) -> bool {
+    group.names(disk) && disk.log.number == group.number && disk.log.names(disk)
 }

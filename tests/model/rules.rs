@@ -1,74 +1,102 @@
 //! Gathers the inputs of the product's rules from the model's state, as `flow/network` does from a node's.
 
 use crate::life_cycle::{
-    self, Admission, Cause, Directory, Has, History, Known, Meeting, Seat, Side, Verdict,
+    self, Admission, Directory, Has, History, Kin, Known, Meeting, Place, Side, Verdict,
 };
-use crate::world::{Disk, Location, Slot, World, incarnation};
+use crate::world::{
+    Address, Disk, FOREIGN_LIST, Location, MAX_ANCESTORS, SKIP, Slot, World, incarnation,
+};
 
 /// The rules that a test can break.
 #[derive(Clone, Copy)]
 pub struct Rules {
+    pub fits: fn(History, History) -> bool,
     pub may_follow: fn(bool, Option<u64>, History) -> bool,
     pub admit: fn(&Known, &Directory) -> Admission,
     pub judge: fn(&Meeting) -> Option<Verdict>,
-    pub follows_stop: fn(Cause, bool, Seat) -> bool,
     pub is_stand_in: fn(bool, bool) -> bool,
+    /// A leader sends its entries to a process at another address too.
+    pub replicates_elsewhere: bool,
+}
+
+/// A node's part in its group at the moment of a meeting.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Role {
+    Leaderless,
+    Follower,
+    Leader,
 }
 
 impl Rules {
     pub const REAL: Self = Self {
+        fits: History::fits,
         may_follow: History::may_follow,
         admit: life_cycle::admit,
         judge: life_cycle::judge,
-        follows_stop: life_cycle::follows_stop,
         is_stand_in: life_cycle::is_stand_in,
+        replicates_elsewhere: false,
     };
 
     /// How `own` admits `peer`. `None`: their histories do not fit.
     pub fn admission(&self, world: &World, own: usize, peer: usize) -> Option<Admission> {
         let (node, other) = (&world.disks[own], &world.disks[peer]);
         let history = other.history();
-        if !node.history().fits(history) {
+        if !(self.fits)(node.history(), history) {
             return None;
         }
+        let (id, slot) = (other.id as usize, node.slot_of(other));
+        let logged = (slot != Slot::None).then_some(node.log.addresses[id]);
+        let has_line = !node.is_alone && logged != Some(node.list[id]);
+        let listed = logged
+            .filter(|it| *it == other.address)
+            .or(has_line.then_some(node.list[id]));
         let known = Known {
-            seat: node.slot_of(other).seat(),
-            met: node.met[other.id as usize].map_or(0, |met| incarnation(met.into())),
+            seat: slot.seat(),
+            met: node.met[id].map_or(0, incarnation),
             has_members: node.log.number != 0,
             is_restored: node.log.is_restored,
-            is_pair: node.slot_of(other).votes()
-                && node.slot_of(node).votes()
-                && node.log.slots.iter().filter(|slot| slot.votes()).count() == 2,
+            is_pair: slot.votes() && node.slot_of(node).votes() && node.log.voter_count() == 2,
+            address: logged
+                .filter(|_| matches!(slot, Slot::Held(_)))
+                .map(checksum),
+            listed: listed.map(checksum),
         };
         let directory = Directory {
-            incarnation: incarnation(peer),
+            incarnation: incarnation(other.origin),
             history,
             replaces: other.replaces,
             has_joined: other.joined.is_some(),
+            place: place(other),
         };
         Some((self.admit)(&known, &directory))
     }
 
-    /// The verdict of `own` when it meets `peer`. Each comes with whether it has a leader.
-    pub fn verdict(
-        &self,
-        world: &World,
-        own: (usize, bool),
-        peer: (usize, bool),
-    ) -> Option<Verdict> {
-        let (node, other) = (&world.disks[own.0], &world.disks[peer.0]);
-        let admission = self.admission(world, peer.0, own.0);
-        (self.judge)(&Meeting {
-            own: side(node, other, own.1),
-            other: side(other, node, peer.1),
-            is_same_cluster: true,
+    /// The meeting with `peer` as `own` sees it, while neither has a leader.
+    pub fn meeting(&self, world: &World, own: usize, peer: usize) -> Meeting {
+        let (node, other) = (&world.disks[own], &world.disks[peer]);
+        let admission = self.admission(world, peer, own);
+        Meeting {
+            own: side(node, other),
+            other: side(other, node),
+            is_same_cluster: are_of_one_cluster(node, other),
+            kin: kin(node, other),
+            has_seat: node.log.names(node),
+            is_only_voter: node.slot_of(node).votes() && node.log.voter_count() == 1,
             was_dialed: dials(node, other),
-            is_holder: node.log.names(peer.0),
+            is_holder: node.log.names(other),
             is_refused: node.joined.is_none()
                 && matches!(admission, Some(Admission::Refused { .. })),
             is_restored: node.log.is_restored,
             replaces: node.replaces,
-        })
+        }
+    }
+
+    pub fn verdict(&self, mut meeting: Meeting, own: Role, other: Role) -> Option<Verdict> {
+        for (side, role) in [(&mut meeting.own, own), (&mut meeting.other, other)] {
+            side.has_leader = role != Role::Leaderless;
+            side.leads = role == Role::Leader;
+        }
+        (self.judge)(&meeting)
     }
 }
 
@@ -77,28 +105,69 @@ pub fn are_in_reach(a: &Disk, b: &Disk) -> bool {
     a.id != b.id && (dials(a, b) || dials(b, a))
 }
 
-fn dials(node: &Disk, other: &Disk) -> bool {
-    other.place == Location::Mounted && has(node, other) != Has::Not
+pub fn dials(node: &Disk, other: &Disk) -> bool {
+    other.place == Location::Mounted && has(node, other) >= Has::Listed
 }
 
-fn side(node: &Disk, other: &Disk, has_leader: bool) -> Side {
+pub fn place(node: &Disk) -> Place {
+    let address = checksum(node.address);
+    let has_moved = node.log.names(node) && !node.log.locates(node);
+    let seat = if has_moved { 0 } else { address };
+    Place { address, seat }
+}
+
+/// The rules compare only the addresses of one id.
+fn checksum(address: Address) -> u32 {
+    address as u32 + 1
+}
+
+/// A node that waits turns to the cluster that it meets.
+fn are_of_one_cluster(a: &Disk, b: &Disk) -> bool {
+    let numbers = [a, b].map(|disk| disk.history().number & !SKIP);
+    let [first, second] = numbers.map(|number| number as u32 == FOREIGN_LIST);
+    first == second || numbers.contains(&0)
+}
+
+fn kin(node: &Disk, other: &Disk) -> Kin {
+    let [(ours, our_len), (theirs, their_len)] = [node, other].map(|disk| {
+        let mut lineage = [disk.history().number & !SKIP; 1 + MAX_ANCESTORS];
+        lineage[1..].copy_from_slice(&disk.ancestors);
+        let count = disk.ancestors.iter().take_while(|it| **it != 0).count();
+        (lineage, 1 + count)
+    });
+    if are_of_one_cluster(node, other) {
+        Kin::of(&ours[..our_len], &theirs[..their_len])
+    } else {
+        Kin::None
+    }
+}
+
+fn side(node: &Disk, other: &Disk) -> Side {
     Side {
         history: node.history(),
         has_other: has(node, other),
         is_named: false,
         has_entries: node.log.version != 0,
-        has_commands: node.log.commands != 0,
+        is_written: node.log.commands != 0,
         is_seated: node.log.is_seated(),
-        has_leader,
+        has_leader: false,
+        leads: false,
     }
 }
 
 fn has(node: &Disk, other: &Disk) -> Has {
-    match node.slot_of(other) {
+    let logged = match node.slot_of(other) {
+        Slot::None => Has::Not,
+        _ if !node.log.locates(other) => Has::Elsewhere,
         Slot::Held(_) => Has::Seat,
         Slot::Open => Has::OpenSeat,
         Slot::Founder | Slot::Learner if node.log.version != 0 => Has::Member,
+        Slot::Founder | Slot::Learner => Has::Listed,
+    };
+    let listed = match node.list[other.id as usize] {
         _ if node.is_alone => Has::Not,
-        _ => Has::Listed,
-    }
+        address if address == other.address => Has::Listed,
+        _ => Has::Elsewhere,
+    };
+    logged.max(listed)
 }

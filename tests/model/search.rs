@@ -10,6 +10,9 @@ use crate::promises;
 use crate::rules::Rules;
 use crate::world::{Location, World};
 
+/// The number of the promise that the advice ends well.
+pub const ADVICE: u8 = 6;
+
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Nodes(Step),
@@ -27,13 +30,17 @@ pub struct Moves {
 pub struct Model {
     pub rules: Rules,
     pub node_count: usize,
+    /// The last node is a learner.
+    pub has_learner: bool,
+    /// See [`World::keeps_house`].
+    pub keeps_house: bool,
     pub move_count: u8,
     /// See [`World::faults_left`].
     pub fault_count: Option<u8>,
     /// All founders have connected before anything else happens, which saves most states of a large group.
     pub starts_connected: bool,
     pub moves: Moves,
-    /// The promises to check, from 1 to 4.
+    /// The promises to check, from 1 to 5, and [`ADVICE`].
     pub promises: &'static [u8],
 }
 
@@ -48,9 +55,15 @@ impl fmt::Display for Model {
             .fault_count
             .map_or("any".into(), |count| count.to_string());
         let (nodes, moves, kinds) = (self.node_count, self.move_count, self.moves.name);
+        let learner = if self.has_learner { ", a learner" } else { "" };
+        let house = if self.keeps_house {
+            ", housekeeping"
+        } else {
+            ""
+        };
         write!(
             f,
-            "{nodes}{start} nodes, {moves} moves ({kinds}), {faults} faults"
+            "{nodes}{start} nodes{learner}{house}, {moves} moves ({kinds}), {faults} faults"
         )
     }
 }
@@ -66,6 +79,20 @@ impl Model {
     pub fn connected(self) -> Self {
         Self {
             starts_connected: true,
+            ..self
+        }
+    }
+
+    pub fn with_learner(self) -> Self {
+        Self {
+            has_learner: true,
+            ..self
+        }
+    }
+
+    pub fn with_housekeeping(self) -> Self {
+        Self {
+            keeps_house: true,
             ..self
         }
     }
@@ -96,6 +123,11 @@ impl Model {
 
     fn start(&self) -> World {
         let mut world = World::new(self.node_count, self.move_count, self.fault_count);
+        world.voter_count -= usize::from(self.has_learner);
+        world.keeps_house = self.keeps_house;
+        for id in 0..self.node_count {
+            world.disks.push(world.founder(id as u8));
+        }
         if self.starts_connected {
             for b in 0..self.node_count {
                 for a in 0..b {
@@ -118,43 +150,49 @@ impl Model {
                 result = outcome().map_err(|text| format!("{}promise {promise}: {text}", step()));
             }
         };
+        let mut unconnected = Vec::new();
         let (mut have_judged, mut have_replicated) = (true, true);
         for (step, is_fair) in nodes::steps(rules, world, &leaders) {
             let next = nodes::take(rules, world, &leaders, step);
             if next.disks == world.disks
                 && next.acknowledged == world.acknowledged
-                && next
-                    .committed
-                    .iter()
-                    .all(|log| world.committed.contains(log))
+                && next.committed.iter().all(|it| world.committed.contains(it))
             {
                 continue;
             }
             match step {
-                Step::Meet(..) | Step::PassStop { .. } => {
+                Step::Meet(..) => {
                     have_judged &=
                         !is_fair || next.select(|at, disk| disk.stop != world.disks[at].stop) == 0;
-                    check(3, Some(step), &|| promises::spares_members(world, &next));
+                    check(2, Some(step), &|| {
+                        promises::spares_holders(world, step, &next)
+                    });
                 }
-                Step::Connect(..) | Step::Restart(_) => {}
+                Step::Connect(a, b) => unconnected.push(1 << a | 1 << b),
+                Step::Restart(_) => {}
                 _ => have_replicated &= !is_fair,
             }
             check(1, Some(step), &|| promises::keeps_commands(world, &next));
             successors.push((Event::Nodes(step), next));
         }
+        check(2, None, &|| {
+            promises::majorities_serve(world, &leaders, &unconnected)
+        });
+        check(3, None, &|| promises::copies_do_not_split(world, &leaders));
+        check(4, None, &|| promises::both_refuse(rules, world));
         if have_judged {
-            check(2, None, &|| promises::has_no_rivals(world, &leaders));
+            check(5, None, &|| promises::yields_to_data(world, &leaders));
         }
         // Every other state leads to such a state when nothing fails.
         if have_judged && have_replicated {
-            check(4, None, &|| promises::recovers(rules, world));
+            check(ADVICE, None, &|| promises::recovers(rules, world));
         }
         for action in operator::errors(world)
             .into_iter()
             .filter(self.moves.allows)
         {
             let mut next = world.clone();
-            next.moves_left -= 1;
+            next.moves_left -= u8::from(!action.is_free());
             operator::make(&mut next, action);
             successors.push((Event::Operator(action), next));
         }
@@ -187,10 +225,11 @@ impl Model {
         {
             let (log, history) = (&disk.log, disk.history());
             let slots = &log.slots[..self.node_count];
+            let addresses = &log.addresses[..self.node_count];
             writeln!(
                 text,
-                "  {at}: node {} {:?} {history:x?} version {} commands {:b} {slots:?} {:?}",
-                disk.id, disk.place, log.version, log.commands, disk.stop
+                "  {at}: node {} {:?} {:?} {history:x?} version {} commands {:b} {slots:?} {addresses:?} {:?}",
+                disk.id, disk.address, disk.place, log.version, log.commands, disk.stop
             )
             .unwrap();
         }

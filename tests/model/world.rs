@@ -1,12 +1,21 @@
 //! The state of the model: every directory that has existed, and the facts that only the model knows.
 //!
-//! A node's id is also its address. A directory is known by its index, and its incarnation is that index plus 1.
+//! A machine is an id and an [`Address`]. A directory is known by its index. Its `origin` is the
+//! index of the directory that it was copied from, or its own, and gives its incarnation.
 
 use crate::life_cycle::{Cause, History, Seat};
 
 pub const MAX_NODES: usize = 5;
 /// The number of founders with the correct list. Other lists and the backup have other numbers below 256.
 pub const CORRECT_LIST: u64 = 1;
+/// The low half of the second cluster's number.
+pub const FOREIGN_LIST: u32 = 3;
+/// The bit by which a skipped command changes a number.
+pub const SKIP: u64 = 1 << 7;
+/// The origin of a directory that was lost before the model began.
+pub const LOST: u8 = Set::BITS as u8;
+/// One more than any model has resets by error, so that the advice may add one.
+pub const MAX_ANCESTORS: usize = 4;
 
 /// A set of directories, of ids or of commands.
 pub type Set = u16;
@@ -21,6 +30,29 @@ pub enum Slot {
     Held(u8),
 }
 
+/// The machines that may run a node with one id.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Address {
+    Home,
+    /// The target of a move or of a copy.
+    Second,
+    /// A machine of the second cluster.
+    Foreign,
+}
+
+/// The relation of a directory to another one with its incarnation. Only the model and the operator
+/// know it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Twin {
+    None,
+    /// The directory is a copy, and the original stays the member.
+    Copy,
+    /// The directory is a copy to which the operator moves the seat.
+    Moved,
+    /// The directory was left behind by a move.
+    Leftover,
+}
+
 /// A log is a value that a leader copies as a whole.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Log {
@@ -28,7 +60,11 @@ pub struct Log {
     pub version: u16,
     pub number: u64,
     pub slots: [Slot; MAX_NODES],
+    pub addresses: [Address; MAX_NODES],
+    /// The commands of clients.
     pub commands: Set,
+    /// The log has a server's own command, and none of a client.
+    pub has_housekeeping: bool,
     /// Whether the log has the one command that a history may add to those of a backup or of an earlier history.
     pub is_full: bool,
     pub is_restored: bool,
@@ -40,22 +76,21 @@ pub enum Location {
     /// On a second machine with this id, which dials the others and is never dialed.
     Clone,
     Unmounted,
+    /// On a machine that is switched off, and may boot at any time.
+    Off,
     Destroyed,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Stop {
-    pub cause: Cause,
-    pub rival: u8,
-    /// Only the model knows: the rival had no leader, and no operator had chosen it by a reset.
-    pub is_by_leaderless: bool,
 }
 
 /// A directory, and the node that runs on it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Disk {
     pub id: u8,
+    pub origin: u8,
+    pub twin: Twin,
     pub place: Location,
+    pub address: Address,
+    /// The addresses in the node's list.
+    pub list: [Address; MAX_NODES],
     /// The list has only the node itself. Any other list has all ids.
     pub is_alone: bool,
     pub replaces: bool,
@@ -65,19 +100,34 @@ pub struct Disk {
     /// The node knows that the seats are committed.
     pub knows_seats: bool,
     pub met: [Option<u8>; MAX_NODES],
-    pub stop: Option<Stop>,
+    pub stop: Option<Cause>,
+    /// The operator has skipped a command on this directory.
+    pub has_skipped: bool,
+    /// The histories from which this directory was reset, the parent first. The rest is 0.
+    pub ancestors: [u64; MAX_ANCESTORS],
+}
+
+/// The last committed log of a history that has seats.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Committed {
+    pub log: Log,
+    /// The directories that have held a seat of the history, at that seat's address.
+    pub holders: Set,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct World {
     pub node_count: usize,
+    /// The correct list has the further nodes as learners.
+    pub voter_count: usize,
+    /// A leader may append a command of its own before a client writes.
+    pub keeps_house: bool,
     pub moves_left: u8,
     /// A fault is a term that leaves an entry uncommitted, or a restart that makes a founder tentative again. `None`: any number.
     pub faults_left: Option<u8>,
     pub was_restored: bool,
     pub disks: Vec<Disk>,
-    /// The last committed log of each history that has seats.
-    pub committed: Vec<Log>,
+    pub committed: Vec<Committed>,
     /// Acknowledged commands, except those of which the operator has destroyed every copy.
     pub acknowledged: Set,
     /// The source of versions and of random numbers.
@@ -90,7 +140,7 @@ impl Slot {
             Self::None | Self::Learner => Seat::None,
             Self::Founder => Seat::Founder,
             Self::Open => Seat::Open,
-            Self::Held(disk) => Seat::Held(incarnation(disk.into())),
+            Self::Held(origin) => Seat::Held(incarnation(origin)),
         }
     }
 
@@ -104,7 +154,9 @@ impl Log {
         version: 0,
         number: 0,
         slots: [Slot::None; MAX_NODES],
+        addresses: [Address::Home; MAX_NODES],
         commands: 0,
+        has_housekeeping: false,
         is_full: false,
         is_restored: false,
     };
@@ -113,42 +165,45 @@ impl Log {
         self.version != 0 && !self.slots.contains(&Slot::Founder)
     }
 
-    pub fn names(&self, disk: usize) -> bool {
-        self.slots.contains(&Slot::Held(disk as u8))
+    pub fn has_commands(&self) -> bool {
+        self.commands != 0 || self.has_housekeeping
+    }
+
+    /// Whether the directory, or a copy of it, holds a seat.
+    pub fn names(&self, disk: &Disk) -> bool {
+        self.slots[disk.id as usize] == Slot::Held(disk.origin)
+    }
+
+    /// Whether the directory runs at the address that this log has for its id.
+    pub fn locates(&self, disk: &Disk) -> bool {
+        self.addresses[disk.id as usize] == disk.address
+    }
+
+    pub fn seats(&self, disk: &Disk) -> bool {
+        self.names(disk) && self.locates(disk)
+    }
+
+    pub fn voter_count(&self) -> usize {
+        self.slots.iter().filter(|slot| slot.votes()).count()
     }
 
     pub fn is_quorum(&self, ids: Set) -> bool {
-        let voters = self.slots.iter().filter(|slot| slot.votes()).count();
-        2 * ids.count_ones() as usize > voters
+        2 * ids.count_ones() as usize > self.voter_count()
     }
 }
 
 impl Disk {
-    /// An empty directory, started with the correct list.
-    pub fn founder(id: u8, node_count: usize) -> Self {
-        let mut log = Log {
-            number: CORRECT_LIST,
-            ..Log::NONE
-        };
-        log.slots[..node_count].fill(Slot::Founder);
-        Self {
-            id,
-            place: Location::Mounted,
-            is_alone: false,
-            replaces: false,
-            joined: None,
-            log,
-            knows_seats: false,
-            met: [None; MAX_NODES],
-            stop: None,
+    pub fn history(&self) -> History {
+        let skip = if self.has_skipped { SKIP } else { 0 };
+        History {
+            number: self.joined.unwrap_or(self.log.number) | skip,
+            is_tentative: self.joined.is_none() && !self.log.has_commands() && !self.knows_seats,
         }
     }
 
-    pub fn history(&self) -> History {
-        History {
-            number: self.joined.unwrap_or(self.log.number),
-            is_tentative: self.joined.is_none() && self.log.commands == 0 && !self.knows_seats,
-        }
+    /// Whether the operator has skipped a command here, or in the group that the node has joined.
+    pub fn skips(&self) -> bool {
+        self.history().number & SKIP != 0
     }
 
     pub fn is_started(&self) -> bool {
@@ -165,22 +220,51 @@ impl Disk {
 
     /// Whether `met` can still matter. Forgetting it afterwards merges states.
     pub fn records_peers(&self) -> bool {
-        self.joined.is_none() && !(self.knows_seats && self.log.commands != 0)
+        self.joined.is_none() && !(self.knows_seats && self.log.has_commands())
     }
 }
 
 impl World {
+    /// A world without directories.
     pub fn new(node_count: usize, moves_left: u8, faults_left: Option<u8>) -> Self {
-        let disks = (0..node_count).map(|id| Disk::founder(id as u8, node_count));
         Self {
             node_count,
+            voter_count: node_count,
+            keeps_house: false,
             moves_left,
             faults_left,
             was_restored: false,
-            disks: disks.collect(),
+            disks: Vec::new(),
             committed: Vec::new(),
             acknowledged: 0,
             counter: 0,
+        }
+    }
+
+    /// The next directory: an empty one, started with the correct list.
+    pub fn founder(&self, id: u8) -> Disk {
+        let mut log = Log {
+            number: CORRECT_LIST,
+            ..Log::NONE
+        };
+        log.slots[..self.node_count].fill(Slot::Learner);
+        log.slots[..self.voter_count].fill(Slot::Founder);
+        Disk {
+            id,
+            origin: self.disks.len() as u8,
+            twin: Twin::None,
+            place: Location::Mounted,
+            address: Address::Home,
+            list: log.addresses,
+            is_alone: false,
+            replaces: false,
+            joined: None,
+            log,
+            knows_seats: false,
+            met: [None; MAX_NODES],
+            stop: None,
+            has_skipped: false,
+            ancestors: [0; MAX_ANCESTORS],
         }
     }
 
@@ -205,8 +289,28 @@ impl World {
         each(disks).fold(0, |ids, at| ids | 1 << self.disks[at].id)
     }
 
-    pub fn committed(&self, number: u64) -> Option<&Log> {
-        self.committed.iter().find(|log| log.number == number)
+    pub fn committed(&self, number: u64) -> Option<&Committed> {
+        self.committed.iter().find(|it| it.log.number == number)
+    }
+
+    pub fn commit(&mut self, log: Log) {
+        let earlier = self.committed(log.number).map_or(0, |it| it.holders);
+        let holders = earlier | self.select(|_, disk| log.seats(disk));
+        self.acknowledged |= log.commands;
+        self.committed.retain(|it| it.log.number != log.number);
+        self.committed.push(Committed { log, holders });
+    }
+
+    /// Members are in force when a leader appends them, so a seat is held from then on.
+    pub fn note_holders(&mut self, log: &Log) {
+        let holders = self.select(|_, disk| log.seats(disk));
+        if let Some(last) = self
+            .committed
+            .iter_mut()
+            .find(|it| it.log.number == log.number)
+        {
+            last.holders |= holders;
+        }
     }
 
     /// The commands that are on some disk.
@@ -224,8 +328,8 @@ impl World {
     }
 }
 
-pub fn incarnation(disk: usize) -> u64 {
-    disk as u64 + 1
+pub fn incarnation(origin: u8) -> u64 {
+    u64::from(origin) + 1
 }
 
 pub fn each(mut set: Set) -> impl Iterator<Item = usize> {

@@ -194,6 +194,22 @@ fn a_process_that_was_replaced_does_not_take_its_node_id_back() {
 }
 
 #[test]
+fn a_protected_process_is_replaced_only_from_its_own_address() {
+    let mut world = World::connected(2, |_| {});
+    let list = world.addresses();
+    world.node(1).net.protect(2, true);
+    let twin = world.start(2, listener(), 201);
+    twin.net.set_peers(&list[..1]);
+    world.pass(Duration::from_secs(10));
+    assert_eq!(world.node(1).ups(2), 1);
+    let (ours, theirs) = (200, 201);
+    let refused = (false, Refusal::Duplicate { ours, theirs });
+    assert_eq!(world.node(1).refusals(2).last(), Some(&refused));
+    world.node(1).net.protect(2, false);
+    world.until("the second is connected", |w| w.node(1).ups(2) == 2);
+}
+
+#[test]
 fn two_processes_with_one_id_do_not_take_turns() {
     let mut world = World::connected(2, |_| {});
     let list = world.addresses();

@@ -253,6 +253,10 @@ pub struct Counters {
 }
 
 impl StateMachine for Counters {
+    fn housekeeping(&self) -> Vec<Vec<u8>> {
+        vec![vec![REGISTER]]
+    }
+
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, reply)) = batch.next() {
             if self.apply_command(entry.command, reply).is_none() {

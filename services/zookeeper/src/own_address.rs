@@ -7,7 +7,7 @@
 //! | the others | the directory | address |
 //! |---|---|---|
 //! | are not listed | | that of the loopback interface |
-//! | name addresses | | the stored one if it is among them, or else the most frequent one |
+//! | name addresses | | the stored one if it is among them, or if this server's id runs at the most frequent one; or else that one |
 //! | name none | has an address from a list of several | the stored one |
 //! | name none | has none | the server waits |
 
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use common::start::wait_for_names;
 use net::Net;
 use ringraft::admin::{Answer, Client, Command, Request};
-use ringraft::{Guard, StoredNode};
+use ringraft::{Guard, NodeId, StoredNode};
 
 use crate::config::{Config, Settings, Setup};
 use crate::protocol::reconfiguration::lines;
@@ -86,7 +86,10 @@ fn learn(setup: &Setup, port: u16, stop: &AtomicBool) -> Result<Option<String>, 
     };
     let stored = directory.and_then(stored_address);
     if let Some(addr) = choose(&survey.ask_all(), stored.as_ref()) {
-        return Ok(Some(addr));
+        // The old machine of a server that has moved hears of the new address too.
+        let is_left_behind =
+            |own: &String| *own != addr && runs_at(&addr, node_id(config.id), &survey.guard);
+        return Ok(Some(stored.filter(is_left_behind).unwrap_or(addr)));
     }
     let at = net::all_addresses(port);
     let failed = |error| format!("listening for the other servers on {at}: {error}");
@@ -107,6 +110,11 @@ fn learn(setup: &Setup, port: u16, stop: &AtomicBool) -> Result<Option<String>, 
             .join()
             .map_err(|_| "asking the other servers has failed".into())
     })
+}
+
+/// Whether a process with this id answers at the address. This one does not listen yet.
+fn runs_at(addr: &str, id: NodeId, guard: &Guard) -> bool {
+    Client::connect(addr, guard, LIMIT).is_ok_and(|client| client.node() == id)
 }
 
 /// Nobody has dialed the address of a server that was alone.

@@ -107,7 +107,7 @@ impl OwnSettings {
             file.write(&Settings { first, known }).unwrap_or_else(warn);
         };
         let Settings { first, known } = stored.unwrap_or_else(|| {
-            let ran_without = is_missing && shared.life_cycle.has_history.get();
+            let ran_without = is_missing && shared.life_cycle.standing().has_history;
             let known = match ran_without {
                 true => before_the_file(shared),
                 false => configured,

@@ -1,6 +1,5 @@
 //! Restores a snapshot into a state machine.
 
-use std::fmt;
 use std::io::{self, Read};
 use std::sync::Arc;
 
@@ -8,45 +7,13 @@ use storage::{
     Dir, SnapshotId, SnapshotMeta, SnapshotPayload, SnapshotReader, Snapshots, StorageError,
 };
 
-use crate::error::{Fault, StartError, StateMachineError};
+use crate::error::StateMachineError;
+use crate::flow::handoff::restore_error::RestoreError;
 use crate::flow::shared::exports::record_use_of_timers;
 use crate::state_machine::call::attempt;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Checkpoint, EntryStamp, StateMachine};
 use crate::types::Index;
-
-/// Why a snapshot did not become the state.
-pub(crate) enum RestoreError {
-    Storage(StorageError),
-    Machine(StateMachineError),
-}
-
-impl fmt::Display for RestoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Storage(error) => error.fmt(f),
-            Self::Machine(error) => error.fmt(f),
-        }
-    }
-}
-
-impl From<RestoreError> for Fault {
-    fn from(error: RestoreError) -> Self {
-        match error {
-            RestoreError::Storage(error) => Self::Storage(error),
-            RestoreError::Machine(error) => Self::StateMachine(error),
-        }
-    }
-}
-
-impl From<RestoreError> for StartError {
-    fn from(error: RestoreError) -> Self {
-        match error {
-            RestoreError::Storage(error) => Self::Storage(error),
-            RestoreError::Machine(error) => Self::StateMachine(error),
-        }
-    }
-}
 
 /// Opens the snapshot of everything up to `index`, to restore it. `ids`: node and group.
 pub(crate) fn open<D: Dir>(

@@ -131,21 +131,14 @@ impl Engine {
 
     /// Publishes the node's place in its group.
     pub(super) fn publish_member_status(&mut self) {
-        let life = &self.shared.life_cycle;
         let own = self.core.membership().1.has(self.own.id);
-        life.is_member
-            .set(own && !self.core.is_excluded() && !self.shared.is_removed());
-        let has_entries = self.core.leader().is_some() && self.core.last_index() > 0;
-        let is_pending = self
-            .list
-            .desired()
-            .is_some_and(|desired| desired.is_pending());
-        if (has_entries && life.has_history.set(true))
-            | life.is_pending.set(is_pending)
-            | life.has_leader.set(self.has_leader())
-        {
-            self.network.wake();
-        }
+        let desired = self.list.desired();
+        self.standing.is_pending = desired.is_some_and(|desired| desired.is_pending());
+        self.standing.is_member = own && !self.core.is_excluded() && !self.shared.is_removed();
+        self.standing.has_history |= self.core.leader().is_some() && self.core.last_index() > 0;
+        self.standing.has_leader = self.has_leader();
+        self.standing.leads = self.core.is_leader();
+        self.publish_standing();
     }
 
     /// The core names a leader whose connection has ended until its election timer expires.
@@ -199,8 +192,7 @@ impl Engine {
             !statuses.is_empty() || members.members().iter().any(Member::is_returning_voter);
         let acts = self.core.is_leader() && is_asked && self.shared.stop() == Stop::No;
         // A leader takes some time to have its first entry, and a follower to get it.
-        let awaits_entry =
-            self.core.leader().is_some() && !self.shared.life_cycle.has_history.get();
+        let awaits_entry = self.core.leader().is_some() && !self.standing.has_history;
         let awaits_commit =
             !is_settled && self.list.requester.is_some() && self.core.leader().is_some();
         let is_under_way = is_seating
@@ -328,7 +320,7 @@ impl Engine {
     }
 
     fn absent(&self, line: &Member, deployment: Deployment) -> String {
-        let refusals = self.shared.report.refusals();
+        let refusals = self.shared.report.refusals(self.shared.clock.now_us());
         let why = match refusals.iter().any(|one| u64::from(one.peer.0) == line.id) {
             true => "is refused",
             false if self.events.is_up(line.id) => "runs with another list or address",

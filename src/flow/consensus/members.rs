@@ -11,8 +11,8 @@ use crate::entry::KIND_MEMBERSHIP;
 use crate::error::ChangeError;
 use crate::event::public_index;
 use crate::flow::consensus::Engine;
+use crate::flow::members::{ids_of, open_seats, with_roles};
 use crate::flow::rings::{ApplyEvent, Proposal};
-use crate::flow::shared::members::{ids_of, open_seats, with_roles};
 use crate::raft::{self, ChangeRefused};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
@@ -240,9 +240,10 @@ impl Engine {
     pub(super) fn append_membership(
         &mut self,
         now_us: u64,
-        membership: Membership,
+        mut membership: Membership,
         answered: Token,
     ) {
+        self.confirm_addresses(&mut membership);
         let (index, ids) = (membership.index, ids_of(&membership));
         let bytes = self.encode_membership(now_us, membership, answered);
         let placed = self.core.append_membership(now_us, ids, bytes, &self.sizes);

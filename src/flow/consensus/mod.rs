@@ -62,13 +62,14 @@ use crate::flow::consensus::retention::Retention;
 use crate::flow::consensus::seats::Seats;
 use crate::flow::context::{Context, StartState};
 use crate::flow::handoff::peer_files::UpdateRequest;
+use crate::flow::life_cycle::published::Standing;
+use crate::flow::members::{MetNodes, Own};
 use crate::flow::rings::trim::Trim;
 use crate::flow::rings::{
     ApplyEvent, InBulk, InBulkMessage, InSmall, LogWrite, PeerEvent, Proposal, ReadRequest,
     SendBulk, SendSmall, SnapshotRequest, TransferEvent,
 };
 use crate::flow::shared::Shared;
-use crate::flow::shared::members::{MetNodes, Own};
 use crate::flow::shared::role::RoleWriter;
 use crate::flow::shared::watermarks::ConsensusWatermarks;
 use crate::raft::{self, Core, Message, Outcome};
@@ -125,6 +126,8 @@ struct Engine {
     met: MetNodes,
     list: MemberList,
     seats: Seats,
+    /// As published, once [`Engine::publish_standing`] has run.
+    standing: Standing,
     /// This node is about to go on alone, or to wait to join.
     reset: Option<Box<Reset>>,
     sizes: LogSizes,
@@ -241,11 +244,8 @@ impl Consensus {
             own,
             met,
             list: MemberList::new(context, peer_files),
-            seats: Seats {
-                is_tentative: shared.life_cycle.is_tentative.get(),
-                has_commands: shared.life_cycle.has_commands.get(),
-                ..Seats::default()
-            },
+            seats: Seats::new(context),
+            standing: shared.life_cycle.standing(),
             reset: None,
             sizes: LogSizes::new(
                 context.log.reader(),
@@ -499,6 +499,7 @@ impl Engine {
             PeerEvent::Outranked if self.is_giving_up() => return Take::Stop,
             PeerEvent::Outranked => self.yield_to_history(now_us),
             PeerEvent::Undecided(is_undecided) => self.core.set_undecided(is_undecided),
+            PeerEvent::KeepsNumber => self.seats.keeps_number = true,
             PeerEvent::Reset | PeerEvent::MemberStatus => {}
         }
         self.act(now_us, None);

@@ -4,6 +4,7 @@ use ringbuf::Sender;
 use storage::entries;
 use storage::record::{self, Header};
 
+use crate::entry::Content;
 use crate::entry::KIND_TERM_START;
 use crate::flow::consensus::{BULK_ENTRY_ROOM, Engine, Outputs, ROOM};
 use crate::flow::rings::trim::{self};
@@ -26,7 +27,7 @@ impl Engine {
                 }
                 Output::Install { write, index, term } => {
                     self.sizes.reset(index);
-                    self.note_commands();
+                    self.note_content(Content::ClientCommand);
                     self.members.reset(self.core.membership().0);
                     self.write(write, LogOperation::Install { index, term });
                     self.publish_install(write, index);
@@ -110,7 +111,8 @@ impl Engine {
     /// Publishes that this node has no lost data to refetch, and so no longer asks for the place of a lost directory.
     pub(super) fn end_healing(&mut self) {
         self.publisher.end_healing();
-        self.shared.life_cycle.replaces.set(false);
+        self.standing.replaces = false;
+        self.publish_standing();
     }
 
     /// Appends records of a leader, verbatim. The entries before `first` are in the log already, or in its snapshot.
@@ -127,8 +129,8 @@ impl Engine {
             self.members.learn(membership.clone());
         }
         self.observe_stamp(now_us, records.time_us);
-        if !self.seats.has_commands {
-            self.look_for_commands(body);
+        if !self.standing.is_written {
+            self.note_content(self.seats.content_of(body));
         }
         self.batch.clear();
         entries::cut_before(&mut self.batch, body, first);

@@ -303,10 +303,10 @@ impl Engine {
             "the batch was encoded for this index"
         );
         self.pacer.on_write(now_us, proposed.write);
-        self.write_batch(proposed.write, proposed.first, proposed.last);
-        if !self.seats.has_commands {
-            self.note_commands();
+        if !self.standing.is_written {
+            self.note_content(self.seats.content_of(&self.batch));
         }
+        self.write_batch(proposed.write, proposed.first, proposed.last);
         self.act(now_us, None);
         true
     }

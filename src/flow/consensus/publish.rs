@@ -5,8 +5,8 @@ use std::sync::Arc;
 use ringbuf::Waker;
 
 use crate::flow::consensus::Engine;
+use crate::flow::gap::Gap;
 use crate::flow::rings::ApplyEvent;
-use crate::flow::shared::gap::Gap;
 use crate::flow::shared::role::RoleWriter;
 use crate::flow::shared::watermarks::ConsensusWatermarks;
 use crate::raft;

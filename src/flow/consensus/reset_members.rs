@@ -95,7 +95,8 @@ impl Engine {
 
     /// Forgets the members, once nothing of them is left.
     fn wait_to_join(&mut self, now_us: u64) {
-        self.shared.life_cycle.has_later_members.set(true);
+        self.standing.has_later_members = true;
+        self.publish_standing();
         self.own.has_joined = true;
         self.events.forget_membership();
         self.end_healing();

@@ -10,23 +10,33 @@
 //!
 //! The directory of an open seat is named by a further entry when it connects. A restored group has its number already. A group of
 //! an earlier release keeps its number too, and gets its seats when all members have announced their level.
+//!
+//! A seat's address counts once it is *confirmed*: the leader has seen the member announce that very one. So a node that has always been
+//! known by other addresses than its own keeps its vote.
 
-use storage::{Author, Member, Membership, record};
+use storage::{Author, Dir, Member, Membership};
 
 use crate::advice;
 use crate::config::group::is_restored;
-use crate::entry::is_command;
+use crate::entry::{Content, content_of};
 use crate::flow::consensus::Engine;
-use crate::flow::shared::members::{ids_of, open_seats, with_roles};
+use crate::flow::context::Context;
+use crate::flow::members::{ids_of, open_seats, with_roles};
 use crate::life_cycle::{History, is_stand_in, names_stand_ins};
 use crate::request::token::Token;
 use crate::wire::level::Level;
+use crate::wire::member_status::address_number;
 
 #[derive(Debug, Default)]
 pub(super) struct Seats {
-    /// As published.
-    pub(super) is_tentative: bool,
-    pub(super) has_commands: bool,
+    /// `StateMachine::housekeeping`, until a client has written.
+    housekeeping: Box<[Vec<u8>]>,
+    /// The checksum of this node's address.
+    own_address: u32,
+    /// A known peer keeps the founders' number permanently, as one of an earlier release does. So none is drawn.
+    pub(super) keeps_number: bool,
+    /// Before this start the node had entries, and a peer that may be of a release without seats.
+    has_met_earlier_release: bool,
     /// The apply stage gets no entry: it could take a snapshot without the drawn number.
     pub(super) holds_commit: bool,
     /// This leader takes no proposal.
@@ -37,22 +47,72 @@ pub(super) struct Seats {
     pub(super) open: Box<[u64]>,
 }
 
-impl Engine {
-    /// The log has got a command, or a snapshot.
-    #[cold]
-    pub(super) fn note_commands(&mut self) {
-        (self.seats.has_commands, self.list.is_due) = (true, true);
-        self.shared.life_cycle.has_commands.set(true);
-        self.network.wake();
+impl Seats {
+    pub(super) fn new<D: Dir>(context: &Context<'_, D>) -> Self {
+        let level = Level::from_bits(context.log.known_peers().level().into());
+        let own = &context.member.member_status;
+        let housekeeping = context.member.housekeeping.iter();
+        Self {
+            housekeeping: housekeeping.filter(|_| !own.is_written).cloned().collect(),
+            own_address: own.own_address,
+            has_met_earlier_release: context.recovered.last_index > 0 && level < Level::SEATS,
+            ..Self::default()
+        }
     }
 
-    /// The log has got these records of a leader, and had no command before.
+    /// The content of records for a log to which no client has written so far.
     #[cold]
-    pub(super) fn look_for_commands(&mut self, records: &[u8]) {
-        let mut records = record::Records::new(records).flatten();
-        if records.any(|record| is_command(record.header.kind)) {
-            self.note_commands();
+    pub(super) fn content_of(&self, records: &[u8]) -> Content {
+        content_of(records, &self.housekeeping)
+    }
+}
+
+impl Engine {
+    /// Shows the other stages what has changed in `self.standing`.
+    pub(super) fn publish_standing(&mut self) {
+        if self.shared.life_cycle.publish(self.standing) {
+            self.network.wake();
         }
+    }
+
+    /// The log has got entries or a snapshot with this content.
+    #[cold]
+    pub(super) fn note_content(&mut self, content: Content) {
+        let before = self.standing;
+        self.standing.has_commands |= content > Content::Raft;
+        if content == Content::ClientCommand {
+            self.standing.is_written = true;
+            self.seats.housekeeping = Box::default();
+        }
+        self.list.is_due |= self.standing != before;
+        self.publish_standing();
+    }
+
+    /// Whether the last process with the member's id has announced the member's address.
+    fn is_announced(&self, member: &Member) -> bool {
+        let announced = match member.id {
+            id if id == self.own.id => self.seats.own_address,
+            id => self.shared.levels.address_of(id),
+        };
+        announced == address_number(&member.address)
+    }
+
+    /// Confirms the addresses in the `next` members that were announced, or are confirmed already.
+    pub(super) fn confirm_addresses(&self, next: &mut Membership) {
+        let before = self.membership();
+        next.confirm_addresses(|member| {
+            let kept = before
+                .member(member.id)
+                .filter(|it| it.address == member.address);
+            kept.is_some_and(Member::has_confirmed_address) || self.is_announced(member)
+        });
+    }
+
+    /// Whether an entry would confirm the address of a voter. It waits for the end of an upgrade, so that one is enough.
+    fn has_unconfirmed_address(&self, members: &Membership) -> bool {
+        let is_due = |it: &Member| it.voter && !it.has_confirmed_address() && self.is_announced(it);
+        members.members().iter().any(is_due)
+            && self.shared.levels.common(members, self.own.id) >= Level::PLACES
     }
 
     /// A peer is up. `is_new`: with a directory that this process has not met.
@@ -66,19 +126,16 @@ impl Engine {
         let members = self.membership();
         let is_committed = members.index <= self.core.commit();
         let is_founding = members.author() == Some(Author::Founders) && !is_committed;
-        let is_kept = members.author().is_none() && self.shared.life_cycle.keeps_number.get();
-        let is_settled = self.seats.has_commands || is_kept || members.index > 0 && !is_founding;
-        if self.seats.is_tentative && (is_settled || self.own.has_joined) {
-            self.seats.is_tentative = false;
-            if members.index > 0 {
-                self.shared.life_cycle.has_later_members.set(true);
-            }
-            self.shared.life_cycle.is_tentative.set(false);
-            self.network.wake();
+        let is_kept = members.author().is_none() && self.seats.keeps_number;
+        let is_final = self.standing.has_commands || is_kept || members.index > 0 && !is_founding;
+        if self.standing.is_tentative && (is_final || self.own.has_joined) {
+            self.standing.is_tentative = false;
+            self.standing.has_later_members |= members.index > 0;
+            self.publish_standing();
         }
         let are_due = self.due_seats(&members).is_some();
         let is_new = members.author().is_none() && self.is_new(&members);
-        let holds_commit = self.seats.is_tentative && (is_founding || self.may_seat(&members));
+        let holds_commit = self.standing.is_tentative && (is_founding || self.may_seat(&members));
         self.seats.holds_proposals = self.core.is_leader() && (is_founding || are_due && is_new);
         self.seats.awaits_commit = are_due || is_founding;
         self.seats.open = open_seats(&members).collect();
@@ -89,7 +146,7 @@ impl Engine {
 
     /// Whether a group without seats has had no command of its own.
     fn is_new(&self, members: &Membership) -> bool {
-        self.seats.is_tentative || is_restored(members)
+        self.standing.is_tentative || is_restored(members)
     }
 
     /// Whether the members' releases allow seats. A founder of a new group that has never connected is taken to have this one.
@@ -100,8 +157,8 @@ impl Engine {
                 && self.met.get(one.id).is_some()
                 && levels.of(one.id) == Level::BASE
         };
-        let may_be_old = self.shared.life_cycle.has_met_earlier_release.get()
-            && members.members().iter().any(is_unheard);
+        let may_be_old =
+            self.seats.has_met_earlier_release && members.members().iter().any(is_unheard);
         let level = match self.is_new(members) && !may_be_old {
             true => levels.lowest(members),
             false => levels.common(members, self.own.id),
@@ -133,7 +190,10 @@ impl Engine {
             && !members.joint
             && match members.author() {
                 None => self.may_seat(members),
-                Some(_) => open_seats(members).any(|id| self.events.is_up(id)),
+                Some(_) => {
+                    open_seats(members).any(|id| self.events.is_up(id))
+                        || self.has_unconfirmed_address(members)
+                }
             };
         is_due.then(|| self.seated(members))?
     }
@@ -152,7 +212,7 @@ impl Engine {
             self.act(now_us, None);
             return true;
         }
-        if self.seats.is_tentative && members.author().is_none() {
+        if self.standing.is_tentative && members.author().is_none() {
             // The origin has the random number of this process.
             let random = self.shared.origin ^ self.own.incarnation ^ self.core.term();
             seated.founding = History::drawn(members.founding, random);

@@ -7,7 +7,7 @@ use storage::{Dir, Membership, Recovered};
 
 use crate::config::Config;
 use crate::flow::context::Context;
-use crate::flow::shared::members::Own;
+use crate::flow::members::Own;
 use crate::raft::{self, Core};
 use crate::util::clock::micros;
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod peer_files;
 pub(crate) mod repair_request;
+pub(crate) mod restore_error;
 pub(crate) mod slot;
 
 use std::fmt;
@@ -14,7 +15,7 @@ use ringbuf::Waker;
 use storage::feed::FeedFlush;
 use storage::{SnapshotId, SnapshotMeta};
 
-use crate::flow::background::restore::RestoreError;
+use crate::flow::handoff::restore_error::RestoreError;
 use crate::request::token::Token;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{CapturedState, CheckpointFlush, StateMachine};

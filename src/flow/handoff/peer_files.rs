@@ -27,8 +27,8 @@ use crate::wire::level::Level;
 pub(crate) enum NewGroup {
     /// The node joins it.
     Joined(u64),
-    /// The node goes on alone, and forgets its peers.
-    Reset(u64),
+    /// The node goes on alone, and forgets its peers. `parent`: the history that it continues.
+    Reset { number: u64, parent: u64 },
     /// The node founds none, forgets its peers, and waits to join a group of this cluster. `list` stands for its list of members.
     /// `generation`: that of the group, if it is a later one than the host's.
     GivenUp {
@@ -166,9 +166,9 @@ impl<D: Dir> PeerFiles<D> {
     fn write(&mut self, update: &Update) -> Result<(), StorageError> {
         match update.group {
             Some(NewGroup::Joined(group)) => self.known.join(group)?,
-            Some(NewGroup::Reset(group)) => {
+            Some(NewGroup::Reset { number, parent }) => {
                 self.has_reset = true;
-                self.known.reset(group)?;
+                self.known.reset_from(parent, number)?;
             }
             Some(NewGroup::GivenUp {
                 cluster,

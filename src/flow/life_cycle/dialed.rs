@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use storage::{Member, Membership};
 
-use crate::flow::shared::members::seat_of;
+use crate::flow::members::seat_of;
 use crate::life_cycle::{Has, Seat};
 use crate::wire::member_status::{DialedNode, address_number};
 

@@ -1,60 +1,89 @@
 //! The life-cycle state that the stages publish for each other and for the status. None of it changes with an entry.
+//!
+//! The consensus stage publishes the node's [`Standing`], and the network stage the number of its history.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
-use storage::{Dir, Membership};
+use storage::Membership;
 
-use crate::flow::context::{Context, replaces_lost_directory};
 use crate::types::{Member, NodeId};
 use crate::util::sparse::Sparse;
-use crate::wire::level::Level;
 use crate::wire::member_status::MemberStatus;
 
 /// Maximum peers whose member status is kept: any node of the cluster can connect.
 const MAX_MEMBER_STATUSES: usize = 128;
 
-/// A fact that one stage writes.
-#[derive(Debug, Default)]
-pub(crate) struct Flag(AtomicBool);
+/// A node's place in its group, as its consensus stage knows it. Readers see all of it as of one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Standing {
+    /// The log has entries of a leader of this group.
+    pub(crate) has_history: bool,
+    /// The log has other entries than those that begin a term or name the members.
+    pub(crate) has_commands: bool,
+    /// The log has a client's command, or a snapshot that may replace one.
+    pub(crate) is_written: bool,
+    /// `History::is_tentative`. When it ends, the members in force have the number.
+    pub(crate) is_tentative: bool,
+    /// The node's list asks for a change of the members.
+    pub(crate) is_pending: bool,
+    /// The directory replaces a lost one, and the node heals.
+    pub(crate) replaces: bool,
+    /// The node leads, or is connected to its leader.
+    pub(crate) has_leader: bool,
+    pub(crate) leads: bool,
+    /// The members with which the node started are not the group's. It has given up founding, or a number was drawn.
+    pub(crate) has_later_members: bool,
+    /// The members in force include the node, and it is neither removed nor excluded.
+    pub(crate) is_member: bool,
+}
 
-impl Flag {
-    pub(crate) fn get(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+impl Standing {
+    #[inline]
+    fn fields(&mut self) -> [&mut bool; 10] {
+        [
+            &mut self.has_history,
+            &mut self.has_commands,
+            &mut self.is_written,
+            &mut self.is_tentative,
+            &mut self.is_pending,
+            &mut self.replaces,
+            &mut self.has_leader,
+            &mut self.leads,
+            &mut self.has_later_members,
+            &mut self.is_member,
+        ]
     }
 
-    /// Returns whether that is a change.
-    pub(crate) fn set(&self, value: bool) -> bool {
-        self.0.swap(value, Ordering::AcqRel) != value
+    fn bits(mut self) -> u16 {
+        let fields = self.fields().into_iter().enumerate();
+        fields.map(|(at, field)| u16::from(*field) << at).sum()
+    }
+}
+
+/// A [`Standing`] as it is published, for a quick comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PackedStanding(u16);
+
+impl PackedStanding {
+    #[inline]
+    pub(crate) fn unpack(self) -> Standing {
+        let mut standing = Standing::default();
+        for (at, field) in standing.fields().into_iter().enumerate() {
+            *field = self.0 >> at & 1 != 0;
+        }
+        standing
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct LifeCycle {
-    /// consensus → network: the log has entries of a leader of this group.
-    pub(crate) has_history: Flag,
-    /// consensus → network: the log has other entries than those that begin a term or name the members.
-    pub(crate) has_commands: Flag,
-    /// consensus → network: `History::is_tentative`. When it ends, the members in force have the number.
-    pub(crate) is_tentative: Flag,
-    /// network → consensus: a known peer keeps the founders' number permanently, as one of an earlier release does. So none is drawn.
-    pub(crate) keeps_number: Flag,
-    /// Before this start the node had entries, and a peer that may be of a release without seats.
-    pub(crate) has_met_earlier_release: Flag,
-    /// network → consensus: the number of the history; 0 until the node has joined.
+    /// consensus → all.
+    standing: AtomicU16,
+    /// network → all: the number of the history; 0 until the node has joined.
     pub(crate) number: AtomicU64,
     /// consensus → network: a list that replaces that of the start.
     pub(crate) new_list: Sparse<Option<Arc<Membership>>>,
-    /// consensus → network: the node's list asks for a change of the members.
-    pub(crate) is_pending: Flag,
-    /// consensus → network: the directory replaces a lost one, and the node heals.
-    pub(crate) replaces: Flag,
-    /// consensus → network: the node leads, or is connected to its leader.
-    pub(crate) has_leader: Flag,
-    /// consensus → apply: the members with which the node started are not the group's. It has given up founding, or a number was drawn.
-    pub(crate) has_later_members: Flag,
-    /// consensus → handles: the members in force include the node, and it is neither removed nor excluded.
-    pub(crate) is_member: Flag,
     /// network → consensus: what the connected peers have said last.
     statuses: Sparse<Vec<(u64, Arc<MemberStatus>)>>,
     /// network → status: the lines of the list that the members do not have.
@@ -66,22 +95,28 @@ pub(crate) struct LifeCycle {
 }
 
 impl LifeCycle {
-    pub(crate) fn at_start<D: Dir>(context: &Context<'_, D>) -> Self {
-        let (own, recovered) = (&context.member.member_status, context.recovered);
-        let (known, has_entries) = (context.log.known_peers(), recovered.last_index > 0);
-        // The entries of a directory that was restored just now are from before its group.
-        let has_taken_part = !known.list().is_empty() || recovered.vote.voted_for.is_some();
-        let is_earlier = Level::from_bits(known.level().into()) < Level::SEATS;
-        let flag = |value| Flag(AtomicBool::new(value));
+    pub(crate) fn new(standing: Standing, number: u64) -> Self {
         Self {
-            has_history: flag(has_entries && has_taken_part),
-            has_commands: flag(own.has_commands),
-            is_tentative: flag(own.history.is_tentative),
-            has_met_earlier_release: flag(has_entries && is_earlier),
-            number: AtomicU64::new(own.history.number),
-            replaces: flag(replaces_lost_directory(recovered)),
+            standing: AtomicU16::new(standing.bits()),
+            number: AtomicU64::new(number),
             ..Self::default()
         }
+    }
+
+    #[inline]
+    pub(crate) fn packed_standing(&self) -> PackedStanding {
+        PackedStanding(self.standing.load(Ordering::Acquire))
+    }
+
+    #[inline]
+    pub(crate) fn standing(&self) -> Standing {
+        self.packed_standing().unpack()
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn publish(&self, standing: Standing) -> bool {
+        let bits = standing.bits();
+        self.standing.swap(bits, Ordering::AcqRel) != bits
     }
 
     pub(crate) fn statuses(&self) -> Vec<(u64, Arc<MemberStatus>)> {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use storage::{Author, Member, Membership};
 
 use crate::flow::life_cycle::desired::is_as_listed;
-use crate::flow::shared::members::seat_of;
+use crate::flow::members::seat_of;
 use crate::life_cycle::Seat;
 use crate::wire::member_status::{MemberStatus, address_number};
 

@@ -31,6 +31,11 @@ pub(crate) enum LinkEvent<'a> {
         by_peer: bool,
         refusal: Refusal,
     },
+    /// This process has refused a second one with the id of a connected peer.
+    Namesake {
+        peer: u64,
+        refusal: Refusal,
+    },
     /// The peer's host has connected, whether or not it has the group open.
     Connected {
         peer: u64,
@@ -109,4 +114,6 @@ pub(crate) trait Link {
     /// The process that is connected as this peer is refused, so it keeps no earlier one with its id out. Nothing to do for a link with
     /// one process for each id.
     fn contest(&mut self, _peer: u64) {}
+    /// Whether the process that is connected as this peer is at the member's address, so that one from elsewhere does not displace it.
+    fn protect(&mut self, _peer: u64, _is_protected: bool) {}
 }

@@ -24,12 +24,13 @@ use storage::{Dir, Membership};
 use crate::error::Fault;
 use crate::flow::context::Context;
 use crate::flow::handoff::peer_files::UpdateRequest;
+use crate::flow::network::admission::Identity;
 use crate::flow::network::link::{Link, LinkEvent};
 use crate::flow::network::receive::Inbound;
 use crate::flow::network::send::Outbound;
 use crate::flow::rings::{InBulk, InSmall, InTransfer, SendBulk, SendSmall, SendTransfer};
 use crate::flow::shared::Shared;
-use crate::life_cycle::History;
+use crate::life_cycle::{History, Place};
 use crate::util::clock::micros;
 use crate::wire::level::Level;
 use crate::wire::presence::{Announcement, GroupRefusal, service_number, with_generation};
@@ -64,8 +65,8 @@ pub(crate) struct Network {
     shared: Arc<Shared>,
     /// `PublishedMembers::version` as last passed to the link.
     members_version: u64,
-    /// `Inbound::group` as last passed to the link.
-    announced: ((u64, History, bool), u16),
+    /// As last passed to the link.
+    announced: Identity,
 }
 
 impl Network {
@@ -88,12 +89,13 @@ impl Network {
                 history: History::default(),
                 has_joined: false,
                 replaces: false,
+                place: Place::default(),
             },
             rejoins: context.member.member_status.replaces_anywhere,
             election_timeout_us: micros(context.config.group.election_timeout),
             max_link_wait_us: micros(context.config.group.max_link_wait()),
             outbound: Outbound::new(shared.group, inputs, context.log.reader(), shared.clone()),
-            announced: (inbound.group(), inbound.generation),
+            announced: inbound.identity(),
             inbound,
             members_version: 0,
             shared,
@@ -102,12 +104,19 @@ impl Network {
 
     /// Returns the announcement of the group, which peers get when they connect.
     pub(crate) fn announcement(&self) -> Announcement {
-        let (_, history, has_joined) = self.inbound.group();
+        let Identity {
+            history,
+            has_joined,
+            generation,
+            place,
+            ..
+        } = self.inbound.identity();
         Announcement {
             history,
             has_joined,
-            kind: with_generation(self.announcement.kind, self.inbound.generation),
-            replaces: self.shared.life_cycle.replaces.get() || has_joined && self.rejoins,
+            place,
+            kind: with_generation(self.announcement.kind, generation),
+            replaces: self.shared.life_cycle.standing().replaces || has_joined && self.rejoins,
             ..self.announcement
         }
     }
@@ -131,7 +140,7 @@ impl Network {
         if self.inbound.is_settling() || self.has_new_members() {
             let was_current = !self.is_announcement_outdated();
             if self.inbound.follow_history() && was_current {
-                self.announced.0 = self.inbound.group();
+                self.announced = self.inbound.identity();
                 link.amend(self.announcement());
             }
         }
@@ -179,14 +188,14 @@ impl Network {
 
     /// Disconnects the group from all peers, and connects it again.
     fn announce_anew(&mut self, link: &mut impl Link) {
-        self.announced = (self.inbound.group(), self.inbound.generation);
+        self.announced = self.inbound.identity();
         self.inbound.disconnect_all();
         link.announce_anew(self.announcement());
     }
 
-    /// Whether the directory has joined a group, or belongs to a new one, since the peers were told.
+    /// Whether the directory has joined a group, belongs to a new one, or has been moved, since the peers were told.
     fn is_announcement_outdated(&self) -> bool {
-        (self.inbound.group(), self.inbound.generation) != self.announced
+        self.inbound.identity() != self.announced
     }
 
     /// Takes a frame of the group, or a change of a connection.

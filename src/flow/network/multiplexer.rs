@@ -166,6 +166,15 @@ impl Multiplexer {
             }
             Event::Refused {
                 peer,
+                by_peer: false,
+                refusal,
+            } if self.presence.is_connected(peer) => {
+                for group in groups.ids() {
+                    note(groups, group, LinkEvent::Namesake { peer, refusal });
+                }
+            }
+            Event::Refused {
+                peer,
                 by_peer,
                 refusal,
             } => {

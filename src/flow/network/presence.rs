@@ -201,6 +201,10 @@ impl Presence {
         self.peers.insert(peer, peer_state);
     }
 
+    pub(crate) fn is_connected(&self, peer: u64) -> bool {
+        self.peers.contains_key(&peer)
+    }
+
     pub(crate) fn disconnected(&mut self, peer: u64) {
         let groups = self.peers.remove(&peer).unwrap_or_default().groups;
         let up = groups.into_iter().filter(|(_, group)| group.is_up);
@@ -474,6 +478,7 @@ impl Group {
                     history: theirs.history,
                     replaces: theirs.replaces,
                     has_joined: theirs.has_joined,
+                    place: theirs.place,
                 },
                 level: theirs.level,
             },

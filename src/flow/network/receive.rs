@@ -15,6 +15,7 @@ use crate::entry::KIND_MEMBERSHIP;
 use crate::error::Fault;
 use crate::flow::context::Context;
 use crate::flow::handoff::peer_files::UpdateRequest;
+use crate::flow::members::Own;
 use crate::flow::network::Outputs;
 use crate::flow::network::admission::peers::Peers;
 use crate::flow::network::admission::statuses::{Outranked, StatusExchange};
@@ -25,12 +26,12 @@ use crate::flow::network::link::LinkEvent;
 use crate::flow::rings::{InBulkMessage, InTransfer, PeerEvent, RecordSummary};
 use crate::flow::shared::Shared;
 use crate::flow::shared::intake::weight;
-use crate::flow::shared::members::Own;
 use crate::life_cycle::History;
 use crate::raft::{Append, MAX_RUNS, Message};
 use crate::util::log_limiter::LogLimiter;
 use crate::wire;
 use crate::wire::forward;
+use crate::wire::level::Level;
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::GroupRefusal;
 
@@ -90,9 +91,15 @@ impl Inbound {
         peer_files: Arc<UpdateRequest>,
     ) -> Self {
         let (config, member) = (&context.config.group, &context.member);
-        let known = context.log.known_peers().list();
-        let peers = Peers::new(shared.id.0, known, member.member_status.history, peer_files);
-        let statuses = StatusExchange::new(member, shared.clone());
+        let known = context.log.known_peers();
+        let mut peers = Peers::new(
+            shared.id.0,
+            known.list(),
+            member.member_status.history,
+            peer_files,
+        );
+        let statuses = StatusExchange::new(member, known.ancestors(), shared.clone());
+        peers.set_listed(statuses.listed());
         let generation = context.options.generation.unwrap_or(0);
         let Outputs {
             small,
@@ -172,6 +179,7 @@ impl Inbound {
                 by_peer,
                 refusal,
             } => self.on_host_refusal(peer, by_peer, refusal),
+            LinkEvent::Namesake { peer, refusal } => self.report_stranger(peer, refusal),
             LinkEvent::Connected { peer } => self.on_connected(peer),
             LinkEvent::Disconnected { peer } => self.on_disconnected(peer),
             LinkEvent::Foreign {
@@ -206,7 +214,7 @@ impl Inbound {
                     if !matches!(kind, wire::digest::DIGEST | wire::time::TIME) {
                         self.peers.join(peer);
                     }
-                } else if counts || !promises(kind, head) {
+                } else if counts || !needs_seat(kind, head, self.peers.has_moved(peer)) {
                     self.frame(peer, (kind, head), body, log);
                 }
             }
@@ -230,6 +238,9 @@ impl Inbound {
                 message: Message::Append(append),
                 ..
             }) => {
+                if self.peers.history().is_tentative && !self.shares_first_entry(peer, log) {
+                    return; // The leader's probe finds that out.
+                }
                 self.term_check.on_append(peer, &append, log);
                 // A probe takes no room from entries that wait: its sender repeats it.
                 if append.last > append.prev_index || self.backlog.has_free_slots(1) {
@@ -289,15 +300,23 @@ impl Inbound {
     }
 
     fn may_follow(&self, leader: u64) -> bool {
-        let has_commands = self.shared.life_cycle.has_commands.get();
         let theirs = self.peers.directory(leader).history;
-        let members =
-            (has_commands && theirs.is_tentative).then(|| self.shared.report.members.get());
-        History::may_follow(
-            has_commands,
-            members.and_then(|it| drawn_number(&it)),
-            theirs,
-        )
+        if !theirs.is_tentative {
+            return true;
+        }
+        // A node that has joined keeps its number, so that binds it as commands do.
+        let joined = Some(self.peers.history().number).filter(|_| self.own.has_joined);
+        let is_bound = self.shared.life_cycle.standing().has_commands || joined.is_some();
+        let drawn = joined.or_else(|| drawn_number(&self.shared.report.members.get()));
+        History::may_follow(is_bound, drawn, theirs)
+    }
+
+    /// Whether it is known that entry 1 of this log is the leader's, or is of another term and so gets replaced.
+    #[cold]
+    fn shares_first_entry(&mut self, leader: u64, log: &Reader) -> bool {
+        let is_empty = self.shared.watermarks.last.get() == 0;
+        self.shared.levels.of(leader) < Level::PLACES
+            || self.term_check.compare_first_entry(leader, is_empty, log)
     }
 
     fn append(&mut self, peer: u64, mut append: Append, body: &[u8]) {
@@ -389,10 +408,13 @@ impl Inbound {
     }
 }
 
-/// Whether the frame counts towards a quorum. A digest is heard from any directory: a node that has diverged may have other members.
-fn promises(kind: u8, head: &[u8]) -> bool {
+/// Whether the frame counts towards a quorum, or asks for a vote for a directory that `has_moved` from its seat. A digest is heard from
+/// any directory: a node that has diverged may have other members.
+fn needs_seat(kind: u8, head: &[u8], has_moved: bool) -> bool {
     match wire::decode(kind, head) {
-        Ok(wire::Frame::Message { message, .. }) => message.is_promise(),
+        Ok(wire::Frame::Message { message, .. }) => {
+            message.is_promise() || has_moved && matches!(message, Message::Vote { .. })
+        }
         _ => false,
     }
 }
@@ -489,7 +511,7 @@ mod tests {
             asks: false,
         });
         assert!(wire::decode(wire::digest::DIGEST, head.as_ref()).is_ok());
-        assert!(!promises(wire::digest::DIGEST, head.as_ref()));
+        assert!(!needs_seat(wire::digest::DIGEST, head.as_ref(), true));
     }
 
     #[test]

@@ -302,6 +302,8 @@ pub(crate) enum PeerEvent {
     Outranked,
     /// Whether a listed node has answered without showing whether it has history.
     Undecided(bool),
+    /// The peer has settled on the founders' number, and the log has no seats.
+    KeepsNumber,
     /// The peer's member status has changed (`LifeCycle::statuses`).
     MemberStatus,
     /// This node refuses its former peers: nothing of theirs follows on this ring.

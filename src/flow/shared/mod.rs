@@ -5,10 +5,8 @@ pub(crate) mod ack_metadata;
 pub(crate) mod digests;
 pub(crate) mod exports;
 pub(crate) mod fitness;
-pub(crate) mod gap;
 pub(crate) mod intake;
 pub(crate) mod leader_inbox;
-pub(crate) mod members;
 pub(crate) mod peer_levels;
 pub(crate) mod readiness;
 pub(crate) mod report;
@@ -194,7 +192,10 @@ impl Shared {
             levels: PeerLevels::default(),
             log_offset_us: AtomicU64::new(0),
             log_reference_us: AtomicU64::new(0),
-            life_cycle: LifeCycle::at_start(context),
+            life_cycle: LifeCycle::new(
+                context.standing(),
+                context.member.member_status.history.number,
+            ),
             messages: Messages::default(),
             rings: readers.rings.into(),
             flush_backend: log.flush_backend(),
@@ -294,7 +295,7 @@ impl Shared {
     pub(crate) fn fitness_at(&self, now_us: u64) -> Result<(), Unfit> {
         match self.published_fitness.get(now_us) {
             _ if self.is_stopping() || self.is_out() => Err(Unfit::Stopped),
-            _ if !self.life_cycle.is_member.get() => Err(Unfit::NotMember),
+            _ if !self.life_cycle.standing().is_member => Err(Unfit::NotMember),
             Some(unfit) if unfit.is_stall() => Err(unfit),
             _ if self.is_healing() => Err(Unfit::Recovering),
             Some(unfit) => Err(unfit),

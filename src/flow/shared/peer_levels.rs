@@ -28,21 +28,31 @@ impl fmt::Display for HeldBack {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct PeerLevels(Mutex<Vec<(u64, Level)>>);
+pub(crate) struct PeerLevels(Mutex<Vec<(u64, Level, u32)>>);
 
 impl PeerLevels {
-    pub(crate) fn set(&self, peer: u64, level: Level) {
+    /// `address`: `Place::address`.
+    pub(crate) fn set(&self, peer: u64, level: Level, address: u32) {
         let mut levels = self.locked();
         levels.retain(|known| known.0 != peer);
         if levels.len() < MAX_PEERS {
             levels.reserve_exact(1); // There are few.
-            levels.push((peer, level));
+            levels.push((peer, level, address));
         }
     }
 
     /// The base level if the peer has not connected since this node started.
     pub(crate) fn of(&self, peer: u64) -> Level {
         announced(&self.locked(), peer).unwrap_or(Level::BASE)
+    }
+
+    /// The checksum of the address that the peer has announced last; 0 if it has announced none.
+    pub(crate) fn address_of(&self, peer: u64) -> u32 {
+        let levels = self.locked();
+        levels
+            .iter()
+            .find(|known| known.0 == peer)
+            .map_or(0, |known| known.2)
     }
 
     /// A member that may not read the kinds of `level`, if there is one. `own`: this node.
@@ -66,16 +76,16 @@ impl PeerLevels {
         let levels = self.locked();
         let announced = levels
             .iter()
-            .filter(|(id, _)| members.member(*id).is_some());
-        announced.fold(Level::OWN, |lowest, (_, level)| lowest.min(*level))
+            .filter(|(id, ..)| members.member(*id).is_some());
+        announced.fold(Level::OWN, |lowest, (_, level, _)| lowest.min(*level))
     }
 
-    fn locked(&self) -> MutexGuard<'_, Vec<(u64, Level)>> {
+    fn locked(&self) -> MutexGuard<'_, Vec<(u64, Level, u32)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn announced(levels: &[(u64, Level)], peer: u64) -> Option<Level> {
+fn announced(levels: &[(u64, Level, u32)], peer: u64) -> Option<Level> {
     let found = levels.iter().find(|known| known.0 == peer);
     found.map(|known| known.1)
 }
@@ -97,14 +107,14 @@ mod tests {
         let members = (1..=3).map(|id| Member::voter(id, ""));
         let members = Membership::new(7, 0, members.collect()).expect("three members");
         let levels = PeerLevels::default();
-        levels.set(2, Level::from_bits(9));
+        levels.set(2, Level::from_bits(9), 0);
         assert_eq!(levels.common(&members, 1), Level::BASE, "3 is unknown");
         assert_eq!(levels.lowest(&members), Level::OWN);
-        levels.set(3, Level::BASE);
+        levels.set(3, Level::BASE, 0);
         assert_eq!(levels.lowest(&members), Level::BASE);
         assert_eq!(levels.common(&members, 1), Level::BASE);
-        levels.set(3, Level::from_bits(9));
-        levels.set(4, Level::BASE); // No member.
+        levels.set(3, Level::from_bits(9), 0);
+        levels.set(4, Level::BASE, 0); // No member.
         assert_eq!(levels.common(&members, 1), Level::OWN);
         assert_eq!(levels.lowest(&members), Level::OWN);
     }
@@ -115,12 +125,12 @@ mod tests {
         let members = Membership::new(7, 0, members.collect()).expect("three members");
         let (levels, later) = (PeerLevels::default(), Level::from_bits(9));
         let holds_back = || [Level::ASSUMED, later].map(|it| levels.holds_back(it, &members, 1));
-        levels.set(2, later);
-        levels.set(4, Level::BASE); // No member.
+        levels.set(2, later, 0);
+        levels.set(4, Level::BASE, 0); // No member.
         assert_eq!(holds_back(), [None, Some(3)]);
-        levels.set(3, Level::BASE);
+        levels.set(3, Level::BASE, 0);
         assert_eq!(holds_back(), [Some(3), Some(3)]);
-        levels.set(3, later);
+        levels.set(3, later, 0);
         assert_eq!(holds_back(), [None, None]);
     }
 }

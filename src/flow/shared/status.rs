@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use crate::event::members_of;
+use crate::flow::members::open_seats;
 use crate::flow::shared::Shared;
-use crate::flow::shared::members::open_seats;
 use crate::flow::shared::peer_levels::HeldBack;
 use crate::status::{ChangeStatus, RingStatus, Role, SnapshotStatus, Status};
 use crate::types::NodeId;
@@ -119,13 +119,13 @@ impl Shared {
             healing: self.is_healing(),
             removed: self.is_removed(),
             excluded: self.report.exclusion().cloned(),
-            is_member: self.life_cycle.is_member.get(),
+            is_member: self.life_cycle.standing().is_member,
             is_returning: (self.report.members.get().member(self.id.0.into()))
                 .is_some_and(storage::Member::is_returning_voter),
             listed: self.life_cycle.listed(),
             list_problem: self.life_cycle.list_problem(),
             lost_by_followers: self.life_cycle.lost_by_followers(),
-            refusals: self.report.refusals(),
+            refusals: self.report.refusals(self.clock.now_us()),
             rejected: self.rejected.load(Ordering::Relaxed),
             repairs: self.report.repairs().clone(),
             error: self.fault(),

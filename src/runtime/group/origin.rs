@@ -1,19 +1,22 @@
 //! Interprets the list of members at a start: whether an empty directory founds a group with it, and what it asks of a group that
 //! exists (`flow/life_cycle`).
 
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
-use storage::{Author, Dir, Log, Membership, Recovered, StartList, StorageError};
+use storage::{Author, Dir, Log, Member, Membership, Recovered, StartList, StorageError};
 
 use crate::advice::{self};
 use crate::config::Config;
 use crate::config::start::StartOptions;
-use crate::entry::is_command;
+use crate::entry::{Content, content_of};
 use crate::flow::context::{MemberStart, known_memberships};
 use crate::flow::life_cycle::desired::{DesiredMembers, is_as_listed};
-use crate::flow::network::admission::statuses::stop_of;
 use crate::life_cycle::History;
 use crate::wire::member_status::{MemberStatus, address_number};
+
+/// The bytes of the log that are searched for a client's command at a time.
+const SCAN_BYTES: u64 = 64 << 10;
 
 /// The facts that a group has to know of its host.
 #[derive(Clone, Copy, Debug)]
@@ -61,13 +64,20 @@ pub(crate) fn open_log<D: Dir>(
 }
 
 /// A node takes a snapshot only when its history is no longer tentative, and a snapshot does not show what it replaces.
-fn has_commands<D: Dir>(log: &Log<D>, recovered: &Recovered) -> bool {
-    let reader = log.reader();
-    let has_command = |index| {
-        let slice = reader.slice(index, index, 0);
-        slice.is_none_or(|it| it.records().any(|record| is_command(record.header.kind)))
-    };
-    recovered.snapshot.is_some() || (1..=recovered.last_index).any(has_command)
+fn content<D: Dir>(log: &Log<D>, recovered: &Recovered, housekeeping: &[Vec<u8>]) -> Content {
+    if recovered.snapshot.is_some() {
+        return Content::ClientCommand;
+    }
+    let (reader, mut most) = (log.reader(), Content::Raft);
+    let mut index = 1;
+    while index <= recovered.last_index && most < Content::ClientCommand {
+        let Some(slice) = reader.slice(index, recovered.last_index, SCAN_BYTES) else {
+            return Content::ClientCommand;
+        };
+        most = most.max(content_of(slice.as_ref(), housekeeping));
+        index = slice.records().last().map_or(index, |it| it.last()) + 1;
+    }
+    most
 }
 
 /// The log of a node that has joined may begin with members from before a reset, so what it has recorded counts first.
@@ -101,6 +111,7 @@ impl MemberStart {
         cluster: HostCluster,
         log: &Log<D>,
         recovered: &Recovered,
+        housekeeping: Vec<Vec<u8>>,
     ) -> Result<Self, StorageError> {
         let files = log.origin_files();
         let origin = files.origin()?;
@@ -141,14 +152,12 @@ impl MemberStart {
         let has_consent = origin.replaces || loss.is_some_and(|loss| loss.replaces);
         let rejoins =
             config.group.rejoin_with_empty_dir || has_consent && recovered.last_index == 0;
-        let has_commands = has_commands(log, recovered);
+        let content = content(log, recovered, &housekeeping);
+        let has_commands = content > Content::Raft;
         let member_status = MemberStatus {
             incarnation: recovered.identity.incarnation,
             history: history_of(log, recovered, has_commands),
-            has_commands,
-            stop: recovered
-                .excluded
-                .and_then(|it| stop_of(&it, exclusion_cause?)),
+            is_written: content == Content::ClientCommand,
             is_named: cluster.is_named,
             replaces: options.follow_list || rejoins,
             replaces_anywhere: rejoins,
@@ -160,6 +169,9 @@ impl MemberStart {
         Ok(Self {
             memberships: known_memberships(recovered),
             member_status,
+            has_commands,
+            housekeeping,
+            alias: 0,
             list_number: list_number(&list),
             list,
             has_own_host: cluster.is_own,
@@ -168,6 +180,21 @@ impl MemberStart {
             exclusion_cause: exclusion_cause.unwrap_or_default(),
         })
     }
+}
+
+/// The checksum of the node's address in its log, if that is another name of its present address; otherwise 0. Asks the resolver if they differ.
+pub(crate) fn alias(config: &Config, recovered: &Recovered) -> u32 {
+    let (members, own) = (recovered.memberships().last(), &config.host.addr);
+    let seat = members.and_then(|it| it.member(config.host.id.0.into()));
+    let resolve = |address: &str| Vec::from_iter(address.to_socket_addrs().into_iter().flatten());
+    let is_alias = |seat: &&Member| {
+        seat.has_confirmed_address() && seat.address != *own && {
+            let present = resolve(own);
+            resolve(&seat.address).iter().any(|it| present.contains(it))
+        }
+    };
+    seat.filter(is_alias)
+        .map_or(0, |it| address_number(&it.address))
 }
 
 /// Only the lines, so that the lists of all nodes compare equal.

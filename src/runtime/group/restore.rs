@@ -22,7 +22,7 @@ use crate::flow::apply::settings;
 use crate::flow::apply::timers::NOT_DURABLE;
 use crate::flow::background::restore::{open, restore};
 use crate::flow::context::StartState;
-use crate::flow::shared::gap::Gap;
+use crate::flow::gap::Gap;
 use crate::state_machine::call::attempt;
 use crate::state_machine::{Checkpoint, EntryStamp, Kind, StateMachine, format_of};
 use crate::types::Index;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::event::public_index;
-use crate::flow::shared::members::{ids_of, seat_of};
+use crate::flow::members::{ids_of, seat_of};
 use crate::life_cycle::Seat;
 use crate::raft::Membership;
 use crate::sim::invariants::Violation;

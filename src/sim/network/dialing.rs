@@ -40,6 +40,9 @@ struct Peer {
     /// The processes that have connected with its id, the latest last.
     nonces: Vec<u64>,
     is_contested: bool,
+    /// The address of the connected process, and whether it keeps out those with another one.
+    declared: String,
+    is_protected: bool,
 }
 
 /// A process that listens.
@@ -120,6 +123,12 @@ impl State {
     pub(crate) fn contest(&mut self, host: usize, id: u64) {
         if let Some(peer) = self.peer(host, id) {
             peer.is_contested = true;
+        }
+    }
+
+    pub(crate) fn protect(&mut self, host: usize, id: u64, is_protected: bool) {
+        if let Some(peer) = self.peer(host, id) {
+            peer.is_protected = is_protected;
         }
     }
 
@@ -222,7 +231,7 @@ impl State {
             return;
         };
         let Some(refusal) = refusal_of(own, target, other) else {
-            return match replacement(own.peers.get(&target), other.nonce) {
+            return match replacement(own.peers.get(&target), other) {
                 Some(_) => self.counts.add("path: second process with an id refused"),
                 None => self.accept(host, to),
             };
@@ -230,7 +239,8 @@ impl State {
         let refused = |by_peer| Rejection::Refused { by_peer, refusal };
         let mut rejections = vec![(host, target, refused(true))];
         let known = other.peers.get(&own.id);
-        if known.is_some_and(|peer| peer.connection.is_none()) {
+        let is_duplicate = matches!(refusal, Refusal::Duplicate { .. });
+        if is_duplicate || known.is_some_and(|peer| peer.connection.is_none()) {
             rejections.push((to, own.id, refused(false)));
         }
         let is_meant = target == other.id && own.id != other.id;
@@ -267,6 +277,8 @@ impl State {
             let own = self.dialing.endpoints.get_mut(&host).expect("it listens");
             own.rejections.retain(|(_, peer, _)| *peer != id);
             let peer = own.peers.entry(id).or_default();
+            peer.declared.clone_from(&address);
+            peer.is_protected = false;
             if !peer.is_listed {
                 peer.address = address;
             }
@@ -289,11 +301,13 @@ fn dial_delay_us(backoff_us: u64, own: u64, peer: u64) -> u64 {
     if own < peer { 0 } else { 2 * backoff_us }
 }
 
-/// The connected process with the peer's id, if it has replaced the one with this nonce.
-fn replacement(peer: Option<&Peer>, nonce: u64) -> Option<u64> {
-    let peer = peer.filter(|peer| peer.connection.is_some() && !peer.is_contested)?;
+/// The connected process with the peer's id, if it keeps this one out.
+fn replacement(peer: Option<&Peer>, process: &Endpoint) -> Option<u64> {
+    let peer = peer.filter(|peer| peer.connection.is_some())?;
     let (latest, earlier) = peer.nonces.split_last()?;
-    earlier.contains(&nonce).then_some(*latest)
+    let is_elsewhere = peer.is_protected && peer.declared != process.address;
+    let was_replaced = !peer.is_contested && earlier.contains(&process.nonce);
+    (is_elsewhere || was_replaced).then_some(*latest)
 }
 
 /// Returns the reason, if any, why `dialed` refuses the hello of `dialer`, which is meant for the node `target`.
@@ -310,6 +324,6 @@ fn refusal_of(dialer: &Endpoint, target: u64, dialed: &Endpoint) -> Option<Refus
         return Some(Refusal::WrongNode { ours, theirs });
     }
     let theirs = dialer.nonce;
-    let ours = replacement(dialed.peers.get(&dialer.id), theirs)?;
+    let ours = replacement(dialed.peers.get(&dialer.id), dialer)?;
     Some(Refusal::Duplicate { ours, theirs })
 }

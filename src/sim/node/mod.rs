@@ -166,7 +166,8 @@ impl Process {
         let (group, node) = (config.group.id, config.host.id.0.into());
         let open = |cluster| Log::open(dir.clone(), of_log.clone(), cluster, group, node);
         let (log, recovered) = origin::open_log(config, &options, cluster, open)?;
-        let member = MemberStart::read(config, &options, cluster, &log, &recovered)?;
+        let housekeeping = machine.housekeeping();
+        let member = MemberStart::read(config, &options, cluster, &log, &recovered, housekeeping)?;
         let state = restore_state(machine.as_mut(), &log, &recovered, config)?;
         let reader = log.reader();
         let context = Context {

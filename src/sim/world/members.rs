@@ -1,6 +1,6 @@
 //! Checks the members that nodes write and go by.
 
-use crate::flow::shared::members::Own;
+use crate::flow::members::Own;
 use crate::raft::Membership;
 use crate::sim::invariants::members::{ChangeKind, is_same};
 use crate::sim::invariants::{CheckResult, violation};

@@ -1,8 +1,8 @@
 //! The file `peers`: the incarnation of each peer's directory, and the group that this directory belongs to.
 //!
 //! ```text
-//!  0        8        12    14    16                                  4095
-//!  ├ magic ─┼ crc32c ┼ ver ┼ len ┼─ membership, len bytes ─┼─ zeros ─┼ level ┤
+//!  0        8        12    14    16                                  4032        4088      4095
+//!  ├ magic ─┼ crc32c ┼ ver ┼ len ┼─ membership, len bytes ─┼─ zeros ─┼ ancestors ┼─ zeros ─┼ level ┤
 //! ```
 //!
 //! A peer whose directory was wiped has forgotten its votes and the entries that it acknowledged. Under its old id it
@@ -18,6 +18,8 @@
 //! that it hears, because the log that it receives may begin with members from before a reset. A node whose members were
 //! reset has the new number here before its log says so, and one that skips a command by order of an operator has the number
 //! that follows from it (`recovery/skip_command.rs`). The membership's `index` is that of the command skipped last.
+//!
+//! The *ancestors* are the numbers of the histories from which this directory's members were reset, the parent first; 0 ends them.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +28,14 @@ use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::medium::Dir;
 use crate::membership::{Member, Membership, MembershipError};
-use crate::record::u16_at;
+use crate::record::{u16_at, u64_at};
 
 pub(crate) const PEERS_NAME: &str = "peers";
 const HEAD: usize = 16;
+const ANCESTORS_AT: usize = 4032;
+/// The ancestors that are kept. So many fit into the note for a node of another cluster.
+#[doc(hidden)]
+pub const MAX_ANCESTORS: usize = 7;
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr peer\n");
 
@@ -51,15 +57,20 @@ struct Known {
     /// [`KnownPeers::level`]
     level: u8,
     peers: Box<[(u64, u64)]>,
+    ancestors: Box<[u64]>,
 }
 
+/// The fields of the file: the membership, the level and the ancestors.
+type Fields = (Membership, u8, Box<[u64]>);
+
 impl Known {
-    fn of((stored, level): &(Membership, u8)) -> Self {
+    fn of((stored, level, ancestors): Fields) -> Self {
         let peers = stored.members().iter();
         Self {
             founding: stored.founding,
             skipped: stored.index,
-            level: *level,
+            level,
+            ancestors,
             peers: peers.map(|peer| (peer.id, peer.incarnation)).collect(),
         }
     }
@@ -78,14 +89,14 @@ impl<D: Dir> KnownPeers<D> {
     /// Reads the file. Without one, no peer is known.
     pub(crate) fn open(dir: D, names: &[String], sync: bool) -> Result<Self, StorageError> {
         let (known, copies) = if names.iter().any(|name| name == PEERS_NAME) {
-            read_with_level(&dir)?
+            read_fields(&dir)?
         } else {
             (Default::default(), Copies::Both)
         };
         Ok(Self {
             dir,
             sync,
-            known: Known::of(&known),
+            known: Known::of(known),
             copies,
         })
     }
@@ -113,6 +124,12 @@ impl<D: Dir> KnownPeers<D> {
     /// A format level that each known peer had reached when it was recorded; 0 if an earlier release has written the file.
     pub fn level(&self) -> u8 {
         self.known.level
+    }
+
+    /// The histories from which this directory's members were reset, the parent first. Earlier releases have recorded none.
+    #[doc(hidden)]
+    pub fn ancestors(&self) -> &[u64] {
+        &self.known.ancestors
     }
 
     /// Whether the directory has met a peer, joined a group, or had its members reset.
@@ -151,6 +168,21 @@ impl<D: Dir> KnownPeers<D> {
         })
     }
 
+    /// Like [`reset`](Self::reset), for a history that continues `parent`: the number in the members before the reset.
+    ///
+    /// # Errors
+    /// As for `reset`.
+    #[doc(hidden)]
+    pub fn reset_from(&mut self, parent: u64, founding: u64) -> Result<(), StorageError> {
+        let earlier = self.known.ancestors.iter().copied();
+        let ancestors = [parent].into_iter().chain(earlier);
+        self.replace(Known {
+            founding,
+            ancestors: ancestors.take(MAX_ANCESTORS).collect(),
+            ..Known::default()
+        })
+    }
+
     /// Records peers, each with the incarnation of its directory, in place of the one that it was known by. Durable when
     /// it returns. Writes nothing if all are known.
     ///
@@ -185,6 +217,7 @@ impl<D: Dir> KnownPeers<D> {
         self.replace(Known {
             peers: peers.into_iter().collect(),
             level,
+            ancestors: self.known.ancestors.clone(),
             ..self.known
         })
     }
@@ -212,32 +245,37 @@ impl<D: Dir> KnownPeers<D> {
         small_file::replace_copies(
             &self.dir,
             PEERS_NAME,
-            &encode(&stored, known.level),
+            &encode(&stored, known.level, &known.ancestors),
             self.sync,
         )
     }
 }
 
-fn encode(known: &Membership, level: u8) -> [u8; COPY_LEN] {
+fn encode(known: &Membership, level: u8, ancestors: &[u64]) -> [u8; COPY_LEN] {
     let known = known.encode();
     let mut out = [0; COPY_LEN];
     out[14..16].copy_from_slice(&(known.len() as u16).to_le_bytes());
     out[HEAD..HEAD + known.len()].copy_from_slice(&known);
+    for (field, number) in out[ANCESTORS_AT..].chunks_exact_mut(8).zip(ancestors) {
+        field.copy_from_slice(&number.to_le_bytes());
+    }
     out[COPY_LEN - 1] = level;
     small_file::write_header(&mut out, MAGIC, VERSION);
     out
 }
 
-fn decode(bytes: &[u8; COPY_LEN]) -> Result<(Membership, u8), MembershipError> {
+fn decode(bytes: &[u8; COPY_LEN]) -> Result<Fields, MembershipError> {
     let known = Membership::read(&bytes[HEAD..], u16_at(bytes, 14).into())?;
-    Ok((known, bytes[COPY_LEN - 1]))
+    let ancestors = (0..MAX_ANCESTORS).map(|at| u64_at(bytes, ANCESTORS_AT + 8 * at));
+    let ancestors = ancestors.take_while(|number| *number != 0).collect();
+    Ok((known, bytes[COPY_LEN - 1], ancestors))
 }
 
 pub(crate) fn read<D: Dir>(dir: &D) -> Result<(Membership, Copies), StorageError> {
-    read_with_level(dir).map(|((known, _), copies)| (known, copies))
+    read_fields(dir).map(|((known, ..), copies)| (known, copies))
 }
 
-fn read_with_level<D: Dir>(dir: &D) -> Result<((Membership, u8), Copies), StorageError> {
+fn read_fields<D: Dir>(dir: &D) -> Result<(Fields, Copies), StorageError> {
     let mut read = small_file::read_copies(dir, PEERS_NAME, (MAGIC, VERSION), decode);
     if let Err(StorageError::Corrupt { detail, .. }) = &mut read {
         *detail += "; without the file this node accepts its peers as they are now, which is safe only if none of \

@@ -37,7 +37,8 @@ impl<D: Dir> Log<D> {
             let why = format!("node {node} is no member of the group");
             StorageError::membership(&self.dir.path("log"), MembershipError::Invalid(why))
         })?;
-        self.known_peers.reset(founding)?;
+        let parent = in_force.map_or(0, |members| members.founding);
+        self.known_peers.reset_from(parent, founding)?;
 
         let term = self.last_term.max(recovered.vote.term) + 1;
         let header = Header {

@@ -232,11 +232,13 @@ struct IoError {
 }
 
 impl IoError {
-    /// A node warns of an error in a snapshot or in the feed, and goes on. It silently replaces a segment that it could not preallocate.
+    /// A node warns of an error in a snapshot, in the feed or in a segment that it preallocates, and goes on.
     /// If one of these may have used up the one error, the device fails again.
     fn fail_until_exit(&self, world: &mut World, id: usize) -> Fallible<ExitStatus> {
         let is_survived = |line: &&str| {
-            let is_beside_log = ["/snap", "/feed"].iter().any(|dir| line.contains(dir));
+            let is_beside_log = ["/snap", "/feed", "segment preallocation failed"]
+                .iter()
+                .any(|it| line.contains(it));
             is_beside_log && line.contains(" WARN ") && line.contains("Input/output error")
         };
         let survived = |world: &mut World| {
@@ -251,11 +253,10 @@ impl IoError {
             world.cluster().pause(id)?;
             let disk = world.disks.disk(id);
             run(&["sync", "-f", text(disk.mount_point())])?;
-            let was_preallocating = is_preallocating(disk.mount_point())?;
             disk.faulty().fail(self.fault)?;
             world.cluster().resume(id)?;
             let exit = world.cluster().wait_for_exit(id);
-            let may_be_used_up = was_preallocating || survived(world) > before;
+            let may_be_used_up = survived(world) > before;
             let is_last = matches!(self.fault, IoFault::AllWrites) || attempts == 3;
             if exit.is_ok() || !may_be_used_up || is_last {
                 return exit;
@@ -264,12 +265,6 @@ impl IoError {
             let _ = run(&["sync", "-f", text(world.disks.disk(id).mount_point())]);
         }
     }
-}
-
-/// Whether the paused node on this disk has an unfinished segment.
-fn is_preallocating(mount_point: &Path) -> Fallible<bool> {
-    let mut files = std::fs::read_dir(mount_point.join("data/group-0/log"))?.flatten();
-    Ok(files.any(|file| file.path().extension().is_some_and(|it| it == "tmp")))
 }
 
 impl Nemesis for IoError {

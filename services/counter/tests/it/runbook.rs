@@ -133,6 +133,7 @@ impl Machines {
                 self.end(step.machine, Signal::TERM);
                 self.start(step.machine);
             }
+            ["systemctl", "disable", "counter"] => self.get(step.machine).service.clear(),
             ["systemctl", "reload", "counter"] => self.reload(step.machine),
             ["systemctl", "kill", "--signal", "KILL", "counter"] => {
                 self.end(step.machine, Signal::KILL);
@@ -144,6 +145,7 @@ impl Machines {
                     .status();
                 assert!(copied.expect("cp runs").success(), "{text}");
             }
+            ["rm", "-r", dir] => fs::remove_dir_all(dir).expect("the directory exists"),
             ["ringraft", ..] => {
                 let output = Command::new(ringraft()).args(&words[1..]).output();
                 let output = output.expect("it runs");

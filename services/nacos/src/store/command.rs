@@ -22,6 +22,9 @@ pub(crate) enum Change {
 }
 
 impl Change {
+    /// The first bytes of `Server` and `Version`, which the servers propose by themselves.
+    pub(crate) const HOUSEKEEPING: [u8; 2] = [4, 5];
+
     /// The version that the cluster must have before this change is proposed.
     pub(crate) fn version(&self) -> Version {
         match self {
@@ -115,4 +118,23 @@ impl From<locks::Change> for Change {
 
 impl Proposal for locks::Change {
     type Answer = locks::Answer;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn housekeeping_names_the_changes_that_servers_propose_by_themselves() {
+        let addresses = servers::Addresses {
+            clients: "a:1".into(),
+            raft: "a:2".into(),
+        };
+        let own = [
+            Change::Server(servers::Change(1, addresses)),
+            Change::Version(Version::OWN),
+        ];
+        let first_bytes = own.map(|it| postcard::to_stdvec(&it).expect("it is small")[0]);
+        assert_eq!(first_bytes, Change::HOUSEKEEPING);
+    }
 }

@@ -222,6 +222,10 @@ fn write(answer: &impl Serialize, reply: &mut Vec<u8>) -> io::Result<()> {
 }
 
 impl StateMachine for Machine {
+    fn housekeeping(&self) -> Vec<Vec<u8>> {
+        Change::HOUSEKEEPING.map(|variant| vec![variant]).into()
+    }
+
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, reply)) = batch.next() {
             self.execute(&entry, reply)?;

@@ -34,6 +34,8 @@ pub(super) struct Leading {
     has_applied: bool,
     /// While a `reconfig` is carried out: the entry of the members that the leader has seen last.
     seen: Option<Index>,
+    /// Those members. An entry that only confirms their addresses overtakes nothing.
+    seen_list: Vec<Member>,
     /// Since when it has seen them.
     seen_since: Option<Instant>,
     /// The members that it has asked for since. One for an earlier text may still be in flight.
@@ -99,9 +101,10 @@ impl Server {
         let wanted = reconfiguration::wanted(node, &members.list);
         let leading = &mut self.members;
         let seen = leading.seen.replace(members.index);
-        let has_changed = seen != Some(members.index);
+        let has_changed = seen.is_none() || leading.seen_list != members.list;
         let is_overtaken = seen.is_some() && has_changed && !leading.asked.contains(&members.list);
         if has_changed {
+            leading.seen_list.clone_from(&members.list);
             leading.asked.clear();
             leading.seen_since = Some(Instant::now());
         }

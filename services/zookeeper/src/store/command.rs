@@ -146,6 +146,14 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Command<'a> {
+    /// The first bytes of the commands that write no client's data: those about sessions, and the servers' own, whose session is 0.
+    pub(crate) fn housekeeping() -> Vec<Vec<u8>> {
+        let mut of_server = vec![UPDATE];
+        of_server.long(0);
+        let others = [OPEN, CONNECT, END, COMPARE, DIGEST].map(|kind| vec![kind]);
+        others.into_iter().chain([of_server]).collect()
+    }
+
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Open { timeout, password } => {

@@ -356,6 +356,10 @@ fn write_done(out: &mut Vec<u8>, done: &Done) {
 }
 
 impl StateMachine for Machine {
+    fn housekeeping(&self) -> Vec<Vec<u8>> {
+        Command::housekeeping()
+    }
+
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, reply)) = batch.next() {
             let index = entry.index;

@@ -136,6 +136,39 @@ fn servers_that_name_themselves_by_a_wildcard_take_the_address_that_the_others_d
 }
 
 #[test]
+fn the_old_machine_of_a_server_with_a_wildcard_does_not_take_its_new_address() {
+    let mut site = Site::new("127.0.0.1");
+    (0..3).for_each(|at| site.start(at, "0.0.0.0", 3, ""));
+    site.until_ensemble(&[0, 1, 2]);
+    site.servers.kill(2);
+    let (old_addr, data) = (site.addr(2), site.servers.processes.path(2));
+    let left = data.with_extension("left");
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([&data, &left])
+        .status();
+    assert!(copied.expect("cp runs").success());
+    let old_config = fs::read_to_string(site.servers.config(2)).expect("it was written");
+    site.peer_ports[2] = site.servers.ports.next();
+    let old_port = std::mem::replace(&mut site.servers.client_ports[2], site.servers.ports.next());
+    (0..3).for_each(|at| site.start(at, "0.0.0.0", 3, ""));
+    site.servers.until("it has moved", || {
+        site.members(0).filter(|it| it[2] == site.addr(2))
+    });
+
+    site.servers.client_ports.push(old_port);
+    let old_config = old_config.replace(&data.display().to_string(), &left.display().to_string());
+    fs::write(site.servers.config(3), old_config).expect("written");
+    site.servers.restart(3);
+    site.servers.until("it is refused at its old address", || {
+        let log = site.servers.processes.log();
+        let line = format!("reach this one at {old_addr}");
+        (log.matches(&line).count() == 2 && log.contains("two processes use the same node id"))
+            .then_some(())
+    });
+}
+
+#[test]
 fn a_single_server_with_a_wildcard_grows_into_an_ensemble() {
     let mut site = Site::new("127.0.0.1");
     site.start(0, "0.0.0.0", 1, "");

@@ -33,14 +33,23 @@ use crate::flow::network::link::Link;
 use crate::flow::network::presence::GroupEvent;
 use crate::flow::network::receive::{Inbound, LastRefusal};
 use crate::flow::rings::{InBulkMessage, Order, PeerEvent};
-use crate::life_cycle::{Directory, History};
+use crate::flow::shared::report::MAX_REFUSALS;
+use crate::life_cycle::{Directory, History, Place};
 use crate::wire::member_status::MemberStatus;
 use crate::wire::presence::{self, GroupRefusal};
 
-/// Maximum refusals that are shown.
-const MAX_REFUSALS: usize = 64;
 /// A refusal for the cluster is a warning when it has come so often. A new node without a cluster name is refused at first.
 const ROUTINE_REFUSALS: u8 = 4;
+
+/// The facts of an announcement after whose change the peers have to admit this node anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Identity {
+    cluster: u64,
+    pub(super) history: History,
+    pub(super) has_joined: bool,
+    pub(super) generation: u16,
+    pub(super) place: Place,
+}
 
 /// The peers.
 impl Inbound {
@@ -54,7 +63,7 @@ impl Inbound {
             } => {
                 let incarnation = directory.incarnation;
                 tracing::debug!(node, group, peer, incarnation = %format_args!("{incarnation:#x}"), "peer up");
-                self.shared.levels.set(peer, level);
+                self.shared.levels.set(peer, level, directory.place.address);
                 self.peers.note_level(level);
                 self.statuses.up(peer, level, directory.has_joined);
                 let said = self.shared.life_cycle.member_status(peer);
@@ -68,8 +77,8 @@ impl Inbound {
             }
             GroupEvent::Amended { peer, history } => {
                 self.peers.amend(peer, history);
-                if self.peers.is_up(peer) && self.keeps_number(history) {
-                    self.backlog.small(peer, PeerEvent::MemberStatus, &[]);
+                if self.peers.is_up(peer) {
+                    self.report_kept_number(peer, history);
                 }
             }
             GroupEvent::Down { peer } => {
@@ -119,7 +128,7 @@ impl Inbound {
     /// One process refuses the other's connection.
     pub(super) fn on_host_refusal(&mut self, peer: u64, by_peer: bool, refusal: Refusal) {
         let is_foreign = matches!(refusal, Refusal::Cluster { .. });
-        if by_peer && is_foreign {
+        if by_peer && (is_foreign || matches!(refusal, Refusal::Duplicate { .. })) {
             self.statuses.foreign(peer, false);
             self.report_undecided();
         }
@@ -131,6 +140,14 @@ impl Inbound {
         );
     }
 
+    /// Shows that a process which is no peer keeps dialing. The connections have logged it.
+    pub(super) fn report_stranger(&self, id: u64, refusal: Refusal) {
+        let now_us = self.shared.clock.now_us();
+        self.shared
+            .report
+            .note_stranger(now_us, id, false, &refusal);
+    }
+
     pub(super) fn on_connected(&mut self, peer: u64) {
         if self.statuses.has_own_host() {
             self.statuses.meet(peer, ContactState::Undecided);
@@ -140,6 +157,7 @@ impl Inbound {
 
     pub(super) fn on_disconnected(&mut self, peer: u64) {
         self.statuses.disconnected(peer);
+        self.clear_former_refusals();
         self.set_member_status(peer, None);
         self.report_undecided();
         self.judge_again();
@@ -181,10 +199,17 @@ impl Inbound {
             self.clear_refusal(self.refusals[0].peer);
         }
         self.refusals.push(latest);
+        if self.statuses.is_known(peer) {
+            self.shared.report.set_refusal(peer, by_peer, refusal);
+        } else {
+            let now_us = self.shared.clock.now_us();
+            self.shared
+                .report
+                .note_stranger(now_us, peer, by_peer, refusal);
+        }
         if !is_new && !warns {
             return;
         }
-        self.shared.report.set_refusal(peer, by_peer, refusal);
         let (node, group) = self.shared.ids();
         // A wrong line of the list may be the cause.
         let nodes = self.dialed();
@@ -201,6 +226,14 @@ impl Inbound {
     fn clear_refusal(&mut self, peer: u64) {
         self.refusals.retain(|refusal| refusal.peer != peer);
         self.shared.report.clear_refusal(peer);
+    }
+
+    /// Ends the refusals of nodes that have left: no connection of theirs would.
+    fn clear_former_refusals(&mut self) {
+        let peers = self.refusals.iter().map(|refusal| refusal.peer);
+        for peer in Vec::from_iter(peers.filter(|peer| !self.statuses.is_known(*peer))) {
+            self.clear_refusal(peer);
+        }
     }
 
     /// Decides whether a peer that has connected is heard.
@@ -221,12 +254,17 @@ impl Inbound {
         if !matches!(admission, Admission::Refused { .. }) {
             self.clear_refusal(peer); // Of its last connection.
         }
+        self.statuses
+            .set_elsewhere(peer, admission == Admission::Elsewhere);
         match admission {
             Admission::Up => {
-                self.keeps_number(directory.history);
+                self.report_kept_number(peer, directory.history);
                 self.report_up(peer);
             }
             Admission::Later | Admission::Heard => {}
+            Admission::Elsewhere => {
+                self.report_refusal(peer, false, &advice::other_address(peer), 0)
+            }
             Admission::TooMany => tracing::warn!(
                 node,
                 group,
@@ -241,8 +279,8 @@ impl Inbound {
         }
     }
 
-    /// Tells consensus if a known peer has settled on this node's number, and the log has no seats. Returns whether it has.
-    fn keeps_number(&self, theirs: History) -> bool {
+    /// Tells consensus if a known peer has settled on this node's number, and the log has no seats.
+    fn report_kept_number(&mut self, peer: u64, theirs: History) {
         let (own, shared) = (self.peers.history(), &self.shared);
         let is_kept = own.is_tentative
             && theirs
@@ -253,9 +291,8 @@ impl Inbound {
             && shared.watermarks.last.get() > 0
             && shared.report.members.get().author().is_none();
         if is_kept {
-            shared.life_cycle.keeps_number.set(true);
+            self.backlog.small(peer, PeerEvent::KeepsNumber, &[]);
         }
-        is_kept
     }
 
     fn report_up(&mut self, peer: u64) {
@@ -281,23 +318,24 @@ impl Inbound {
         self.peers.contradict(&self.shared.report.members.get())
     }
 
-    /// The cluster and the history that this directory belongs to, and whether it joins.
-    pub(super) fn group(&self) -> (u64, History, bool) {
-        (
-            self.shared.cluster(),
-            self.peers.history(),
-            self.own.has_joined,
-        )
+    pub(super) fn identity(&self) -> Identity {
+        Identity {
+            cluster: self.shared.cluster(),
+            history: self.peers.history(),
+            has_joined: self.own.has_joined,
+            generation: self.generation,
+            place: self.statuses.place(),
+        }
     }
 
     /// Whether consensus has found the history settled since the last call of [`follow_history`](Self::follow_history).
     pub(super) fn is_settling(&self) -> bool {
-        self.peers.history().is_tentative && !self.shared.life_cycle.is_tentative.get()
+        self.peers.history().is_tentative && !self.shared.life_cycle.standing().is_tentative
     }
 
     /// A tentative history has the number of the members in force. Returns whether it has changed.
     pub(super) fn follow_history(&mut self) -> bool {
-        let is_tentative = self.shared.life_cycle.is_tentative.get();
+        let is_tentative = self.shared.life_cycle.standing().is_tentative;
         let number = self.shared.report.members.get().founding;
         let has_changed = self.peers.follow(History {
             number,
@@ -328,7 +366,9 @@ impl Inbound {
     /// This node goes on alone, as the group `founding`.
     fn reset(&mut self, founding: u64) {
         self.disconnect_all();
-        self.peers.reset(founding);
+        let parent = self.shared.report.members.get().founding;
+        self.peers.reset(parent, founding);
+        self.statuses.add_ancestor(parent);
         self.group_changed();
         for LastRefusal { peer, .. } in std::mem::take(&mut self.refusals) {
             self.shared.report.clear_refusal(peer);
@@ -357,7 +397,7 @@ impl Inbound {
         if group.is_some() {
             self.group_changed();
         }
-        if let Some(NewGroup::Reset(_) | NewGroup::GivenUp { .. }) = group {
+        if let Some(NewGroup::Reset { .. } | NewGroup::GivenUp { .. }) = group {
             // Whatever has arrived from the former peers is before these two.
             let node = self.shared.id.0.into();
             self.backlog.small(node, PeerEvent::Reset, &[]);
@@ -385,6 +425,11 @@ impl Inbound {
 
     pub(super) fn follow_members(&mut self) {
         self.statuses.follow_members();
+        self.clear_former_refusals();
+        self.peers.set_listed(self.statuses.listed());
+        for (peer, directory) in self.peers.arrivals(&self.shared.report.members.get()) {
+            self.admit(peer, directory);
+        }
     }
 
     pub(super) fn tell_member_status(&mut self, link: &mut impl Link) {
@@ -402,6 +447,11 @@ impl Inbound {
         let said = self.shared.life_cycle.member_status(peer);
         let said = said.filter(|said| said.incarnation == theirs.incarnation);
         theirs.since_us = said.map_or_else(|| self.shared.clock.now_us(), |said| said.since_us);
+        if theirs.refuses_address {
+            self.report_refusal(peer, true, &advice::other_address(self.own.id), 0);
+        } else if self.peers.is_up(peer) {
+            self.clear_refusal(peer);
+        }
         let theirs = Arc::new(theirs);
         self.set_member_status(peer, Some(theirs.clone()));
         self.judge((peer, self.shared.cluster(), false), &theirs);
@@ -413,6 +463,10 @@ impl Inbound {
         // It may be from before this node changed its cluster.
         let is_foreign = self.statuses.has_own_host() && from.1 != self.shared.cluster();
         if let (true, Ok(theirs)) = (is_foreign, MemberStatus::decode(note)) {
+            if theirs.has_history && self.shared.watermarks.last.get() > 0 {
+                let (ours, theirs) = (self.shared.cluster(), from.1);
+                self.report_stranger(from.0, Refusal::Cluster { ours, theirs });
+            }
             self.judge(from, &theirs);
             self.statuses.foreign(from.0, true);
             self.report_undecided();
@@ -459,11 +513,16 @@ impl Inbound {
 
     /// The entry at this index is another one than the leader's, although both have the same term.
     pub(super) fn diverge(&mut self, leader: u64, index: u64) {
+        // A tentative node has no commands, and its entries are of another founding.
+        let (index, cause) = match self.peers.history().is_tentative {
+            true => (0, ExclusionCause::NoCommands),
+            false => (index, ExclusionCause::Diverged),
+        };
         self.yield_to(Some(Outranked {
             joins: None,
             generation: None,
             exclusion: self.divergence(leader, index),
-            cause: ExclusionCause::Diverged,
+            cause,
         }));
     }
 
@@ -477,7 +536,7 @@ impl Inbound {
 
     /// The status shows the exclusion once it also holds after a restart.
     fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
-        if self.statuses.exclude(&exclusion, cause) {
+        if self.statuses.exclude() {
             self.peers.exclude(exclusion, cause);
         }
     }

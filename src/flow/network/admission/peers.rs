@@ -5,6 +5,7 @@
 //!            ┌─ admitted, and met before ───────▶ up
 //!  connected ┼─ admitted ─▶ being recorded ─────▶ up, when its incarnation is durable
 //!            ├─ heard: it may lead by entries that this node lacks, and its promises are dropped
+//!            ├─ elsewhere: heard, until its seat moves to its address
 //!            └─ refused
 //! ```
 //!
@@ -17,9 +18,10 @@ use storage::{Exclusion, ExclusionCause, Membership, StorageError};
 
 use crate::config::group::is_restored;
 use crate::flow::handoff::peer_files::{NewGroup, Update, UpdateRequest};
-use crate::flow::shared::members::seat_of;
+use crate::flow::members::seat_of;
 use crate::life_cycle::{self, Directory, History, Known, Seat};
 use crate::wire::level::Level;
+use crate::wire::member_status::address_number;
 
 /// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room for a few more than these.
 const MAX_PEERS: usize = 128;
@@ -32,6 +34,8 @@ enum State {
     Up,
     /// Connected, and what it promises does not count.
     Heard,
+    /// The same, because it is not at its seat's address.
+    Elsewhere,
     Refused,
 }
 
@@ -46,35 +50,6 @@ struct Peer {
     state: State,
 }
 
-impl Peer {
-    /// `own`: this node.
-    fn admission(&self, members: &Membership, own: u64) -> life_cycle::Admission {
-        let voters = members.members().iter();
-        let mut voters = voters.filter(|one| one.voter || one.outgoing);
-        let seat = seat_of(members, self.id);
-        let known = Known {
-            seat,
-            met: self.incarnation,
-            has_members: !members.members().is_empty(),
-            is_restored: seat == Seat::Founder && is_restored(members),
-            is_pair: members.member(own).is_some_and(|it| it.voter)
-                && voters.clone().count() == 2
-                && voters.any(|one| one.id == self.id),
-        };
-        life_cycle::admit(&known, &self.directory)
-    }
-
-    /// Whether the members in force ask for another treatment of the connected peer.
-    fn contradicts(&self, members: &Membership, own: u64) -> bool {
-        let is_admitted = || self.admission(members, own) == life_cycle::Admission::Admitted;
-        match self.state {
-            State::Down => false,
-            State::Recording | State::Up => !is_admitted(),
-            State::Heard | State::Refused => is_admitted(),
-        }
-    }
-}
-
 /// The answer to a peer that has connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
@@ -83,6 +58,8 @@ pub(crate) enum Admission {
     Later,
     /// The peer is heard, but its promises do not count.
     Heard,
+    /// The same, because it is not at its seat's address.
+    Elsewhere,
     /// This node knows the peer with the directory `known`.
     Refused {
         known: u64,
@@ -104,6 +81,8 @@ pub(crate) struct Peers {
     /// This node's id.
     own: u32,
     peers: Vec<Peer>,
+    /// The lines of this node's list that the members do not have: the id, and the checksum of the address.
+    listed: Box<[(u64, u32)]>,
     /// An exclusion of this node that is not on disk yet.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
     /// The history that this directory belongs to.
@@ -134,6 +113,7 @@ impl Peers {
         };
         Self {
             peers: known.into_iter().map(peer).collect(),
+            listed: Box::default(),
             exclusion: None,
             own,
             history,
@@ -146,6 +126,43 @@ impl Peers {
 
     pub(crate) fn note_level(&mut self, level: Level) {
         self.level = self.level.min(level);
+    }
+
+    pub(crate) fn set_listed(&mut self, lines: &[(u64, String)]) {
+        self.listed = lines
+            .iter()
+            .map(|(id, it)| (*id, address_number(it)))
+            .collect();
+    }
+
+    fn listed(&self, id: u64) -> Option<u32> {
+        self.listed.iter().find(|it| it.0 == id).map(|it| it.1)
+    }
+
+    fn admission(&self, peer: &Peer, members: &Membership) -> life_cycle::Admission {
+        let voters = members.members().iter();
+        let voters = voters.filter(|one| one.voter || one.outgoing);
+        let voter = voters.clone().find(|one| one.id == peer.id);
+        let seat = seat_of(members, peer.id);
+        let logged = members
+            .member(peer.id)
+            .map(|it| address_number(&it.address));
+        let known = Known {
+            seat,
+            met: peer.incarnation,
+            has_members: !members.members().is_empty(),
+            is_restored: seat == Seat::Founder && is_restored(members),
+            is_pair: members.member(self.own.into()).is_some_and(|it| it.voter)
+                && voters.count() == 2
+                && voter.is_some(),
+            address: voter
+                .filter(|it| it.has_confirmed_address())
+                .map(|it| address_number(&it.address)),
+            listed: logged
+                .filter(|it| *it == peer.directory.place.address)
+                .or(self.listed(peer.id)),
+        };
+        life_cycle::admit(&known, &peer.directory)
     }
 
     /// A peer has connected. `members`: those in force.
@@ -170,10 +187,15 @@ impl Peers {
             });
             self.peers.len() - 1
         });
+        self.peers[at].directory = directory;
+        let admission = self.admission(&self.peers[at], members);
         let peer = &mut self.peers[at];
-        peer.directory = directory;
-        match peer.admission(members, self.own.into()) {
+        match admission {
             life_cycle::Admission::Admitted => {}
+            life_cycle::Admission::Elsewhere => {
+                peer.state = State::Elsewhere;
+                return Admission::Elsewhere;
+            }
             life_cycle::Admission::Heard => {
                 peer.state = State::Heard;
                 return Admission::Heard;
@@ -239,10 +261,10 @@ impl Peers {
     }
 
     /// This node goes on alone, as a new group: it forgets its peers.
-    pub(crate) fn reset(&mut self, group: u64) {
+    pub(crate) fn reset(&mut self, parent: u64, number: u64) {
         self.peers.clear();
-        self.settle(group);
-        self.new_group = Some(NewGroup::Reset(group));
+        self.settle(number);
+        self.new_group = Some(NewGroup::Reset { number, parent });
         self.update();
     }
 
@@ -264,9 +286,23 @@ impl Peers {
 
     /// Whether a connected peer is up that these members exclude, or the other way round.
     pub(crate) fn contradict(&self, members: &Membership) -> bool {
-        self.peers
-            .iter()
-            .any(|peer| peer.contradicts(members, self.own.into()))
+        self.peers.iter().any(|peer| {
+            let admission = || self.admission(peer, members);
+            match peer.state {
+                State::Down => false,
+                State::Recording | State::Up => admission() != life_cycle::Admission::Admitted,
+                State::Heard | State::Refused => admission() == life_cycle::Admission::Admitted,
+                State::Elsewhere => admission() != life_cycle::Admission::Elsewhere,
+            }
+        })
+    }
+
+    /// The connected peers whose seats have moved to their addresses.
+    pub(crate) fn arrivals(&self, members: &Membership) -> Vec<(u64, Directory)> {
+        let elsewhere = self.peers.iter().filter(|it| it.state == State::Elsewhere);
+        let admitted =
+            elsewhere.filter(|it| self.admission(it, members) == life_cycle::Admission::Admitted);
+        admitted.map(|peer| (peer.id, peer.directory)).collect()
     }
 
     /// Takes all peers as disconnected. Returns those that were up.
@@ -293,14 +329,23 @@ impl Peers {
     /// Whether the peer is heard although what it promises does not count.
     pub(crate) fn is_only_heard(&self, id: u64) -> bool {
         let mut peers = self.peers.iter();
-        peers.any(|peer| peer.id == id && peer.state == State::Heard)
+        peers.any(|peer| peer.id == id && matches!(peer.state, State::Heard | State::Elsewhere))
     }
 
-    /// Whether the peer is connected with this directory, and counts once that is on disk.
-    pub(crate) fn counts(&self, id: u64, incarnation: u64) -> bool {
-        let counts = |peer: &Peer| matches!(peer.state, State::Up | State::Recording);
-        let mut peers = self.peers.iter();
-        peers.any(|peer| peer.id == id && peer.directory.incarnation == incarnation && counts(peer))
+    /// Whether the peer does not count because it has left its seat's address.
+    pub(crate) fn has_moved(&self, id: u64) -> bool {
+        let mut elsewhere = self.peers.iter().filter(|it| it.state == State::Elsewhere);
+        elsewhere.any(|peer| peer.id == id && peer.directory.place.has_moved())
+    }
+
+    /// Whether the peer runs at the address that these members have for it. A new directory does too, unless the list has another.
+    pub(crate) fn is_in_place(&self, id: u64, members: &Membership) -> bool {
+        let found = self.peers.iter().find(|peer| peer.id == id);
+        found.zip(members.member(id)).is_some_and(|(peer, member)| {
+            let is_new = peer.state == State::Refused && self.listed(id).is_none();
+            (is_new || matches!(peer.state, State::Up | State::Recording))
+                && peer.directory.place.is_at(address_number(&member.address))
+        })
     }
 
     /// Records that this node is excluded.
@@ -529,11 +574,12 @@ mod tests {
         let (mut peers, mut files) = start(&memory);
         assert_eq!({ peers.history().number }, 7);
         assert_eq!(peers.connected(2, founder(20), &members()), Admission::Up);
-        peers.reset(9);
+        peers.reset(7, 9);
         assert!(peers.history().number == 9 && !peers.is_up(2));
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
-        assert_eq!(recorded.group, Some(NewGroup::Reset(9)));
+        let (number, parent) = (9, 7);
+        assert_eq!(recorded.group, Some(NewGroup::Reset { number, parent }));
         assert!(files.take_reset() && !files.take_reset());
         drop((peers, files));
         let (mut peers, _files) = start(&memory);

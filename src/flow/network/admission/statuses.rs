@@ -1,31 +1,23 @@
 //! Exchanges member statuses with the peers. A member status describes a node's history, members and list. The network stage finds out what
 //! each meeting means for this node (`src/life_cycle.rs`).
 //!
-//! A member status goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, or if
-//! they have joined the group. So a host with many groups sends the other founders none when it connects.
+//! A member status goes to every peer that is refused, in either direction. Peers that are up get it only if it asks for something, if
+//! they have joined the group, or if they are at another address. So a host with many groups sends the other founders none when it connects.
 
 use std::sync::Arc;
 
-use storage::{Exclusion, ExclusionCause, Member, Membership};
+use storage::{Exclusion, ExclusionCause, MAX_ANCESTORS, Member, Membership};
 
 use crate::flow::context::MemberStart;
 use crate::flow::life_cycle::dialed::Dialed;
+use crate::flow::life_cycle::published::{PackedStanding, Standing};
+use crate::flow::members::{Own, seat_of};
 use crate::flow::network::admission::peers::Peers;
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
-use crate::flow::shared::members::{Own, seat_of};
-use crate::life_cycle::{self, Cause, Has, Meeting, Seat, Side, Verdict};
+use crate::life_cycle::{self, Cause, Has, Kin, Meeting, Place, Seat, Side, Verdict};
 use crate::wire::level::Level;
-use crate::wire::member_status::MemberStatus;
-
-/// How the file `excluded` records each cause.
-const CAUSES: [(Cause, ExclusionCause); 5] = [
-    (Cause::Replaced, ExclusionCause::OtherDirectory),
-    (Cause::NoCommands, ExclusionCause::NoCommands),
-    (Cause::FoundedOver, ExclusionCause::FoundedOver),
-    (Cause::SeatTaken, ExclusionCause::SeatTaken),
-    (Cause::Reset, ExclusionCause::Reset),
-];
+use crate::wire::member_status::{MemberStatus, address_number};
 
 /// Why this node has to stop as the member that it was.
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +30,6 @@ pub(crate) struct Outranked {
     pub(crate) cause: ExclusionCause,
 }
 
-/// Converts an exclusion into the cause and the node that are reported to the other members.
-pub(crate) fn stop_of(exclusion: &Exclusion, cause: ExclusionCause) -> Option<(Cause, u32)> {
-    let found = CAUSES[1..].iter().find(|pair| pair.1 == cause);
-    found.map(|pair| (pair.0, exclusion.by as u32))
-}
-
 /// A peer whose host is connected, or has refused this one.
 #[derive(Debug)]
 struct Contact {
@@ -54,6 +40,8 @@ struct Contact {
     /// The peer did not found the group.
     has_joined: bool,
     is_untold: bool,
+    /// Whether the peer is at another address than its seat; `None` if it has never been.
+    is_elsewhere: Option<bool>,
     /// The peer refuses this node's directory, and expects this incarnation.
     expects: Option<u64>,
 }
@@ -68,35 +56,34 @@ pub(crate) enum ContactState {
     Refused,
 }
 
-/// Everything in this node's member status that can change.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Version {
-    has_history: bool,
-    has_commands: bool,
-    is_pending: bool,
-    has_leader: bool,
-}
-
 pub(crate) struct StatusExchange {
     shared: Arc<Shared>,
     own: MemberStatus,
+    /// The histories from which this directory's members were reset, the parent first.
+    ancestors: Box<[u64]>,
+    place: Place,
+    /// `MemberStart::alias`
+    alias: u32,
     list_number: u32,
     takes_generation: bool,
     has_own_host: bool,
     dialed: Dialed,
     contacts: Vec<Contact>,
     /// As of the last time that the peers were told. `None`: something else has changed since.
-    told: Option<Version>,
+    told: Option<PackedStanding>,
     has_untold: bool,
     is_excluded: bool,
 }
 
 impl StatusExchange {
-    pub(crate) fn new(member: &MemberStart, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(member: &MemberStart, ancestors: &[u64], shared: Arc<Shared>) -> Self {
         let dialed = Dialed::new(shared.report.members.get(), &member.list);
         shared.life_cycle.set_listed(dialed.listed());
-        Self {
+        let mut exchange = Self {
             dialed,
+            ancestors: ancestors.into(),
+            place: Place::default(),
+            alias: member.alias,
             is_excluded: shared.report.exclusion().is_some(),
             shared,
             own: member.member_status.clone(),
@@ -106,7 +93,35 @@ impl StatusExchange {
             contacts: Vec::new(),
             told: None,
             has_untold: false,
-        }
+        };
+        exchange.find_place();
+        exchange
+    }
+
+    pub(crate) fn place(&self) -> Place {
+        self.place
+    }
+
+    fn find_place(&mut self) {
+        let (members, address) = (self.shared.report.members.get(), self.own.own_address);
+        let own = members.member(self.shared.id.0.into());
+        let held = own.filter(|it| it.incarnation == self.own.incarnation);
+        let seat = held.map_or(address, |it| address_number(&it.address));
+        let seat = if [address, self.alias].contains(&seat) {
+            seat
+        } else {
+            0
+        };
+        self.place = Place { address, seat };
+    }
+
+    pub(crate) fn listed(&self) -> &[(u64, String)] {
+        self.dialed.listed()
+    }
+
+    pub(crate) fn add_ancestor(&mut self, parent: u64) {
+        let all = [parent].into_iter().chain(self.ancestors.iter().copied());
+        self.ancestors = all.take(MAX_ANCESTORS).collect();
     }
 
     pub(crate) fn dialed(&self) -> Arc<Membership> {
@@ -133,6 +148,7 @@ impl StatusExchange {
             self.own.list = Some(list);
         }
         self.shared.life_cycle.set_listed(self.dialed.listed());
+        self.find_place();
         self.told = None;
     }
 
@@ -142,39 +158,46 @@ impl StatusExchange {
     }
 
     /// Returns false if the node is excluded already.
-    pub(crate) fn exclude(&mut self, exclusion: &Exclusion, cause: ExclusionCause) -> bool {
-        if std::mem::replace(&mut self.is_excluded, true) {
-            return false;
-        }
-        (self.own.stop, self.told) = (stop_of(exclusion, cause), None);
-        true
-    }
-
-    fn version(&self) -> Version {
-        let life = &self.shared.life_cycle;
-        Version {
-            has_history: life.has_history.get() || life.has_commands.get(),
-            has_commands: life.has_commands.get(),
-            is_pending: life.is_pending.get(),
-            has_leader: life.has_leader.get(),
-        }
+    pub(crate) fn exclude(&mut self) -> bool {
+        self.told = None;
+        !std::mem::replace(&mut self.is_excluded, true)
     }
 
     /// This node's member status.
     pub(crate) fn own(&self, own: &Own, peers: &Peers) -> MemberStatus {
-        let version = self.version();
+        let standing = shown(self.shared.life_cycle.standing());
+        let (members, history) = (self.shared.report.members.get(), peers.history());
+        let is_plain = self.ancestors.is_empty() && [0, history.number].contains(&members.founding);
+        let lineage = [members.founding]
+            .into_iter()
+            .chain(self.ancestors.iter().copied());
         MemberStatus {
-            history: peers.history(),
+            history,
+            lineage: lineage.filter(|_| !is_plain).collect(),
             has_joined: own.has_joined,
-            has_history: version.has_history && !self.is_excluded,
-            has_commands: version.has_commands,
-            is_seated: self.shared.report.members.get().author().is_some(),
-            is_pending: version.is_pending && !self.is_excluded,
-            has_leader: version.has_leader,
+            has_history: standing.has_history && !self.is_excluded,
+            is_written: standing.is_written,
+            is_seated: members.author().is_some(),
+            is_pending: standing.is_pending && !self.is_excluded,
+            has_leader: standing.has_leader,
+            leads: standing.leads,
             replaces: self.own.replaces && !self.is_excluded,
             places: self.dialed.places(),
             ..self.own.clone()
         }
+    }
+}
+
+/// The part of a standing that a member status shows.
+fn shown(standing: Standing) -> Standing {
+    Standing {
+        has_history: standing.has_history || standing.has_commands,
+        has_commands: false,
+        is_tentative: false,
+        replaces: false,
+        has_later_members: false,
+        is_member: false,
+        ..standing
     }
 }
 
@@ -194,6 +217,7 @@ impl StatusExchange {
                 is_earlier_version: false,
                 has_joined: false,
                 is_untold: false,
+                is_elsewhere: None,
                 expects: None,
             });
         }
@@ -211,7 +235,17 @@ impl StatusExchange {
         contact.has_joined = has_joined;
     }
 
-    /// A peer of another cluster has refused this node, or was refused; `has_note`: and it has shown its member status.
+    pub(crate) fn set_elsewhere(&mut self, id: u64, is_elsewhere: bool) {
+        if let Some(contact) = self
+            .contact(id)
+            .filter(|it| is_elsewhere || it.is_elsewhere.is_some())
+        {
+            (contact.is_elsewhere, contact.is_untold) = (Some(is_elsewhere), true);
+            self.has_untold = true;
+        }
+    }
+
+    /// A peer's host has refused this node, or was refused for its cluster; `has_note`: and it has shown its member status.
     pub(crate) fn foreign(&mut self, id: u64, has_note: bool) {
         let state = self.contact(id).map(|contact| contact.state);
         if self.is_dialed(id) && matches!(state, None | Some(ContactState::Undecided)) {
@@ -228,6 +262,17 @@ impl StatusExchange {
         self.contacts.retain(|contact| contact.id != id);
     }
 
+    /// Whether the node is a member, is listed, or has announced the group on its connection.
+    pub(crate) fn is_known(&self, id: u64) -> bool {
+        let has_announced =
+            |it: &Contact| matches!(it.state, ContactState::Up | ContactState::Refused);
+        self.is_dialed(id)
+            || self
+                .contacts
+                .iter()
+                .any(|it| it.id == id && has_announced(it))
+    }
+
     fn is_dialed(&self, id: u64) -> bool {
         self.dialed.nodes().member(id).is_some()
     }
@@ -241,33 +286,44 @@ impl StatusExchange {
             ContactState::Refused => self.is_dialed(one.id) && !has_member_status(one.id),
             ContactState::Foreign | ContactState::Up => false,
         };
-        self.has_own_host && !self.version().has_history && self.contacts.iter().any(is_undecided)
+        let has_history = shown(self.shared.life_cycle.standing()).has_history;
+        self.has_own_host && !has_history && self.contacts.iter().any(is_undecided)
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        self.has_untold || self.told != Some(self.version())
+        self.has_untold || self.told != Some(self.shared.life_cycle.packed_standing())
     }
 
     /// Tells the peers what they do not know yet.
     pub(crate) fn tell(&mut self, link: &mut impl Link, own: &Own, peers: &Peers) {
-        let version = self.version();
-        let told = self.told.replace(version);
-        let has_changed = told != Some(version);
+        let packed = self.shared.life_cycle.packed_standing();
+        let now = shown(packed.unpack());
+        let told = self.told.replace(packed).map(|it| shown(it.unpack()));
+        let has_changed = told != Some(now);
         // An election is no news within the group.
-        let has_leader = version.has_leader;
-        let has_news = told.map(|told| Version { has_leader, ..told }) != Some(version);
-        let asks = self.own.replaces || self.own.stop.is_some();
+        let Standing {
+            has_leader, leads, ..
+        } = now;
+        let has_news = told.map(|told| Standing {
+            has_leader,
+            leads,
+            ..told
+        }) != Some(now);
+        let asks = self.own.replaces;
         let listens = |contact: &Contact| match contact.state {
-            ContactState::Up => (asks || contact.has_joined) && !contact.is_earlier_version,
-            ContactState::Refused => !contact.is_earlier_version,
+            _ if contact.is_earlier_version => false,
+            ContactState::Up => asks || contact.has_joined || contact.is_elsewhere.is_some(),
+            ContactState::Refused => true,
             ContactState::Undecided | ContactState::Foreign => false,
         };
         self.has_untold = false;
+        let members = self.shared.report.members.get();
         for contact in &mut self.contacts {
             let is_refused = contact.state == ContactState::Refused;
-            if is_refused && contact.is_untold {
+            if contact.is_untold && (is_refused || contact.is_elsewhere == Some(true)) {
                 link.contest(contact.id);
             }
+            link.protect(contact.id, peers.is_in_place(contact.id, &members));
             let is_due = has_news || has_changed && is_refused;
             contact.is_untold = (contact.is_untold || is_due) && listens(contact);
         }
@@ -275,13 +331,14 @@ impl StatusExchange {
         if !needs_note && !self.contacts.iter().any(|contact| contact.is_untold) {
             return;
         }
-        let member_status = self.own(own, peers);
+        let mut member_status = self.own(own, peers);
         if needs_note {
             link.introduce(self.shared.cluster(), member_status.encode_note());
         }
-        let head = member_status.encode();
         for contact in self.contacts.iter_mut().filter(|contact| contact.is_untold) {
-            link.send_member_status(contact.id, self.shared.group, &head);
+            member_status.refuses_address =
+                contact.state == ContactState::Up && contact.is_elsewhere == Some(true);
+            link.send_member_status(contact.id, self.shared.group, &member_status.encode());
             contact.is_untold = false;
         }
     }
@@ -350,7 +407,16 @@ impl StatusExchange {
         let expects = contact
             .and_then(|it| it.expects)
             .filter(|_| !own.has_joined);
+        let kin = match Kin::of(&ours.lineage(), &theirs.lineage()) {
+            _ if !is_same_cluster => Kin::None,
+            // An earlier release has reset the members, and recorded no parent.
+            Kin::None if members.forced && self.ancestors.is_empty() => Kin::Ancestor,
+            kin => kin,
+        };
         let mut meeting = Meeting {
+            kin,
+            has_seat: seat_of(&members, own.id) == Seat::Held(own.incarnation),
+            is_only_voter: members.is_only_voter(own.id),
             own: side(&ours, ours.has(id, theirs)),
             other: side(theirs, theirs.has(own.id, &ours)),
             is_same_cluster,
@@ -370,19 +436,7 @@ impl StatusExchange {
         {
             meeting.own.has_other = place.has;
         }
-        let is_own_side =
-            is_same_cluster && meeting.is_holder && peers.counts(id, theirs.incarnation);
-        let passed_on = theirs.stop.filter(|(cause, rival)| {
-            let rival = seat_of(&members, u64::from(*rival));
-            is_own_side
-                && meeting.own.has_entries
-                && life_cycle::follows_stop(*cause, ours.has_commands, rival)
-        });
-        let (verdict, by) = match passed_on {
-            Some((cause, rival)) => (Verdict::Stop(cause), rival.into()),
-            None => (life_cycle::judge(&meeting)?, id),
-        };
-        let (joins, cause) = match verdict {
+        let (joins, cause) = match life_cycle::judge(&meeting)? {
             Verdict::Stop(cause) => (None, cause),
             Verdict::Wait if is_same_cluster && ours.history.fits(theirs.history) => {
                 (Some(cluster), Cause::Replaced)
@@ -399,19 +453,24 @@ impl StatusExchange {
                 if own.has_joined && !self.may_change_to(cluster, peers) {
                     return None;
                 }
-                (Some(cluster), Cause::NoCommands)
+                (Some(cluster), Cause::Unwritten)
             }
         };
-        let stored = CAUSES.iter().find(|pair| pair.0 == cause);
         Some(Outranked {
             joins,
             generation: None,
             exclusion: Exclusion {
-                by,
+                by: id,
                 known: expects.unwrap_or(0),
                 incarnation: own.incarnation,
             },
-            cause: stored.expect("each cause is there").1,
+            cause: match cause {
+                Cause::Replaced => ExclusionCause::OtherDirectory,
+                Cause::Unwritten => ExclusionCause::NoCommands,
+                Cause::FoundedOver => ExclusionCause::FoundedOver,
+                Cause::SeatTaken => ExclusionCause::SeatTaken,
+                Cause::Reset => ExclusionCause::Reset,
+            },
         })
     }
 
@@ -439,8 +498,9 @@ fn side(member_status: &MemberStatus, has_other: Has) -> Side {
         has_other,
         is_named: member_status.is_named,
         has_entries: member_status.has_history,
-        has_commands: member_status.has_commands,
+        is_written: member_status.is_written,
         is_seated: member_status.is_seated,
         has_leader: member_status.has_leader,
+        leads: member_status.leads,
     }
 }

@@ -18,6 +18,9 @@
 //! A leader also answers if its log ends before an entry of its own term, which it must have written itself.
 //!
 //! Appends do not wait for the check, and a lost message is not repeated. A difference in compacted entries shows only in the digests.
+//!
+//! The exception is entry 1 of a tentative history. Two foundings by the same list both begin in term 1, so their logs seem to match. A
+//! tentative node therefore takes no append until its leader has answered for that entry, which it always does.
 
 use storage::{Reader, record};
 
@@ -33,6 +36,8 @@ pub(crate) struct TermCheck {
     term: u64,
     /// The sender of that append; 0 if it has reconnected since.
     leader: u64,
+    /// The leader that a tentative node has asked for entry 1, and whether the answer had no contradiction.
+    first_entry: (u32, bool),
     /// The messages to send, each with its peer.
     outgoing: Vec<(u64, MarkMessage)>,
 }
@@ -42,6 +47,25 @@ impl TermCheck {
         if self.leader == peer {
             self.leader = 0;
         }
+        if u64::from(self.first_entry.0) == peer {
+            self.first_entry.1 = false;
+        }
+    }
+
+    /// Returns whether entry 1 is known not to contradict the leader's, and asks otherwise.
+    pub(crate) fn compare_first_entry(
+        &mut self,
+        leader: u64,
+        is_empty: bool,
+        log: &Reader,
+    ) -> bool {
+        let is_known = is_empty || self.first_entry == (leader as u32, true);
+        self.first_entry = (leader as u32, is_known);
+        if !is_known && let Some(mark) = mark_at(log, 1) {
+            self.outgoing
+                .push((leader, MarkMessage { mark, asks: true }));
+        }
+        is_known
     }
 
     /// An append has arrived. Call this before the consensus stage gets it, which may replace entries.
@@ -86,14 +110,22 @@ impl TermCheck {
                 origin: 0,
                 ..theirs
             }));
-            let answer = own.map(|mark| (peer, MarkMessage { mark, asks: false }));
-            self.outgoing.extend(answer);
+            let has_answer = own.is_some_and(|own| own.index == 1);
+            let echo = (theirs.index == 1 && !has_answer).then_some(theirs);
+            let answers = own.into_iter().chain(echo);
+            self.outgoing
+                .extend(answers.map(|mark| (peer, MarkMessage { mark, asks: false })));
             return None;
+        }
+        let own = mark_at(log, theirs.index)?;
+        let contradicts = own.term == theirs.term && own != theirs;
+        if theirs.index == 1 && self.first_entry == (peer as u32, false) {
+            self.first_entry.1 = !contradicts;
+            return contradicts.then_some(1);
         }
         // A deposed leader may be the one with the wrong entries.
         let is_leader = peer == self.leader && own_term <= self.term;
-        let own = mark_at(log, theirs.index)?;
-        (is_leader && own.term == theirs.term && own != theirs).then_some(own.index)
+        (is_leader && contradicts).then_some(own.index)
     }
 
     #[inline]

@@ -9,6 +9,7 @@ const GROUPS: u32 = 4;
 
 fn member(group: u32, incarnation: u64) -> Announcement {
     Announcement {
+        place: Default::default(),
         group,
         incarnation,
         history: History::default(),

@@ -1,5 +1,7 @@
 //! Operators' changes of lists and directories: founding, growing and shrinking by restarts, lost and earlier directories.
 
+mod meetings;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -179,6 +181,14 @@ impl Site {
     }
 
     /// Makes a change as an administrator does.
+    /// Waits until one of these nodes is excluded: of a group that has to stop, that is the leader.
+    fn until_any_excluded(&self, nodes: &str) -> (u32, ExclusionCause) {
+        let id = until_some("one is excluded", || {
+            ids(nodes).find(|id| self.status(*id).excluded.is_some())
+        });
+        (id, self.until_excluded(id))
+    }
+
     fn change(&self, change: &MemberChange) {
         let mut has_begun = false;
         until("the change is made", || {
@@ -261,19 +271,16 @@ fn a_group_that_was_founded_over_a_member_of_another_stops() {
     site.stop(1);
     site.start_all("2 3", "1 2 3");
     (0..3).for_each(|_| drop(commit(site.node(2), b"lost")));
-    // Node 1 reaches only node 2, which tells the other.
     site.start(1, "1 2");
-    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
-    assert_eq!(site.until_excluded(3), ExclusionCause::FoundedOver);
+    let (id, cause) = site.until_any_excluded("2 3");
+    assert_eq!(cause, ExclusionCause::FoundedOver);
+    assert!(site.node(5 - id).propose(b"more").and_then(answer).is_err());
     site.stop(1);
-    site.start(2, "1 2 3");
-    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
+    site.start(id, "1 2 3");
+    assert_eq!(site.until_excluded(id), ExclusionCause::FoundedOver);
 
-    site.start(1, "1 2 3");
-    for id in [2, 3] {
-        site.wipe(id);
-        site.start(id, "1 2 3");
-    }
+    (2..=3).for_each(|id| site.wipe(id));
+    site.start_all("1 2 3", "1 2 3");
     site.until_members("1 2 3");
     site.until_all_have(1);
 }
@@ -559,7 +566,7 @@ fn a_second_machine_with_a_members_id_displaces_nobody() {
     let (original, _) = site.nodes.running.remove(&3).expect("it runs");
     site.new_address(3);
     site.start_with(3, Config::new(NodeId(3), site.path(4), site.list("1 2 3")));
-    site.until_waits(3);
+    until("it is refused", || !site.status(3).refusals.is_empty());
     site.stop(2);
     commit(site.node(1), b"with the original");
     assert_eq!(read(&original, Consistency::Linearizable), 2);
@@ -579,7 +586,10 @@ fn a_wiped_founder_and_one_that_has_never_run_overwrite_nothing() {
     site.start_all("2 3", "1 2 3");
     until("they have their seats", || site.status(2).applied >= 2);
     site.start(1, "1 2 3");
-    assert_eq!(site.until_excluded(2), ExclusionCause::FoundedOver);
+    assert_eq!(
+        site.until_any_excluded("2 3").1,
+        ExclusionCause::FoundedOver
+    );
     let reset = site.node(1).unsafe_reset_members().and_then(answer);
     reset.expect("there is no leader");
     site.node(1).wait_for_leader(DEADLINE).expect("itself");

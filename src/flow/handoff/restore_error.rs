@@ -1,0 +1,40 @@
+//! The failure of a restore, which the background worker hands back with the state machine.
+
+use std::fmt;
+
+use storage::StorageError;
+
+use crate::error::{Fault, StartError, StateMachineError};
+
+/// Why a snapshot did not become the state.
+pub(crate) enum RestoreError {
+    Storage(StorageError),
+    Machine(StateMachineError),
+}
+
+impl fmt::Display for RestoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Storage(error) => error.fmt(f),
+            Self::Machine(error) => error.fmt(f),
+        }
+    }
+}
+
+impl From<RestoreError> for Fault {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Storage(error) => Self::Storage(error),
+            RestoreError::Machine(error) => Self::StateMachine(error),
+        }
+    }
+}
+
+impl From<RestoreError> for StartError {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Storage(error) => Self::Storage(error),
+            RestoreError::Machine(error) => Self::StateMachine(error),
+        }
+    }
+}

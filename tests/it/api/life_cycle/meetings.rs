@@ -1,0 +1,230 @@
+//! Processes that should not run meet a healthy group: old machines, copies, another cluster, a node from a trial.
+
+use std::io;
+
+use ringraft::{Batch, StateMachine};
+
+use super::*;
+
+impl Site {
+    /// Starts a node that is no server of this site.
+    fn start_stranger(&self, id: u32, dir: &Path, list: &[Member]) -> Node {
+        let config = small(Config::new(NodeId(id), dir, list.to_vec()));
+        Node::start(config, Machine::new(&Journal::default())).expect("the node starts")
+    }
+
+    /// Stops a node, and returns a copy of its directory.
+    fn stop_and_copy(&mut self, id: u32) -> PathBuf {
+        self.stop(id);
+        let copy = self.nodes.places.dir.path().join(format!("copy-{id}"));
+        copy_dir(&self.path(id), &copy);
+        copy
+    }
+}
+
+fn until_refusal(node: &Node, says: &str) {
+    until(says, || {
+        let refusals = node.status().refusals;
+        refusals.iter().any(|it| it.reason.contains(says))
+    });
+}
+
+fn assert_has_no_majority(node: &Node) {
+    let node = node.with_timeout(Duration::from_secs(1));
+    assert!(
+        node.propose(b"without a majority")
+            .and_then(answer)
+            .is_err()
+    );
+}
+
+#[test]
+fn old_machines_that_boot_after_a_move_displace_nobody_and_have_no_vote() {
+    let mut site = Site::three(false);
+    let (old_list, mut old_dirs) = (site.list("1 2 3"), Vec::new());
+    for id in [2, 3] {
+        old_dirs.push((id, site.stop_and_copy(id)));
+        site.new_address(id);
+        site.start(id, "1 2 3");
+        let (node, addr) = (NodeId(id), site.nodes.addrs[&id].clone());
+        site.change(&MemberChange::Move { node, addr });
+        site.until_members("1 2 3");
+        site.until_all_have(1);
+    }
+    let start = |(id, dir): &(u32, PathBuf)| site.start_stranger(*id, dir, &old_list);
+    let old: Vec<Node> = old_dirs.iter().map(start).collect();
+    for node in [site.node(1), &old[0], &old[1]] {
+        until("it shows a refusal", || !node.status().refusals.is_empty());
+    }
+    commit(site.node(3), b"second");
+    site.until_all_have(2);
+
+    site.stop(2);
+    site.stop(3);
+    for node in [site.node(1), &old[0], &old[1]] {
+        until_refusal(node, "is not at the address of its seat");
+        assert_has_no_majority(node);
+    }
+    site.start_all("2 3", "1 2 3");
+    assert!(read(site.node(2), Consistency::Linearizable) >= 2);
+}
+
+#[test]
+fn a_copy_at_another_address_gives_no_majority_until_a_list_has_it() {
+    let mut site = Site::three(false);
+    site.stop(2);
+    site.new_address(3);
+    site.start(3, "1 2 3");
+    for id in [1, 3] {
+        until_refusal(site.node(id), "node 3 is not at the address of its seat");
+        assert_has_no_majority(site.node(id));
+    }
+    site.start(1, "1 2 3");
+    commit(site.node(3), b"second");
+    until("the refusals have ended", || {
+        [1, 3].iter().all(|id| site.status(*id).refusals.is_empty())
+    });
+}
+
+#[test]
+fn a_node_whose_address_is_spelled_otherwise_has_not_moved() {
+    let mut site = Site::three(false);
+    site.stop(2);
+    site.stop(3);
+    let mut list = site.list("1 2 3");
+    let (host, port) = list[2].addr.rsplit_once(':').expect("it has a port");
+    list[2].addr = format!("{host}:0{port}");
+    site.start_with(3, Config::new(NodeId(3), site.path(3), list));
+    commit(site.node(3), b"second");
+}
+
+#[test]
+fn all_nodes_move_at_once_by_their_lists() {
+    for follows in [false, true] {
+        let mut site = Site::three(follows);
+        site.stop_all();
+        (1..=3).for_each(|id| site.new_address(id));
+        site.start_all("1 2 3", "1 2 3");
+        commit(site.node(1), b"second");
+        site.until_all_have(2);
+    }
+}
+
+#[test]
+fn a_cluster_that_has_had_an_address_does_not_stop_the_one_that_has_it_now() {
+    let mut site = Site::three(false);
+    let retired = site.list("1 2 3");
+    let dirs = [1, 2].map(|id| (id, site.stop_and_copy(id)));
+    (1..=3).for_each(|id| site.wipe(id));
+    (1..=2).for_each(|id| site.new_address(id));
+    site.start_all("1 2 3", "1 2 3");
+    commit(site.node(1), b"first");
+    site.until_all_have(1);
+
+    let old = dirs.map(|(id, dir)| site.start_stranger(id, &dir, &retired));
+    commit(&old[0], b"in the retired cluster");
+    for node in [site.node(3), &old[0], &old[1]] {
+        until_refusal(node, "is not cluster");
+    }
+    site.stop(1);
+    commit(site.node(3), b"second");
+    assert!((2..=3).all(|id| site.status(id).excluded.is_none()));
+
+    until("the retired cluster has removed the address", || {
+        let is_done = old.iter().all(|node| node.members().list.len() == 2);
+        for node in old.iter().filter(|_| !is_done) {
+            drop(
+                node.change_members(&retired[..2], node.members().index)
+                    .and_then(answer),
+            );
+        }
+        is_done
+    });
+    until("the alarms have ended", || {
+        old.iter()
+            .chain([site.node(3)])
+            .all(|node| node.status().refusals.is_empty())
+    });
+}
+
+#[test]
+fn of_two_survivors_that_were_both_reset_one_stops() {
+    let mut site = Site::three(true);
+    site.stop_all();
+    for id in [1, 2] {
+        site.start(id, "1 2 3");
+        let reset = site.node(id).unsafe_reset_members().and_then(answer);
+        reset.expect("there is no leader");
+        site.stop(id);
+    }
+    site.start_all("1 2", "1 2 3");
+    assert_eq!(
+        site.until_any_excluded("1 2").1,
+        ExclusionCause::FoundedOver
+    );
+}
+
+/// Counts the commands of clients.
+#[derive(Default)]
+struct Server(u64);
+
+impl StateMachine for Server {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, _)) = batch.next() {
+            self.0 += u64::from(!entry.command.starts_with(b"own"));
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend_from_slice(&self.0.to_le_bytes());
+    }
+
+    fn housekeeping(&self) -> Vec<Vec<u8>> {
+        vec![b"own".to_vec()]
+    }
+}
+
+#[test]
+fn a_node_from_a_trial_stops_no_group_with_data() {
+    let site = Site::new(false);
+    let start = |id| {
+        let config = small(Config::new(NodeId(id), site.path(id), site.list("1 2 3")));
+        Node::start(config, Server::default()).expect("the node starts")
+    };
+    let trial = [1, 2, 3].map(start);
+    commit(&trial[2], b"own address");
+    for node in trial {
+        node.shutdown().expect("it stops in order");
+    }
+    for id in [1, 2] {
+        std::fs::remove_dir_all(site.path(id)).expect("it exists");
+    }
+    let used = [1, 2].map(start);
+    commit(&used[0], b"of a client");
+    let unused = start(3);
+    for node in used.iter().chain([&unused]) {
+        until_refusal(node, "different groups");
+    }
+    (0..20).for_each(|_| drop(commit(&used[1], b"more")));
+    assert!(used.iter().all(|node| node.status().excluded.is_none()));
+}
+
+#[test]
+fn a_founder_without_commands_takes_no_entry_of_another_founding() {
+    let mut site = Site::new(false);
+    site.start_all("1 2 3", "1 2 3");
+    until("it has its seat", || site.status(3).applied >= 2);
+    let last = site.status(3).last;
+    site.stop(3);
+    (1..=2).for_each(|id| site.wipe(id));
+    site.start_all("1 2", "1 2 3");
+    commit(site.node(1), b"of the second founding");
+    site.start(3, "1 2 3");
+    let status = until_some("it is refused, or excluded", || {
+        Some(site.status(3)).filter(|it| it.excluded.is_some() || !it.refusals.is_empty())
+    });
+    assert!(status.last <= last + 1, "{} entries", status.last);
+    assert!(site.nodes.running[&3].1.commands().is_empty());
+    commit(site.node(2), b"more");
+}
