@@ -115,11 +115,12 @@ impl Site<'_> {
         Ok(self.remedy("advice: volume mounted", &mounted))
     }
 
-    /// The operator keeps a stopped group that has answered clients, if no other is left.
+    /// The operator keeps a stopped group that has answered clients, if none serves, and no earlier one is left.
     fn resume(&mut self, at: usize) -> Applied {
         let history = self.servers[at].dir.history;
         let has_answered = history.is_some_and(|it| !self.histories[it].answered.is_empty());
-        if !has_answered || self.kept().is_some() {
+        let has_other = self.kept().is_some_and(|(kept, _)| Some(kept) != history);
+        if !has_answered || has_other || self.served[..OWN].iter().any(Option::is_some) {
             return Ok(false);
         }
         let running = (0..OWN).filter(|at| self.servers[*at].is_on());

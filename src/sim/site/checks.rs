@@ -4,14 +4,14 @@
 //!
 //! | check | exempt, and why |
 //! |---|---|
-//! | *nodes agree*: all nodes of a history have the same states | a history that is rolled back (`histories.rs`): Raft cannot prevent that |
+//! | *nodes agree*: all nodes of a history have the same states | the states that a rollback can have undone (`histories.rs`): Raft cannot prevent that |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | none |
 //! | *nodes that serve agree*: once the site is right, all members have the same state | none: also a history that was rolled back |
-//! | *one history serves* of two that have met, if one has the other's node as a voter, by id and address | they have different names; they have met only through a node, or at a seat, that the serving members do not have |
-//! | *no healthy node is excluded*: each exclusion has its cause, and only a leader stops a group with commands that was restored, or whose seats are held | none |
+//! | *no healthy node is excluded*: each exclusion has its cause | none |
+//! | the promises for a meeting of two histories | see `meetings.rs` |
 //! | *only a changed list changes the members*: a majority of the voters has it | none: an administrator's change, a reset and a replaced directory are other causes |
-//! | *no command is needed*: for one proper move on a site that was right | a history that is rolled back; two clusters with one name that a wrong address has connected |
+//! | *no command is needed*: for one proper move on a site that was right | a history that was rolled back, or skips a command |
 //! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | none |
 //! | *the operator can put things right* (`remedies.rs`) | none |
 
@@ -23,9 +23,9 @@ use crate::error::Fault;
 use crate::event::public_index;
 use crate::session::Request;
 use crate::sim::invariants::{CheckResult, Violation, violation};
-use crate::sim::site::histories::{Begin, History, as_list};
+use crate::sim::site::histories::{History, as_list};
 use crate::sim::site::ledger::State;
-use crate::sim::site::server::{Directory, Server};
+use crate::sim::site::server::Directory;
 use crate::sim::site::{ELECTION_US, OWN, STALL_US, Site, show};
 use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
@@ -36,13 +36,6 @@ const SETTLES_US: u64 = 3_000_000;
 /// A site that is not right is looked at again after so long.
 const PROBE_US: u64 = 4 * ELECTION_US;
 
-/// Two servers of different histories that have met. The first has a seat with the id and the address of the second.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Rivals {
-    servers: [usize; 2],
-    histories: [usize; 2],
-}
-
 /// After each poll.
 impl Site<'_> {
     pub(super) fn observe(&mut self, at: usize) -> CheckResult {
@@ -50,7 +43,7 @@ impl Site<'_> {
         let shared = running.process.shared.clone();
         // A node that joins may get entries before it has recorded its group, and a founder that has restarted before the seats.
         let is_undrawn =
-            shared.life_cycle.is_tentative.get() && shared.report.members.get().index == 0;
+            shared.life_cycle.standing().is_tentative && shared.report.members.get().index == 0;
         if running.founding() != 0 && !is_undrawn {
             for state in running.states.take() {
                 self.check_state(at, state)?;
@@ -63,6 +56,15 @@ impl Site<'_> {
             self.note_leader(at, own, term);
         }
         let running = self.servers[at].running.as_mut().expect("it runs");
+        let members = shared.report.members.get();
+        let is_committed = members.index <= running.process.stages.consensus.core().commit();
+        if let Some(of) = history.map(|own| &mut self.histories[own])
+            && is_committed
+            && members.founding == of.key.1
+            && of.committed.index < members.index
+        {
+            of.committed = members;
+        }
         let version = shared.report.members.version();
         let has_changed = std::mem::replace(&mut running.members_version, version) != version;
         let cause = shared.report.exclusion().map(|exclusion| exclusion.cause);
@@ -79,14 +81,16 @@ impl Site<'_> {
     fn check_state(&mut self, at: usize, state: State) -> CheckResult {
         let number = self.history_of(at, state.origin);
         self.servers[at].state = state;
-        let former = self.servers[at].dir.history.replace(number);
+        let dir = &mut self.servers[at].dir;
+        dir.applied = dir.applied.max(state.count);
+        let former = dir.history.replace(number);
         if former != Some(number) {
             former.map_or(Ok(()), |former| self.leave_history(at, former, number))?;
             self.note_places(at);
         }
         let history = &mut self.histories[number];
         let first = *history.hashes.entry(state.count).or_insert(state.hash);
-        match first == state.hash || history.is_rolled_back {
+        match first == state.hash || history.safe_count < state.count {
             true => Ok(()),
             false => violation(
                 "nodes agree",
@@ -120,7 +124,7 @@ impl Site<'_> {
         let history = &mut self.histories[number];
         let mut earlier = history.answered.iter().rev();
         let floor = earlier.find(|seen| seen.0 < begun_us).map_or(0, |it| it.1);
-        if state.count < floor && !history.is_rolled_back {
+        if state.count < floor.min(history.safe_count) {
             let facts =
                 format!("s{at} answers from {state:?}, history {number} had {floor} before");
             violation("no acknowledged write is lost", facts)?;
@@ -168,21 +172,7 @@ impl Site<'_> {
                 let mut others = (0..histories.len()).filter(|it| own != Some(*it));
                 let overlaps =
                     others.any(|it| places.iter().any(|one| histories[it].places.contains(one)));
-                // The members of a group pass its stop on, also much later.
-                let is_first = own.is_some_and(|own| !histories[own].has_stopped);
-                let running = server.running.as_ref().expect("it runs");
-                let has_commands = running.process.shared.life_cycle.has_commands.get();
-                let is_open =
-                    |it: &storage::Member| (it.voter || it.outgoing) && it.incarnation == 0;
-                let has_open_seat = server.dir.members.members().iter().any(is_open);
-                let is_restored = own.is_some_and(|own| histories[own].begin == Begin::Restored);
-                let is_safe = is_first && has_commands && (is_restored || !has_open_seat);
-                let mut others = histories.iter().enumerate().filter(|it| own != Some(it.0));
-                let is_led = others.any(|(_, it)| self.now_us < it.led_us + 2 * STALL_US);
-                (
-                    "path: excluded, founded over a member",
-                    overlaps && (is_led || !is_safe),
-                )
+                ("path: excluded, founded over a member", overlaps)
             }
             ExclusionCause::Reset => {
                 // A directory may have entries before it applies the first one.
@@ -201,9 +191,7 @@ impl Site<'_> {
             }
         };
         self.counts.add(name);
-        if let (Some(own), ExclusionCause::FoundedOver) = (own, cause) {
-            self.histories[own].has_stopped = true;
-        }
+        self.check_stop(at, cause)?;
         match has_cause {
             true => Ok(()),
             false => violation(
@@ -389,8 +377,10 @@ impl Site<'_> {
             }
             trace!(self, "wrong: {wrong:?}");
             self.check_rivals(&rivals)?;
+            self.check_settled_groups()?;
             if wrong.is_none() {
                 self.check_agreement()?;
+                self.end_rollback();
                 self.fulfil_desired_lists();
                 let copies = self.servers.iter_mut().flat_map(|it| &mut it.copies);
                 copies.for_each(|copy| copy.is_unmounted = false);
@@ -406,88 +396,6 @@ impl Site<'_> {
                 self.end_desired_lists(at);
             }
         }
-    }
-
-    /// Adds the servers that have met, and whose histories share a seat.
-    fn find_rivals(&mut self, rivals: &mut Vec<Rivals>) {
-        let count = self.servers.len();
-        for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
-            let (one, other) = (&self.servers[a], &self.servers[b]);
-            let history = |at: usize| {
-                self.servers[at]
-                    .running
-                    .as_ref()
-                    .and(self.servers[at].dir.history)
-            };
-            let (Some(ours), Some(theirs)) = (history(a), history(b)) else {
-                continue;
-            };
-            let counts = |at: usize| self.status(at).is_some_and(|it| it.excluded.is_none());
-            let has_seat = |dir: &Directory| has_seat_for(dir, other);
-            // A node that was removed does not learn of later changes.
-            let dirs = self
-                .servers
-                .iter()
-                .map(|it| &it.dir)
-                .filter(|it| it.history == Some(ours));
-            let has =
-                has_seat(&one.dir) && dirs.max_by_key(|it| it.members.index).is_some_and(has_seat);
-            let pair = Rivals {
-                servers: [a, b],
-                histories: [ours, theirs],
-            };
-            let is_new = ours != theirs && !rivals.contains(&pair);
-            let is_named = !one.cluster.is_empty() && !other.cluster.is_empty();
-            let have_met = self.network.state().have_met(a, b);
-            if !(is_new && has && have_met && counts(a) && counts(b)) {
-                continue;
-            }
-            if is_named && one.cluster != other.cluster {
-                self.counts.add("exempt: clusters with different names met");
-            } else {
-                rivals.push(pair);
-                trace!(
-                    self,
-                    "histories {ours} and {theirs} have met: s{a} has s{b} as a member"
-                );
-            }
-        }
-    }
-
-    fn check_rivals(&mut self, rivals: &[Rivals]) -> CheckResult {
-        self.counts
-            .add_many("path: two histories met", (!rivals.is_empty()).into());
-        for &Rivals { servers, histories } in rivals {
-            if !histories.iter().all(|it| self.served.contains(&Some(*it))) {
-                continue;
-            }
-            let ([a, b], [ours, theirs]) = (servers, histories);
-            let shares_seat = self
-                .serving(ours)
-                .any(|dir| has_seat_for(dir, &self.servers[b]));
-            if shares_seat && self.is_member_of(a, ours) && self.is_member_of(b, theirs) {
-                violation("one history serves", format!("both of {histories:?} do"))?;
-            }
-            self.counts
-                .add("exempt: histories met through a former member");
-        }
-        Ok(())
-    }
-
-    /// The directories that have served this history during the last probe. After a rollback, others may have later members.
-    fn serving(&self, history: usize) -> impl Iterator<Item = &Directory> {
-        let servers = self.servers.iter().zip(&self.served);
-        servers
-            .filter_map(move |(server, served)| (*served == Some(history)).then_some(&server.dir))
-    }
-
-    /// Whether a server serves this history, or one that does names the server's directory.
-    fn is_member_of(&self, at: usize, history: usize) -> bool {
-        let server = &self.servers[at];
-        let mut named = self
-            .serving(history)
-            .filter_map(|dir| dir.members.member(server.id.0.into()));
-        self.served[at] == Some(history) || named.any(|it| it.incarnation == server.dir.incarnation)
     }
 
     /// The members, which all serve, have the same state once the clients pause.
@@ -528,10 +436,4 @@ impl Site<'_> {
         }
         None
     }
-}
-
-/// Whether a directory's log has a voter with the id and the address of a server.
-fn has_seat_for(dir: &Directory, server: &Server) -> bool {
-    let member = dir.members.member(server.id.0.into());
-    member.is_some_and(|it| it.voter && it.address == server.address)
 }

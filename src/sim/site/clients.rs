@@ -15,8 +15,8 @@ const INTERVAL_US: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     pub(super) next_us: u64,
-    /// By the number of a request: when it began.
-    begun_us: Vec<u64>,
+    /// By the number of a request: when it began, and whether it is a command.
+    begun_us: Vec<(u64, bool)>,
     /// By server: the begin of the latest request that it has answered, and the history of that answer.
     answered: BTreeMap<usize, (u64, usize)>,
 }
@@ -55,7 +55,7 @@ impl Site<'_> {
             return;
         };
         let (number, mut bytes) = (self.clients.count(), Vec::new());
-        self.clients.begun_us.push(self.now_us);
+        self.clients.begun_us.push((self.now_us, padding.is_some()));
         if self.plan.has_sessions {
             header.encode(&mut bytes);
         }
@@ -91,8 +91,9 @@ impl Site<'_> {
                 violation("replies are correct", format!("s{at}, request {number}"))?;
                 continue;
             };
-            let begun_us = self.clients.begun_us[number as usize];
+            let (begun_us, is_command) = self.clients.begun_us[number as usize];
             let history = self.check_answer(at, begun_us, state)?;
+            self.histories[history].is_written |= is_command;
             let latest = self.clients.answered.entry(at).or_default();
             *latest = (*latest).max((begun_us, history));
             self.counts.add("answers");

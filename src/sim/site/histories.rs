@@ -36,10 +36,12 @@ pub(super) struct History {
     pub(super) members_index: Index,
     /// The entries whose members an administrator has asked to change.
     pub(super) asked: BTreeSet<Index>,
-    /// When one of its nodes was last seen to lead.
-    pub(super) led_us: u64,
-    /// One of its nodes was excluded because of another history.
-    pub(super) has_stopped: bool,
+    /// The latest members that a node has known to be committed.
+    pub(super) committed: Arc<Membership>,
+    /// A client's command was acknowledged.
+    pub(super) is_written: bool,
+    /// The history from which it was reset.
+    pub(super) parent: Option<usize>,
     /// The operator has reset the members on one of its directories.
     pub(super) was_reset: bool,
     /// The directories that the operator has taken away: their node ids and their positions.
@@ -48,18 +50,30 @@ pub(super) struct History {
     leaderships: BTreeSet<(usize, u64)>,
     /// A majority may have forgotten a promise, and nothing tells the others so: see [`Site::lose_promises`].
     pub(super) is_rolled_back: bool,
+    /// No rollback can have undone the states up to this count.
+    pub(super) safe_count: u64,
+}
+
+impl History {
+    /// The voters, if the group is *settled*: it has several, all seats are held, and a client has written to it.
+    pub(super) fn settled_voters(&self) -> Option<Vec<&storage::Member>> {
+        let voters = Vec::from_iter(self.committed.members().iter().filter(|it| it.voter));
+        let are_held = voters.iter().all(|it| it.incarnation != 0);
+        (self.is_written && !self.committed.joint && voters.len() > 1 && are_held).then_some(voters)
+    }
 }
 
 impl Site<'_> {
     /// The history of a server that has a state with this origin.
     pub(super) fn history_of(&mut self, at: usize, origin: u64) -> usize {
-        let founding = self.servers[at]
-            .running
-            .as_ref()
-            .expect("it runs")
-            .founding();
+        let running = self.servers[at].running.as_ref().expect("it runs");
+        let founding = running.founding();
         let key = (origin, founding);
-        if let Some(found) = self.histories.iter().position(|one| one.key == key) {
+        // A skipped command changes the number that a node announces, and not that in its log.
+        let logged = running.process.shared.report.members.get().founding;
+        let find = |key| self.histories.iter().position(|one| one.key == key);
+        let unskipped = || find((origin, logged)).filter(|_| self.has_skipped);
+        if let Some(found) = find(key).or_else(unskipped) {
             return found;
         }
         let begin = match self.histories.iter().any(|one| one.key.0 == origin) {
@@ -81,12 +95,14 @@ impl Site<'_> {
             places: BTreeSet::new(),
             members_index: 0,
             asked: BTreeSet::new(),
-            led_us: self.now_us,
-            has_stopped: false,
+            committed: Arc::default(),
+            is_written: false,
+            parent: None,
             was_reset: false,
             lost: Vec::new(),
             leaderships: BTreeSet::new(),
             is_rolled_back: false,
+            safe_count: u64::MAX,
         });
         number
     }
@@ -96,7 +112,7 @@ impl Site<'_> {
     pub(super) fn note_restore(&mut self, founding: u64) {
         self.restored.insert(founding);
         if let Some(history) = self.histories.iter().position(|it| it.key.1 == founding) {
-            self.roll_back(history, "exempt: group began twice with a backup");
+            self.roll_back(history, 0, "exempt: group began twice with a backup");
         }
     }
 
@@ -107,6 +123,9 @@ impl Site<'_> {
         if !continues && !old.answered.is_empty() {
             let facts = format!("s{at} had history {former}, and has {next}");
             violation("no acknowledged write is overwritten", facts)?;
+        }
+        if continues {
+            self.histories[next].parent.get_or_insert(former);
         }
         let server = &mut self.servers[at];
         server.look();
@@ -182,14 +201,22 @@ impl Site<'_> {
             quorums.any(|voters| of.lost.iter().any(|it| could_elect(&voters, it)));
         drop(quorums);
         if is_rolled_back {
-            self.roll_back(history, "exempt: history rolled back");
+            // Each directory that may vote has what it has applied.
+            let is_named = |dir: &Directory| {
+                let mut members = taken.members.members().iter().chain(of.committed.members());
+                members.any(|it| it.incarnation == dir.incarnation && it.incarnation != 0)
+            };
+            let dirs = servers()
+                .map(|server| &server.dir)
+                .filter(|it| is_of(it) || is_named(it));
+            let safe_count = dirs.map(|it| it.applied).min().unwrap_or(0);
+            self.roll_back(history, safe_count, "exempt: history rolled back");
         }
     }
 
     /// A server leads its history in this term. A restored one begins again if each voter's id is taken by a directory without seats.
     pub(super) fn note_leader(&mut self, at: usize, history: usize, term: u64) {
         let of = &mut self.histories[history];
-        of.led_us = self.now_us;
         if !of.leaderships.insert((at, term)) || of.begin != Begin::Restored || of.hashes.len() < 2
         {
             return;
@@ -207,21 +234,58 @@ impl Site<'_> {
         let members = &self.servers[at].dir.members;
         let are_taken = voters_of(members).all(|voters| voters.iter().all(is_taken));
         if members.index == 0 && are_taken {
-            self.roll_back(history, "exempt: group began twice with a backup");
+            self.roll_back(history, 0, "exempt: group began twice with a backup");
         }
     }
 
-    fn roll_back(&mut self, history: usize, why: &'static str) {
-        if !std::mem::replace(&mut self.histories[history].is_rolled_back, true) {
+    pub(super) fn roll_back(&mut self, history: usize, safe_count: u64, why: &'static str) {
+        let of = &mut self.histories[history];
+        of.safe_count = of.safe_count.min(safe_count);
+        if !std::mem::replace(&mut of.is_rolled_back, true) {
             self.counts.add(why);
-            trace!(self, "history {history} is rolled back");
         }
+        trace!(
+            self,
+            "history {history} is rolled back, at most to {safe_count}"
+        );
+    }
+
+    /// The wanted servers serve one state, and no other runs their history. So what they acknowledge from now on has to last, until one
+    /// of the other directories starts.
+    pub(super) fn end_rollback(&mut self) {
+        let history = self.servers[self.wanted[0]].dir.history;
+        let is_alone = (0..self.servers.len()).all(|at| {
+            let server = &self.servers[at];
+            self.wanted.contains(&at) == (server.is_on() && server.dir.history == history)
+        });
+        let Some(of) = history.map(|it| &mut self.histories[it]) else {
+            return;
+        };
+        if !is_alone || of.safe_count == u64::MAX {
+            return;
+        }
+        let safe_count = std::mem::replace(&mut of.safe_count, u64::MAX);
+        of.hashes.retain(|count, _| *count <= safe_count);
+        of.answered.retain(|(_, count)| *count <= safe_count);
+        for server in &mut self.servers {
+            let is_stopped = !server.is_on();
+            let stopped = is_stopped.then_some(&mut server.dir);
+            for dir in server
+                .copies
+                .iter_mut()
+                .chain(stopped)
+                .filter(|it| it.history == history)
+            {
+                dir.safe_count = dir.safe_count.min(safe_count);
+            }
+        }
+        self.counts.add("path: checks resumed after a rollback");
     }
 }
 
 /// The voters, and during a change also the outgoing ones.
 fn voters_of(members: &Arc<Membership>) -> impl Iterator<Item = Vec<u64>> + use<> {
-    let ids = crate::flow::shared::members::ids_of(members);
+    let ids = crate::flow::members::ids_of(members);
     let both = [ids.voters, ids.outgoing].into_iter();
     both.filter(|voters| !voters.is_empty())
 }

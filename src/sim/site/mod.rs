@@ -11,14 +11,16 @@
 //! |---|---|
 //! | `server.rs`, `ledger.rs` | a server, and its state machine |
 //! | `clients.rs` | commands and reads |
-//! | `moves.rs`, `advice.rs`, `remedies.rs` | how the operator errs, and puts things right |
-//! | `histories.rs`, `checks.rs` | which histories there are; the checks, and what each one exempts |
+//! | `moves.rs`, `leftovers.rs`, `advice.rs`, `remedies.rs` | how the operator errs, and puts things right |
+//! | `histories.rs`, `checks.rs`, `meetings.rs` | which histories there are; the checks, and what each one exempts |
 
 mod advice;
 mod checks;
 mod clients;
 mod histories;
 mod ledger;
+mod leftovers;
+mod meetings;
 mod moves;
 mod remedies;
 mod server;
@@ -59,7 +61,10 @@ const DAY_US: i64 = 86_400_000_000;
 const MAX_SPINS: u32 = 1_000;
 
 /// The paths that a long run must have reached.
-const PATHS: [&str; 25] = [
+const PATHS: [&str; 28] = [
+    "operator: an old machine boots",
+    "path: settled majority checked",
+    "path: checks resumed after a rollback",
     "operator: a restored member starts late",
     "operator: only some members are restored",
     "path: seats written",
@@ -172,6 +177,8 @@ struct Site<'a> {
     administered: Vec<Arc<Membership>>,
     /// The servers that the operator means to be the members.
     wanted: Vec<usize>,
+    /// The operator has skipped a command.
+    has_skipped: bool,
     /// There are no faults for now.
     is_calm: bool,
     fault_us: u64,
@@ -238,6 +245,7 @@ impl<'a> Site<'a> {
             restored: BTreeSet::new(),
             administered: Vec::new(),
             wanted: Vec::new(),
+            has_skipped: false,
             is_calm: true,
             fault_us: 0,
             counts: Counts::default(),
@@ -271,10 +279,6 @@ impl<'a> Site<'a> {
     fn settle(&mut self, needs_no_command: bool, is_last: bool) -> Result<bool, super::Violation> {
         self.calm_down()?;
         let wrong = self.check_calm_site()?;
-        let is_exempt = needs_no_command && self.has_namesake();
-        self.counts
-            .add_many("exempt: two clusters with one name met", is_exempt.into());
-        let needs_no_command = needs_no_command && !is_exempt;
         match wrong {
             None if needs_no_command => self.counts.add("path: right without a command"),
             None => {}

@@ -35,9 +35,14 @@ pub(super) enum Move {
     Unmounted,
     RestoreBeside,
     RestoreInPlace,
+    CopyBeside,
+    LeaveBehind,
+    ReuseAddress,
+    Reset,
+    Skip,
 }
 
-pub(super) const MOVES: [(Move, &str); 16] = [
+pub(super) const MOVES: [(Move, &str); 21] = [
     (Move::Grow, "operator: lists grow"),
     (Move::Shrink, "operator: lists shrink"),
     (Move::Replace, "operator: a node is replaced in the lists"),
@@ -59,6 +64,20 @@ pub(super) const MOVES: [(Move, &str); 16] = [
     (
         Move::RestoreInPlace,
         "operator: a backup is restored in place",
+    ),
+    (
+        Move::CopyBeside,
+        "operator: a copy runs beside its original",
+    ),
+    (Move::LeaveBehind, "operator: nodes move by command"),
+    (
+        Move::ReuseAddress,
+        "operator: another cluster reuses an address",
+    ),
+    (Move::Reset, "operator: nodes that are cut off are reset"),
+    (
+        Move::Skip,
+        "operator: a command is skipped beside a learner",
     ),
 ];
 
@@ -89,7 +108,13 @@ impl Site<'_> {
         let (spare, mut next) = (self.shuffled(&spare), self.shuffled(&self.wanted.clone()));
         let has_copy = self.servers.iter().any(|server| !server.copies.is_empty());
         let backup = self.back_up(one);
+        let is_beside_free = self.servers[OWN..].iter().all(|it| it.dir.host.is_none());
         let is_possible = match drawn {
+            Move::CopyBeside => count > 2 && one < BESIDE && is_beside_free && self.is_steady(),
+            Move::LeaveBehind => count > 1 && one < BESIDE && is_beside_free && self.is_steady(),
+            Move::ReuseAddress => count > 2 && one < BESIDE && is_beside_free,
+            Move::Reset => count > 2,
+            Move::Skip => count < 5 && !self.has_skipped && self.is_steady(),
             Move::Grow | Move::Unmounted => count < 5,
             Move::Shrink | Move::WipeMajority => count > 1,
             Move::Clone => one < BESIDE && self.servers[OWN].dir.host.is_none(),
@@ -139,6 +164,19 @@ impl Site<'_> {
                 self.wipe_all(&next).map(|_| false)?
             }
             Move::Clone => self.run_clone(one)?,
+            Move::CopyBeside => self.run_copy(one, next[0]).map(|()| true)?,
+            Move::LeaveBehind => {
+                next.retain(|at| *at != one && *at < BESIDE);
+                next.truncate(self.rng.pick(&[0, 1, 1]));
+                next.push(one);
+                self.leave_behind(&next).map(|()| false)?
+            }
+            Move::ReuseAddress => self.reuse_address(one).map(|()| false)?,
+            Move::Reset => {
+                next.truncate(self.rng.pick(&[1, 2]));
+                self.reset_each(&next).map(|()| false)?
+            }
+            Move::Skip => self.skip_command(spare[0]).map(|()| false)?,
             Move::Copy => {
                 next.into_iter().for_each(|at| self.copy_volume(at));
                 self.run_for(1_000_000).map(|()| true)?
@@ -189,7 +227,7 @@ impl Site<'_> {
                 self.restart_all(&servers, &list).map(|()| is_beside)?
             }
         };
-        Ok(is_proper && !self.histories.iter().any(|it| it.is_rolled_back))
+        Ok(is_proper && !self.has_skipped && !self.histories.iter().any(|it| it.is_rolled_back))
     }
 
     /// The group runs without its first server. Then a directory is lost, and only these two run for a while.

@@ -7,7 +7,7 @@
 //! | a node is down, has a wrong list, or runs although it has left | corrects the lists, and starts or stops the nodes |
 //! | two processes use one id | stops the cluster beside |
 //! | a node is excluded, or has stopped for its digest | empties its directory. Without `follow_list`, or a list that leads to the group, it joins by the cluster's id |
-//! | a node is refused as one of another cluster or group than the one to keep | the same |
+//! | a node is refused as one of another cluster or group than the one to keep, or for its outdated directory | the same |
 //! | a node says that the majority is lost; or there is no leader, without `follow_list`, with a voter permanently down, or after a rollback | resets the members on the node with the most recent log |
 //! | that node refuses, because it has heard of its removal | empties its directory |
 //! | after a rollback, there is a leader and nobody serves, and other remedies do not apply or have failed | empties the leader's directory |
@@ -129,7 +129,7 @@ impl Site<'_> {
 
     /// Whether a node says that two processes use one id. A wrong address has led to the cluster beside, which has the same name, and
     /// a host keeps such a connection.
-    pub(super) fn has_namesake(&self) -> bool {
+    fn has_namesake(&self) -> bool {
         let statuses = (0..self.servers.len()).filter_map(|at| self.status(at));
         let mut refusals = statuses.flat_map(|status| status.refusals);
         self.servers[OWN].is_on() && refusals.any(|one| one.reason.contains("the same node id"))
@@ -181,14 +181,14 @@ impl Site<'_> {
 
     /// Empties the directories that are excluded, or of another group. Also stops the nodes that have left, and are no members of the group to keep.
     fn empty_strangers(&mut self) -> Applied {
-        let Some((history, at)) = self.kept() else {
+        let Some((history, kept_at)) = self.kept() else {
             // Nothing is left: the operator begins anew, or restores a backup.
             let is_used = |at: &usize| self.servers[*at].is_on() || self.wanted.contains(at);
             let all: Vec<usize> = (0..OWN).filter(is_used).collect();
             self.remedy("remedy: founded anew", &all);
             return self.empty_all(&all).map(|()| true);
         };
-        let kept = self.status(at).expect("it runs");
+        let kept = self.status(kept_at).expect("it runs");
         let is_excluded = |at: &usize| {
             let server = &self.servers[*at];
             let is_excluded = server.running.as_ref().is_some_and(|it| it.is_excluded);
@@ -208,7 +208,18 @@ impl Site<'_> {
                 .dir
                 .history
                 .is_some_and(|it| it != history);
-            differs || has_other || !is_member && !self.wanted.contains(at)
+            let dir = &self.servers[*at].dir;
+            let seat = self.servers[kept_at].dir.members.member(status.id.0.into());
+            let is_replaced =
+                seat.is_some_and(|it| ![0, dir.incarnation].contains(&it.incarnation));
+            let is_outdated = is_replaced && status.last > 0 && self.served[*at].is_none();
+            let number = |at: usize| self.servers[at].running.as_ref().map(|it| it.founding());
+            let skips_other = self.has_skipped && status.last > 0 && number(*at) != number(kept_at);
+            differs
+                || has_other
+                || is_outdated
+                || skips_other
+                || !is_member && !self.wanted.contains(at)
         };
         let strangers: Vec<usize> = (0..OWN).filter(is_stranger).collect();
         let has_applied = self.remedy("remedy: directory of another group emptied", &strangers)
@@ -261,7 +272,7 @@ impl Site<'_> {
         }
     }
 
-    fn reset_on(&mut self, at: usize, history: usize) -> Applied {
+    pub(super) fn reset_on(&mut self, at: usize, history: usize) -> Applied {
         self.remedy("remedy: members reset", &[at]);
         self.histories[history].was_reset = true;
         let running = self.servers[at].running.as_mut().expect("it runs");

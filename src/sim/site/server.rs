@@ -42,6 +42,10 @@ pub(super) struct Directory {
     pub(super) incarnation: u64,
     /// The history of which the directory's node has applied something last.
     pub(super) history: Option<usize>,
+    /// The highest count of a state that it has had.
+    pub(super) applied: u64,
+    /// A rollback may have undone its states after this count.
+    pub(super) safe_count: u64,
     /// The directory is the volume of its server, which runs with another directory because it is not mounted.
     pub(super) is_unmounted: bool,
     /// The directory's first start has `GroupConfig::rejoin_with_empty_dir`.
@@ -65,6 +69,8 @@ impl Directory {
             host: None,
             incarnation: 0,
             history: None,
+            applied: 0,
+            safe_count: u64::MAX,
             is_unmounted: false,
             rejoins: false,
             durable: Position::default(),
@@ -204,6 +210,11 @@ impl Site<'_> {
             trace!(self, "s{at} does not start: {refusal}");
             self.counts.add("path: list refused at the start");
             return Ok(());
+        }
+        let dir = &mut self.servers[at].dir;
+        if let Some(history) = dir.history.filter(|_| dir.safe_count < u64::MAX) {
+            let safe_count = std::mem::replace(&mut dir.safe_count, u64::MAX);
+            self.roll_back(history, safe_count, "exempt: history rolled back");
         }
         let server = &mut self.servers[at];
         if let Some((cluster, _)) = server.dir.host
