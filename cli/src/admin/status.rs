@@ -149,6 +149,7 @@ fn problems(survey: &Survey) -> Vec<String> {
             if report.is_member == Some(false) && !is_explained {
                 say("is no member, and waits to be added");
             }
+            let is_explained = is_explained || !report.refusals.is_empty();
             if let Some(leader) = deaf_leader(survey, group, node).filter(|_| !is_explained) {
                 say(&format!(
                     "cut off: it does not answer its leader, node {leader}. Check the network between them"

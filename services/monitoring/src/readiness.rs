@@ -54,7 +54,10 @@ fn obstacle(status: &Status) -> Option<String> {
     }
     let leaderless = || {
         let usual = "a majority of the members has to run and be connected";
-        let why = status.list_problem.as_deref().unwrap_or(usual);
+        // A copy or an old machine has a list that the others must not take.
+        let refusal = status.refusals.iter().find(|it| it.by_peer);
+        let refusal = refusal.map(|it| it.reason.as_str());
+        let why = refusal.or(status.list_problem.as_deref()).unwrap_or(usual);
         format!("no leader known: {why}")
     };
     let not_member = status.why_not_member();
