@@ -457,12 +457,15 @@ fn a_follower_catches_up_by_one_snapshot_under_load() {
     };
     let follower = NodeId(leader.0 % 3 + 1);
     cluster.disconnect(follower);
+    cluster.run_for(Duration::from_secs(10)); // A connection that lasts would deliver the entries late.
     (0..50).for_each(|_| _ = propose(&mut cluster));
     cluster.run_for(Duration::from_secs(1));
     cluster.reconnect(follower);
-    while cluster.node(follower).status().snapshot.receiving.is_none() {
+    let has_begun = (0..10_000).any(|_| {
         cluster.run_for(Duration::from_millis(1));
-    }
+        cluster.node(follower).status().snapshot.receiving.is_some()
+    });
+    assert!(has_begun, "it gets no snapshot");
     let refused = cluster
         .node(follower)
         .with_max_lag(1000)
