@@ -115,7 +115,7 @@ pub(crate) struct Directory {
 pub(crate) struct Place {
     /// 0: the node is of a release that does not announce it.
     pub(crate) address: u32,
-    /// Its seat's address in its own log, which may be spelled otherwise. 0: the node *has moved*, and runs at another one.
+    /// Its seat's address in its own log, which may be spelled otherwise. 0: the node *has moved* from a confirmed one.
     pub(crate) seat: u32,
 }
 

@@ -105,7 +105,8 @@ impl StatusExchange {
     fn find_place(&mut self) {
         let (members, address) = (self.shared.report.members.get(), self.own.own_address);
         let own = members.member(self.shared.id.0.into());
-        let held = own.filter(|it| it.incarnation == self.own.incarnation);
+        let held =
+            own.filter(|it| it.incarnation == self.own.incarnation && it.has_confirmed_address());
         let seat = held.map_or(address, |it| address_number(&it.address));
         let seat = if [address, self.alias].contains(&seat) {
             seat
