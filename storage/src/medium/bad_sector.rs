@@ -82,8 +82,11 @@ fn read_in_page(file: &impl File, offset: u64, out: &mut [u8]) -> io::Result<()>
     let (page, skip) = (page.room(), (offset % PAGE) as usize);
     let start = offset - skip as u64;
     let len = file.read_past_cache(start, page).inspect_err(|error| {
-        let error = format_args!("at offset {start}: {error}");
-        warn(Survived::PageRead, file.path(), &error);
+        warn(
+            Survived::PageRead,
+            file.path(),
+            &format_args!("at offset {start}: {error}"),
+        );
     })?;
     let found = page[..len].get(skip..skip + out.len());
     out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
