@@ -151,7 +151,11 @@ fn the_old_machine_of_a_server_with_a_wildcard_does_not_take_its_new_address() {
     let old_config = fs::read_to_string(site.servers.config(2)).expect("it was written");
     site.peer_ports[2] = site.servers.ports.next();
     let old_port = std::mem::replace(&mut site.servers.client_ports[2], site.servers.ports.next());
-    (0..3).for_each(|at| site.start(at, "0.0.0.0", 3, ""));
+    for at in 0..3 {
+        // The last one learns its address from the others.
+        site.start(at, "0.0.0.0", 3, "");
+        site.servers.until("it answers", || site.members(at));
+    }
     site.servers.until("it has moved", || {
         site.members(0).filter(|it| it[2] == site.addr(2))
     });
