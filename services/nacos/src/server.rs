@@ -270,6 +270,9 @@ fn run(
     if let Some(file) = setup.file.clone() {
         runtime.spawn(tasks::settings::watch(file));
     }
+    if setup.follows_list && setup.pod.is_none() {
+        runtime.spawn(tasks::moved::take_seat(app.clone()));
+    }
     let grpc = until_listening(bound, http, grpc_port);
     process::notify_ready();
     let revised = runtime.block_on(accept(listener, grpc, app, listed, stop));

@@ -7,6 +7,7 @@ mod empty_services;
 mod health;
 mod incarnations;
 mod leases;
+pub(crate) mod moved;
 mod push;
 pub(crate) mod readiness;
 pub(crate) mod settings;

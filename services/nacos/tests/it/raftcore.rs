@@ -181,4 +181,5 @@ fn a_server_with_another_address_rejoins() {
         asked.all(|server| server["role"].is_string()).then_some(())
     });
     is_back(&mut servers, moved, other);
+    servers.until("it says so", || servers.log("this server has moved from"));
 }

@@ -1,0 +1,75 @@
+//! A server that has moved with its directory returns by itself, also if only its own list has the new address.
+//!
+//! The others do not count a directory at another address, since it may be a copy. So the server makes the request of
+//! `ringraft admin move`, under the condition by which a new line gets a member's id (`ids.rs`): the member's address is neither listed
+//! nor answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringraft::admin::{AdminError, Hosts};
+use ringraft::{MemberChange, Status};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::app::App;
+use crate::ids::{self, GROUP};
+use crate::options::Options;
+
+/// Between two attempts, and before the first one: servers that have the new list need no request.
+const PAUSE: Duration = Duration::from_secs(3);
+
+/// Ends when the members have this server at its listed address.
+pub(crate) async fn take_seat(app: Arc<App>) {
+    loop {
+        sleep(PAUSE).await;
+        let (app, status) = (app.clone(), app.node.status());
+        let Some((old, new)) = addresses(&app.options, &status) else {
+            return;
+        };
+        // A list that has not changed has no problem, and undoes no move.
+        if status.leader.is_some() || status.list_problem.is_none() {
+            continue;
+        }
+        let asked = spawn_blocking(move || ask(&app.options, &status, &old, new)).await;
+        if let Ok(Err(error)) = asked {
+            tracing::debug!("this server's address is not changed yet: {error}");
+        }
+    }
+}
+
+/// This server's address among the members and in its list, if the list no longer has the former.
+fn addresses(options: &Options, status: &Status) -> Option<(String, String)> {
+    let member = status.members.list.iter().find(|it| it.id == status.id)?;
+    let mut listed = options.servers.iter().map(|server| server.member().addr);
+    let own = options.own().ok()?.member().addr;
+    listed
+        .all(|addr| addr != member.addr)
+        .then(|| (member.addr.clone(), own))
+}
+
+/// Blocks.
+fn ask(options: &Options, status: &Status, old: &str, new: String) -> Result<(), AdminError> {
+    let (node, guard) = (status.id, &options.guard);
+    if ids::ask(old, guard).is_ok_and(|(client, _)| client.cluster() == status.cluster) {
+        return Ok(());
+    }
+    let listed = options.servers.iter().map(|server| server.member().addr);
+    let others = Vec::from_iter(listed.filter(|addr| *addr != new));
+    let mut hosts = Hosts::new(&others, guard.clone(), ids::LIMIT);
+    let Some((_, leader)) = hosts.leader(GROUP)? else {
+        return Ok(());
+    };
+    // The directory of another history, or one that was left behind after a move, asks for nothing.
+    let is_same_history = leader.founding == format!("{:x}", status.founding);
+    let (members, peers) = (&leader.members.list, &leader.peers);
+    let is_at_old = members.iter().any(|it| it.id == node.0 && it.addr == old);
+    let is_active = peers.iter().any(|it| it.id == node.0 && it.active);
+    if is_same_history && is_at_old && !is_active {
+        let moved = format!("this server has moved from {old} to {new}");
+        let change = MemberChange::Move { node, addr: new };
+        hosts.change_members(GROUP, &change, Some(leader.members.index))?;
+        tracing::info!("{moved}");
+    }
+    Ok(())
+}
