@@ -93,7 +93,8 @@ fn the_commit_index_does_not_apply_to_records_of_another_term() {
 
 #[test]
 fn a_shorter_log_lowers_the_commit_index_wherever_the_power_fails() {
-    let shorten: [fn(&mut Log<Memory>) -> Result<(), StorageError>; 2] = [
+    type Shorten = fn(&mut Log<Memory>) -> Result<(), StorageError>;
+    let shorten: [Shorten; 2] = [
         |log| log.truncate_after(7),
         |log| take(&log.snapshots(), 7, 2, 100).and_then(|_| log.reset_to(7, 2)),
     ];

@@ -140,6 +140,7 @@ fn a_cluster_that_has_had_an_address_does_not_stop_the_one_that_has_it_now() {
         }
         is_done
     });
+    site.start(1, "1 2 3"); // The refusal of an absent member's id is shown until that member is back.
     until("the alarms have ended", || {
         old.iter()
             .chain([site.node(3)])
