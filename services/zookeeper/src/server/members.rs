@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ringraft::{ChangeError, Index, Member, MemberChange, Members, Status};
+use ringraft::{ChangeError, Index, Member, MemberChange, Members, Pending, Status};
 
 use super::Server;
 use crate::protocol::jute::Output;
@@ -40,10 +40,32 @@ pub(super) struct Leading {
     seen_since: Option<Instant>,
     /// The members that it has asked for since. One for an earlier text may still be in flight.
     asked: Vec<Vec<Member>>,
+    /// The change that has no answer yet, with its members.
+    change: Option<(Pending<ChangeError>, Vec<Member>)>,
     /// The version of the node whose `reconfig` was given up.
     given_up: Option<i32>,
     /// The client addresses that servers have reported as missing from their lines, by server id.
     pub(super) reported: BTreeMap<u32, String>,
+}
+
+impl Leading {
+    fn see(&mut self, list: Vec<Member>) {
+        self.seen_list = list;
+        self.asked.clear();
+        self.seen_since = Some(Instant::now());
+    }
+
+    /// The members of a change that has succeeded count as seen, although an administrator may have taken it back already.
+    fn take_answer(&mut self) {
+        let Some((change, list)) = self.change.take() else {
+            return;
+        };
+        match change.wait_timeout(Duration::ZERO) {
+            Err(change) => self.change = Some((change, list)),
+            Ok(Ok(_)) => self.see(list),
+            Ok(Err(error)) => log_failure(&error),
+        }
+    }
 }
 
 impl Server {
@@ -51,6 +73,7 @@ impl Server {
         if !self.has_applied_earlier_terms(term) {
             return;
         }
+        self.members.take_answer();
         let (members, node) = (self.node.members(), self.clients.servers.clone());
         let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
         if members.changing {
@@ -104,9 +127,7 @@ impl Server {
         let has_changed = seen.is_none() || leading.seen_list != members.list;
         let is_overtaken = seen.is_some() && has_changed && !leading.asked.contains(&members.list);
         if has_changed {
-            leading.seen_list.clone_from(&members.list);
-            leading.asked.clear();
-            leading.seen_since = Some(Instant::now());
+            leading.see(members.list.clone());
         }
         // The backup of an ensemble brings its text along.
         let is_member = |line: &Member| members.list.iter().any(|one| one.addr == line.addr);
@@ -141,14 +162,12 @@ impl Server {
             }
             leading.asked.push(next.clone());
         }
-        if next == members.list {
+        if next == members.list || leading.change.is_some() {
             return true;
         }
-        // It fails if a new server has not caught up, for example, and is tried again.
-        let log = |error: ChangeError| tracing::debug!("servers not changed yet: {error}");
         match self.node.change_members(&next, members.index) {
-            Ok(change) => change.on_complete(move |changed| drop(changed.map_err(log))),
-            Err(error) => log(error),
+            Ok(change) => leading.change = Some((change, next)),
+            Err(error) => log_failure(&error),
         }
         true
     }
@@ -162,6 +181,11 @@ impl Server {
         body.int(node.version);
         self.update_as(ids.get(), op::SET_DATA, &body);
     }
+}
+
+/// A change fails if a new server has not caught up, for example, and is tried again.
+fn log_failure(error: &ChangeError) {
+    tracing::debug!("servers not changed yet: {error}");
 }
 
 /// Leaves the learners that do not answer without their vote, if the other voters of `next` are a majority. Returns their addresses.
