@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringraft::admin::{AdminError, Hosts};
+use ringraft::admin::Hosts;
 use ringraft::{MemberChange, Status};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -21,6 +21,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 
 /// Ends when the members have this server at its listed address.
 pub(crate) async fn take_seat(app: Arc<App>) {
+    let mut logged = None;
     loop {
         sleep(PAUSE).await;
         let (app, status) = (app.clone(), app.node.status());
@@ -32,8 +33,10 @@ pub(crate) async fn take_seat(app: Arc<App>) {
             continue;
         }
         let asked = spawn_blocking(move || ask(&app.options, &status, &old, new)).await;
-        if let Ok(Err(error)) = asked {
-            tracing::debug!("this server's address is not changed yet: {error}");
+        if let Ok(Err(why)) = asked
+            && logged.replace(why.clone()).as_ref() != Some(&why)
+        {
+            tracing::warn!("this server's address is not changed yet: {why}");
         }
     }
 }
@@ -49,15 +52,17 @@ fn addresses(options: &Options, status: &Status) -> Option<(String, String)> {
 }
 
 /// Blocks.
-fn ask(options: &Options, status: &Status, old: &str, new: String) -> Result<(), AdminError> {
+fn ask(options: &Options, status: &Status, old: &str, new: String) -> Result<(), String> {
     let (node, guard) = (status.id, &options.guard);
     if ids::ask(old, guard).is_ok_and(|(client, _)| client.cluster() == status.cluster) {
-        return Ok(());
+        return Err(format!(
+            "a server of this cluster still runs at {old}. If this server is a copy of that one, stop the copy"
+        ));
     }
     let listed = options.servers.iter().map(|server| server.member().addr);
     let others = Vec::from_iter(listed.filter(|addr| *addr != new));
     let mut hosts = Hosts::new(&others, guard.clone(), ids::LIMIT);
-    let Some((_, leader)) = hosts.leader(GROUP)? else {
+    let Some((_, leader)) = hosts.leader(GROUP).map_err(|error| error.to_string())? else {
         return Ok(());
     };
     // The directory of another history, or one that was left behind after a move, asks for nothing.
@@ -68,7 +73,8 @@ fn ask(options: &Options, status: &Status, old: &str, new: String) -> Result<(),
     if is_same_history && is_at_old && !is_active {
         let moved = format!("this server has moved from {old} to {new}");
         let change = MemberChange::Move { node, addr: new };
-        hosts.change_members(GROUP, &change, Some(leader.members.index))?;
+        let changed = hosts.change_members(GROUP, &change, Some(leader.members.index));
+        changed.map_err(|error| error.to_string())?;
         tracing::info!("{moved}");
     }
     Ok(())

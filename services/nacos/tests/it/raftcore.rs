@@ -183,3 +183,26 @@ fn a_server_with_another_address_rejoins() {
     is_back(&mut servers, moved, other);
     servers.until("it says so", || servers.log("this server has moved from"));
 }
+
+#[test]
+fn a_copy_with_an_edited_list_does_not_take_the_seat_of_a_server_that_runs() {
+    let (mut servers, originals) = (Servers::prepare(4), [0, 1, 2]);
+    servers.start_listing(&originals, &originals);
+    let serves = |servers: &Servers, key| {
+        let body = json!({ "key": key, "value": 1 }).to_string();
+        let is_put = || servers.send(2, "POST", DATUM, &[], body.as_bytes());
+        servers.until("it serves", || is_put().filter(|it| it.status == 200));
+    };
+    serves(&servers, "a");
+    servers.end(2);
+    let mut copy = std::process::Command::new("cp");
+    copy.arg("-R").args([servers.data(2), servers.data(3)]);
+    assert!(copy.status().expect("it runs").success());
+    servers.start_listing(&[2], &originals);
+    serves(&servers, "b");
+    servers.start_listing(&[3], &[0, 1, 3]);
+    servers.until("the copy says why", || servers.log("still runs at"));
+    servers.kill(0);
+    serves(&servers, "c");
+    assert!(servers.log("this server has moved from").is_none());
+}
