@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::files::commit::{AT, Commit};
-use crate::files::meta::META_NAME;
+use crate::files::meta::{META_NAME, SLOT_STEP};
 use crate::log::segment::{RECORDS_AT, segment_name};
 use crate::medium::memory::{Fault, Loss};
 
@@ -61,6 +61,19 @@ fn a_damaged_commit_index_counts_as_none() {
         left.damage(META_NAME, flip).expect("damaged");
         let (log, found) = try_open(&left).expect("it opens");
         assert_eq!((log.committed(), found.data_loss), (0, None), "byte {at}");
+    }
+}
+
+#[test]
+fn an_unreadable_page_in_its_folio_costs_the_commit_index_only_if_it_has_it() {
+    let (memory, _log) = committed_to(8);
+    for (at, kept) in [(AT, 0), (SLOT_STEP, 8)] {
+        let left = memory.power_cut(Loss::All);
+        left.set_folio_order(1);
+        left.make_unreadable(META_NAME, at).expect("it is there");
+        let mut log = open(&left);
+        assert_eq!(log.committed(), kept);
+        assert!(log.save_commit(9).expect("written"));
     }
 }
 
