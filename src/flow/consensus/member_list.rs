@@ -320,7 +320,11 @@ impl Engine {
     }
 
     fn absent(&self, line: &Member, deployment: Deployment) -> String {
-        let refusals = self.shared.report.refusals(self.shared.clock.now_us());
+        let refusals = self
+            .shared
+            .report
+            .refusals
+            .shown(self.shared.clock.now_us());
         let why = match refusals.iter().any(|one| u64::from(one.peer.0) == line.id) {
             true => "is refused",
             false if self.events.is_up(line.id) => "runs with another list or address",

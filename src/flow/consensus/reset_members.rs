@@ -1,5 +1,5 @@
 //! The reset of the members, by which this node leaves its group. Either it continues alone, by order of its operator, because most members
-//! are permanently lost (`raft/lost_majority.rs`); or it gives up founding, and waits to join (`network/admission/mod.rs` has these steps).
+//! are permanently lost (`raft/lost_majority.rs`); or it gives up founding, and waits to join (`network/admission/verdicts.rs` has these steps).
 //!
 //! The danger: a message of a former member, received before, reaches the core after the reset, and the node follows the old group
 //! again. So the network stage goes first:

@@ -4,7 +4,7 @@
 //!
 //! | file | rule | carried out by |
 //! |---|---|---|
-//! | `src/life_cycle.rs` | whose votes count, and which of two groups stops | `network/admission/peers.rs`, `network/admission/statuses.rs`, `consensus/seats.rs` |
+//! | `src/life_cycle.rs` | whose votes count, and when a node stops itself | `network/admission/peers.rs`, `network/admission/verdicts.rs`, `consensus/seats.rs` |
 //! | `desired.rs` | when this node's list asks for a change | `consensus/member_list.rs` |
 //! | `reconcile.rs` | which change the leader makes, for lists and for lost directories | `consensus/member_list.rs` |
 //! | `dialed.rs` | which addresses the node dials | `network/admission/statuses.rs` |

@@ -24,7 +24,6 @@ use storage::{Dir, Membership};
 use crate::error::Fault;
 use crate::flow::context::Context;
 use crate::flow::handoff::peer_files::UpdateRequest;
-use crate::flow::network::admission::Identity;
 use crate::flow::network::link::{Link, LinkEvent};
 use crate::flow::network::receive::Inbound;
 use crate::flow::network::send::Outbound;
@@ -69,6 +68,28 @@ pub(crate) struct Network {
     announced: Identity,
 }
 
+/// The facts of an announcement after whose change the peers have to admit this node anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Identity {
+    cluster: u64,
+    history: History,
+    has_joined: bool,
+    generation: u16,
+    place: Place,
+}
+
+impl Identity {
+    fn of(inbound: &Inbound) -> Self {
+        Self {
+            cluster: inbound.shared.cluster(),
+            history: inbound.peers.history,
+            has_joined: inbound.own.has_joined,
+            generation: inbound.generation,
+            place: inbound.statuses.place,
+        }
+    }
+}
+
 impl Network {
     pub(crate) fn new<D: Dir>(
         context: &Context<'_, D>,
@@ -95,7 +116,7 @@ impl Network {
             election_timeout_us: micros(context.config.group.election_timeout),
             max_link_wait_us: micros(context.config.group.max_link_wait()),
             outbound: Outbound::new(shared.group, inputs, context.log.reader(), shared.clone()),
-            announced: inbound.identity(),
+            announced: Identity::of(&inbound),
             inbound,
             members_version: 0,
             shared,
@@ -110,7 +131,7 @@ impl Network {
             generation,
             place,
             ..
-        } = self.inbound.identity();
+        } = Identity::of(&self.inbound);
         Announcement {
             history,
             has_joined,
@@ -127,7 +148,7 @@ impl Network {
 
     /// The nodes to dial: the members, and those on the start list.
     pub(crate) fn members(&self) -> Arc<Membership> {
-        self.inbound.dialed()
+        self.inbound.statuses.dialed.nodes()
     }
 
     /// Tells the peers, and nodes of other clusters, what has changed in this node's member status.
@@ -140,7 +161,7 @@ impl Network {
         if self.inbound.is_settling() || self.has_new_members() {
             let was_current = !self.is_announcement_outdated();
             if self.inbound.follow_history() && was_current {
-                self.announced = self.inbound.identity();
+                self.announced = Identity::of(&self.inbound);
                 link.amend(self.announcement());
             }
         }
@@ -148,7 +169,11 @@ impl Network {
             self.members_version = self.shared.report.members.version();
             self.inbound.follow_members();
             link.set_members(self.announcement.group, self.members());
-            if self.inbound.is_admission_outdated() {
+            if self
+                .inbound
+                .peers
+                .contradict(&self.shared.report.members.get())
+            {
                 self.announce_anew(link);
             }
         }
@@ -188,14 +213,14 @@ impl Network {
 
     /// Disconnects the group from all peers, and connects it again.
     fn announce_anew(&mut self, link: &mut impl Link) {
-        self.announced = self.inbound.identity();
+        self.announced = Identity::of(&self.inbound);
         self.inbound.disconnect_all();
         link.announce_anew(self.announcement());
     }
 
     /// Whether the directory has joined a group, belongs to a new one, or has been moved, since the peers were told.
     fn is_announcement_outdated(&self) -> bool {
-        self.inbound.identity() != self.announced
+        Identity::of(&self.inbound) != self.announced
     }
 
     /// Takes a frame of the group, or a change of a connection.

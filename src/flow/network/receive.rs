@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ringbuf::Sender;
-use storage::{Dir, Membership, Reader, record};
+use storage::{Dir, ExclusionCause, Membership, Reader, record};
 
 use crate::config::group::drawn_number;
 use crate::entry::KIND_MEMBERSHIP;
@@ -18,7 +18,7 @@ use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::members::Own;
 use crate::flow::network::Outputs;
 use crate::flow::network::admission::peers::Peers;
-use crate::flow::network::admission::statuses::{Outranked, StatusExchange};
+use crate::flow::network::admission::statuses::StatusExchange;
 use crate::flow::network::backlog::{Backlog, max_waiting_bytes};
 use crate::flow::network::comparison::digests::DigestExchange;
 use crate::flow::network::comparison::term_check::TermCheck;
@@ -54,14 +54,12 @@ pub(crate) struct Inbound {
     pub(super) own: Own,
     pub(super) peers: Peers,
     pub(super) statuses: StatusExchange,
-    /// This node is about to wait to join, or is excluded: it takes no further verdict.
-    pub(super) outranked: Option<Box<Outranked>>,
+    /// This node is about to wait to join: it takes no further verdict.
+    pub(super) outranked: Option<Box<(Reason, Joins)>>,
     /// As the consensus stage knows `StatusExchange::is_any_undecided`.
     pub(super) is_undecided: bool,
     /// Peers that do not know yet that they are refused.
     pub(super) refused: Vec<(u64, GroupRefusal)>,
-    /// For each peer, until it is up.
-    pub(super) refusals: Vec<LastRefusal>,
     pub(super) generation: u16,
     /// Limits the log lines about invalid frames: a broken peer can send any number.
     invalid: LogLimiter,
@@ -74,13 +72,20 @@ pub(crate) struct Inbound {
     pub(super) term_check: TermCheck,
 }
 
-/// The last refusal between this node and a peer, in either direction.
-pub(super) struct LastRefusal {
-    pub(super) peer: u64,
-    pub(super) by_peer: bool,
-    pub(super) text: String,
-    /// How often it has to come again before it is a warning; `None`: it has been one.
-    pub(super) patience: Option<u8>,
+/// Why this node has to stop as the member that it was.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reason {
+    pub(super) by: u64,
+    /// `storage::Exclusion::known`
+    pub(super) known: u64,
+    pub(super) cause: ExclusionCause,
+}
+
+/// What an empty node waits to join: a group of this cluster, and of a later generation if one is named.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Joins {
+    pub(super) cluster: u64,
+    pub(super) generation: Option<u16>,
 }
 
 impl Inbound {
@@ -99,7 +104,7 @@ impl Inbound {
             peer_files,
         );
         let statuses = StatusExchange::new(member, known.ancestors(), shared.clone());
-        peers.set_listed(statuses.listed());
+        peers.set_listed(statuses.dialed.listed());
         let generation = context.options.generation.unwrap_or(0);
         let Outputs {
             small,
@@ -118,7 +123,6 @@ impl Inbound {
             outranked: None,
             is_undecided: false,
             refused: Vec::new(),
-            refusals: Vec::new(),
             generation,
             refused_forwards: Vec::new(),
             invalid: LogLimiter::default(),
@@ -209,16 +213,21 @@ impl Inbound {
                 if !counts && !self.peers.is_only_heard(peer) {
                     return;
                 }
-                if self.peers.history().number == 0 {
+                if self.peers.history.number == 0 {
                     // Lost, until that is on disk. Digests and the time go to any peer, and everything else only to a member.
                     if !matches!(kind, wire::digest::DIGEST | wire::time::TIME) {
                         self.peers.join(peer);
                     }
-                } else if counts || !needs_seat(kind, head, self.peers.has_moved(peer)) {
+                } else if counts || !needs_seat(kind, head, self.has_moved(peer)) {
                     self.frame(peer, (kind, head), body, log);
                 }
             }
         }
+    }
+
+    /// Whether the peer does not count because it has left its seat's address.
+    fn has_moved(&self, peer: u64) -> bool {
+        self.peers.is_elsewhere(peer) && self.peers.directory(peer).place.has_moved()
     }
 
     /// Tells the consensus stage the state of the link to a peer that counts.
@@ -238,7 +247,7 @@ impl Inbound {
                 message: Message::Append(append),
                 ..
             }) => {
-                if self.peers.history().is_tentative && !self.shares_first_entry(peer, log) {
+                if self.peers.history.is_tentative && !self.shares_first_entry(peer, log) {
                     return; // The leader's probe finds that out.
                 }
                 self.term_check.on_append(peer, &append, log);
@@ -305,7 +314,7 @@ impl Inbound {
             return true;
         }
         // A node that has joined keeps its number, so that binds it as commands do.
-        let joined = Some(self.peers.history().number).filter(|_| self.own.has_joined);
+        let joined = Some(self.peers.history.number).filter(|_| self.own.has_joined);
         let is_bound = self.shared.life_cycle.standing().has_commands || joined.is_some();
         let drawn = joined.or_else(|| drawn_number(&self.shared.report.members.get()));
         History::may_follow(is_bound, drawn, theirs)

@@ -9,6 +9,7 @@ pub(crate) mod intake;
 pub(crate) mod leader_inbox;
 pub(crate) mod peer_levels;
 pub(crate) mod readiness;
+pub(crate) mod refusals;
 pub(crate) mod report;
 pub(crate) mod role;
 pub(crate) mod slow_calls;
@@ -65,7 +66,7 @@ pub(crate) enum Stop {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) id: NodeId,
-    /// Changes only while the log is empty (`network/admission/mod.rs`).
+    /// Changes only while the log is empty (`network/admission/verdicts.rs`).
     cluster: AtomicU64,
     pub(crate) group: u32,
     /// For the status. The network stage writes it.

@@ -3,22 +3,17 @@
 //! `Node::status` copies these values under their locks, so no stage waits for one on the path of an entry or of an
 //! acknowledgement: consensus only tries the lock of the peers.
 
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use storage::Membership;
 
 use crate::config::Config;
 use crate::flow::members::PublishedMembers;
+use crate::flow::shared::refusals::Refusals;
 use crate::flow::shared::slow_calls::SlowCallLog;
-use crate::status::{Exclusion, PeerStatus, RefusalStatus, Repairs, SnapshotStatus};
+use crate::status::{Exclusion, PeerStatus, Repairs, SnapshotStatus};
 use crate::types::NodeId;
 use crate::util::sparse::{Sparse, SparseGuard};
-
-/// Maximum refusals of peers that are shown, and of strangers.
-pub(crate) const MAX_REFUSALS: usize = 64;
-/// How long a stranger is shown after its last dial: a refused node dials about once a second.
-const STRANGER_US: u64 = 5_000_000;
 
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -30,8 +25,7 @@ pub(crate) struct Report {
     snapshots: Sparse<SnapshotStatus>,
     repairs: Sparse<Repairs>,
     exclusion: OnceLock<Box<Exclusion>>,
-    /// Each with the time until which it is shown.
-    refusals: Sparse<Vec<(RefusalStatus, u64)>>,
+    pub(crate) refusals: Refusals,
 }
 
 impl Report {
@@ -45,7 +39,7 @@ impl Report {
             snapshots: Sparse::default(),
             repairs: Sparse::new(repairs),
             exclusion: OnceLock::new(),
-            refusals: Sparse::default(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -92,48 +86,6 @@ impl Report {
         let _ = self.exclusion.set(Box::new(exclusion));
     }
 
-    /// Peers that refuse this node, or that it refuses.
-    pub(crate) fn refusals(&self, now_us: u64) -> Vec<RefusalStatus> {
-        let refusals = self.refusals.lock();
-        let shown = refusals.iter().filter(|(_, until_us)| now_us < *until_us);
-        shown.map(|(refusal, _)| refusal.clone()).collect()
-    }
-
-    /// Shows a refusal until it is cleared.
-    pub(crate) fn set_refusal(&self, peer: u64, by_peer: bool, reason: &dyn fmt::Display) {
-        self.clear_refusal(peer);
-        self.refusals
-            .lock()
-            .push((refusal(peer, by_peer, reason), u64::MAX));
-    }
-
-    /// Shows the refusal of a *stranger* for as long as it keeps dialing. It is no peer, or a second process with the id of one.
-    pub(crate) fn note_stranger(
-        &self,
-        now_us: u64,
-        id: u64,
-        by_peer: bool,
-        reason: &dyn fmt::Display,
-    ) {
-        let stranger = refusal(id, by_peer, reason);
-        let mut refusals = self.refusals.lock();
-        refusals.retain(|(known, until_us)| {
-            *until_us == u64::MAX || now_us < *until_us && known.peer != stranger.peer
-        });
-        let is_shown = refusals
-            .iter()
-            .any(|(known, _)| known.peer == stranger.peer);
-        if !is_shown && refusals.len() < MAX_REFUSALS {
-            refusals.push((stranger, now_us + STRANGER_US));
-        }
-    }
-
-    pub(crate) fn clear_refusal(&self, peer: u64) {
-        self.refusals
-            .lock()
-            .retain(|(refusal, _)| u64::from(refusal.peer.0) != peer);
-    }
-
     /// Returns advice for the operator about damage on disk that no snapshot has superseded.
     pub(crate) fn advice_on_damage(&self) -> &'static str {
         match self.has_peers() {
@@ -143,13 +95,5 @@ impl Report {
             }
             true => "restart the node to refetch the data from its peers",
         }
-    }
-}
-
-fn refusal(peer: u64, by_peer: bool, reason: &dyn fmt::Display) -> RefusalStatus {
-    RefusalStatus {
-        peer: NodeId(peer as u32),
-        by_peer,
-        reason: reason.to_string(),
     }
 }

@@ -125,7 +125,7 @@ impl Shared {
             listed: self.life_cycle.listed(),
             list_problem: self.life_cycle.list_problem(),
             lost_by_followers: self.life_cycle.lost_by_followers(),
-            refusals: self.report.refusals(self.clock.now_us()),
+            refusals: self.report.refusals.shown(self.clock.now_us()),
             rejected: self.rejected.load(Ordering::Relaxed),
             repairs: self.report.repairs().clone(),
             error: self.fault(),

@@ -14,67 +14,40 @@
 
 use std::sync::Arc;
 
-use storage::{Exclusion, ExclusionCause, Membership, StorageError};
+use storage::{Exclusion, ExclusionCause, Member, Membership, StorageError};
 
 use crate::config::group::is_restored;
 use crate::flow::handoff::peer_files::{NewGroup, Update, UpdateRequest};
 use crate::flow::members::seat_of;
-use crate::life_cycle::{self, Directory, History, Known, Seat};
+use crate::life_cycle::{self, Admission, Directory, History, Known, Seat};
 use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
 /// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room for a few more than these.
 const MAX_PEERS: usize = 128;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Down,
-    /// Connected, and its incarnation is not on disk yet.
-    Recording,
-    Up,
-    /// Connected, and what it promises does not count.
-    Heard,
-    /// The same, because it is not at its seat's address.
-    Elsewhere,
-    Refused,
-}
-
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Peer {
     id: u64,
     /// The incarnation by which this node knows the peer; 0 if it has only refused the peer.
     incarnation: u64,
-    is_recorded: bool,
+    /// That incarnation is not on disk yet.
+    is_recording: bool,
     /// The directory with which the peer has connected last.
     directory: Directory,
-    state: State,
+    /// `None` while the peer is not connected.
+    admission: Option<Admission>,
 }
 
-/// The answer to a peer that has connected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
-    Up,
-    /// When [`Peers::take_recorded`] reports it.
-    Later,
-    /// The peer is heard, but its promises do not count.
-    Heard,
-    /// The same, because it is not at its seat's address.
-    Elsewhere,
-    /// This node knows the peer with the directory `known`.
-    Refused {
-        known: u64,
-    },
-    /// The peer is not heard: there are too many others.
-    TooMany,
-}
+impl Peer {
+    fn is_up(&self) -> bool {
+        self.admission == Some(Admission::Admitted) && !self.is_recording
+    }
 
-/// The updates that have become durable.
-#[derive(Debug, Default)]
-pub(crate) struct Recorded {
-    /// Peers that are up from now on.
-    pub(crate) up: Vec<u64>,
-    pub(crate) exclusion: Option<(Exclusion, ExclusionCause)>,
-    pub(crate) group: Option<NewGroup>,
+    /// Returns whether the peer was up.
+    fn disconnect(&mut self) -> bool {
+        self.admission.take() == Some(Admission::Admitted) && !self.is_recording
+    }
 }
 
 pub(crate) struct Peers {
@@ -86,14 +59,14 @@ pub(crate) struct Peers {
     /// An exclusion of this node that is not on disk yet.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
     /// The history that this directory belongs to.
-    history: History,
+    pub(crate) history: History,
     /// Another one that is not on disk yet.
     new_group: Option<NewGroup>,
     request: Arc<UpdateRequest>,
     /// An update has been requested and not answered.
     is_updating: bool,
     /// The lowest level that a peer has announced to this process.
-    level: Level,
+    pub(super) level: Level,
 }
 
 impl Peers {
@@ -107,9 +80,7 @@ impl Peers {
         let peer = |(id, incarnation)| Peer {
             id,
             incarnation,
-            is_recorded: true,
-            directory: Directory::default(),
-            state: State::Down,
+            ..Peer::default()
         };
         Self {
             peers: known.into_iter().map(peer).collect(),
@@ -124,10 +95,6 @@ impl Peers {
         }
     }
 
-    pub(crate) fn note_level(&mut self, level: Level) {
-        self.level = self.level.min(level);
-    }
-
     pub(crate) fn set_listed(&mut self, lines: &[(u64, String)]) {
         self.listed = lines
             .iter()
@@ -139,88 +106,58 @@ impl Peers {
         self.listed.iter().find(|it| it.0 == id).map(|it| it.1)
     }
 
-    fn admission(&self, peer: &Peer, members: &Membership) -> life_cycle::Admission {
+    fn find(&self, id: u64) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.id == id)
+    }
+
+    fn decide(&self, peer: &Peer, members: &Membership) -> Admission {
         let voters = members.members().iter();
         let voters = voters.filter(|one| one.voter || one.outgoing);
         let voter = voters.clone().find(|one| one.id == peer.id);
         let seat = seat_of(members, peer.id);
-        let logged = members
-            .member(peer.id)
-            .map(|it| address_number(&it.address));
+        let address = |member: &Member| address_number(&member.address);
+        let is_own = |logged: &u32| *logged == peer.directory.place.address;
+        let logged = members.member(peer.id).map(address).filter(is_own);
+        let votes = members.member(self.own.into()).is_some_and(|it| it.voter);
         let known = Known {
             seat,
             met: peer.incarnation,
             has_members: !members.members().is_empty(),
             is_restored: seat == Seat::Founder && is_restored(members),
-            is_pair: members.member(self.own.into()).is_some_and(|it| it.voter)
-                && voters.count() == 2
-                && voter.is_some(),
-            address: voter
-                .filter(|it| it.has_confirmed_address())
-                .map(|it| address_number(&it.address)),
-            listed: logged
-                .filter(|it| *it == peer.directory.place.address)
-                .or(self.listed(peer.id)),
+            is_pair: votes && voter.is_some() && voters.count() == 2,
+            address: voter.filter(|it| it.has_confirmed_address()).map(address),
+            listed: logged.or(self.listed(peer.id)),
         };
         life_cycle::admit(&known, &peer.directory)
     }
 
-    /// A peer has connected. `members`: those in force.
+    /// A peer has connected. `members`: those in force. `None`: the peer is not heard, because there are too many others.
     pub(crate) fn connected(
         &mut self,
         id: u64,
         directory: Directory,
         members: &Membership,
-    ) -> Admission {
-        let at = self.peers.iter().position(|peer| peer.id == id);
-        if at.is_none() && self.peers.len() >= MAX_PEERS {
-            return Admission::TooMany;
-        }
-        let at = at.unwrap_or_else(|| {
+    ) -> Option<Admission> {
+        if self.find(id).is_none() && self.peers.len() < MAX_PEERS {
             self.peers.reserve_exact(1); // There are few.
             self.peers.push(Peer {
                 id,
-                incarnation: 0,
-                is_recorded: true,
-                directory,
-                state: State::Down,
+                ..Peer::default()
             });
-            self.peers.len() - 1
-        });
-        self.peers[at].directory = directory;
-        let admission = self.admission(&self.peers[at], members);
-        let peer = &mut self.peers[at];
-        match admission {
-            life_cycle::Admission::Admitted => {}
-            life_cycle::Admission::Elsewhere => {
-                peer.state = State::Elsewhere;
-                return Admission::Elsewhere;
-            }
-            life_cycle::Admission::Heard => {
-                peer.state = State::Heard;
-                return Admission::Heard;
-            }
-            life_cycle::Admission::Refused { known } => {
-                peer.state = State::Refused;
-                return Admission::Refused { known };
-            }
         }
+        let at = self.peers.iter().position(|peer| peer.id == id)?;
+        self.peers[at].directory = directory;
+        let admission = self.decide(&self.peers[at], members);
+        let peer = &mut self.peers[at];
+        peer.admission = Some(admission);
         // Any stand-in is admitted. Remembering it would keep out the restored directory, should that return.
         let is_stand_in = seat_of(members, id) == Seat::Founder && directory.has_joined;
-        if peer.incarnation != directory.incarnation && !is_stand_in {
-            (peer.incarnation, peer.is_recorded) = (directory.incarnation, false);
+        let is_new = peer.incarnation != directory.incarnation && !is_stand_in;
+        if admission == Admission::Admitted && is_new {
+            (peer.incarnation, peer.is_recording) = (directory.incarnation, true);
+            self.update();
         }
-        if peer.is_recorded {
-            peer.state = State::Up;
-            return Admission::Up;
-        }
-        peer.state = State::Recording;
-        self.update();
-        Admission::Later
-    }
-
-    pub(crate) fn history(&self) -> History {
-        self.history
+        Some(admission)
     }
 
     /// Replaces a tentative history. Returns whether that is a change.
@@ -230,16 +167,12 @@ impl Peers {
 
     /// Gives this node's history its permanent number.
     fn settle(&mut self, number: u64) {
-        self.history = History {
-            number,
-            is_tentative: false,
-        };
+        (self.history.number, self.history.is_tentative) = (number, false);
     }
 
     /// As the peer has announced it last.
     pub(crate) fn directory(&self, id: u64) -> Directory {
-        let peer = self.peers.iter().find(|peer| peer.id == id);
-        peer.map_or(Directory::default(), |peer| peer.directory)
+        self.find(id).map(|it| it.directory).unwrap_or_default()
     }
 
     pub(crate) fn amend(&mut self, id: u64, history: History) {
@@ -250,102 +183,84 @@ impl Peers {
 
     /// This directory joins the group of a peer, unless it is about to join one already.
     pub(crate) fn join(&mut self, id: u64) {
-        let History {
-            number: group,
-            is_tentative,
-        } = self.directory(id).history;
-        if group != 0 && !is_tentative && self.new_group.is_none() {
-            self.new_group = Some(NewGroup::Joined(group));
+        let theirs = self.directory(id).history;
+        if theirs.number != 0 && !theirs.is_tentative && self.new_group.is_none() {
+            self.new_group = Some(NewGroup::Joined(theirs.number));
             self.update();
         }
     }
 
-    /// This node goes on alone, as a new group: it forgets its peers.
-    pub(crate) fn reset(&mut self, parent: u64, number: u64) {
+    /// This node forgets its peers: it goes on alone as a new group, or gives up founding.
+    pub(crate) fn leave(&mut self, group: NewGroup) {
         self.peers.clear();
-        self.settle(number);
-        self.new_group = Some(NewGroup::Reset { number, parent });
+        if let NewGroup::Reset { number, .. } = group {
+            self.settle(number);
+        }
+        self.new_group = Some(group);
         self.update();
     }
 
-    /// This node gives up founding, and waits to join a group of this cluster: it forgets its peers. `list` stands for its list.
-    pub(crate) fn give_up(&mut self, cluster: u64, list: u32, generation: Option<u16>) {
-        self.peers.clear();
-        self.new_group = Some(NewGroup::GivenUp {
-            cluster,
-            list,
-            generation,
-        });
-        self.update();
-    }
-
-    /// Whether that is not on disk yet.
+    /// Whether this node has given up founding, and that is not on disk yet.
     pub(crate) fn is_giving_up(&self) -> bool {
         matches!(self.new_group, Some(NewGroup::GivenUp { .. }))
     }
 
     /// Whether a connected peer is up that these members exclude, or the other way round.
     pub(crate) fn contradict(&self, members: &Membership) -> bool {
-        self.peers.iter().any(|peer| {
-            let admission = || self.admission(peer, members);
-            match peer.state {
-                State::Down => false,
-                State::Recording | State::Up => admission() != life_cycle::Admission::Admitted,
-                State::Heard | State::Refused => admission() == life_cycle::Admission::Admitted,
-                State::Elsewhere => admission() != life_cycle::Admission::Elsewhere,
+        self.peers.iter().any(|peer| match peer.admission {
+            None => false,
+            Some(was @ (Admission::Admitted | Admission::Elsewhere)) => {
+                self.decide(peer, members) != was
             }
+            Some(_) => self.decide(peer, members) == Admission::Admitted,
         })
     }
 
     /// The connected peers whose seats have moved to their addresses.
-    pub(crate) fn arrivals(&self, members: &Membership) -> Vec<(u64, Directory)> {
-        let elsewhere = self.peers.iter().filter(|it| it.state == State::Elsewhere);
-        let admitted =
-            elsewhere.filter(|it| self.admission(it, members) == life_cycle::Admission::Admitted);
-        admitted.map(|peer| (peer.id, peer.directory)).collect()
+    pub(crate) fn arrivals(&self, members: &Membership) -> Vec<u64> {
+        let elsewhere = self.peers.iter().filter(|it| self.is_elsewhere(it.id));
+        let admitted = elsewhere.filter(|it| self.decide(it, members) == Admission::Admitted);
+        admitted.map(|peer| peer.id).collect()
     }
 
     /// Takes all peers as disconnected. Returns those that were up.
     pub(crate) fn disconnect_all(&mut self) -> Vec<u64> {
-        let peers = self.peers.iter_mut();
-        let was_up = |peer: &mut Peer| {
-            let state = std::mem::replace(&mut peer.state, State::Down);
-            (state == State::Up).then_some(peer.id)
-        };
-        peers.filter_map(was_up).collect()
+        let was_up = |peer: &mut Peer| peer.disconnect().then_some(peer.id);
+        self.peers.iter_mut().filter_map(was_up).collect()
     }
 
     /// Returns whether the peer was up.
     pub(crate) fn disconnected(&mut self, id: u64) -> bool {
-        let peer = self.peers.iter_mut().find(|peer| peer.id == id);
-        peer.is_some_and(|peer| std::mem::replace(&mut peer.state, State::Down) == State::Up)
+        self.peers
+            .iter_mut()
+            .any(|it| it.id == id && it.disconnect())
     }
 
     pub(crate) fn is_up(&self, id: u64) -> bool {
-        let mut peers = self.peers.iter();
-        peers.any(|peer| peer.id == id && peer.state == State::Up)
+        self.find(id).is_some_and(Peer::is_up)
     }
 
     /// Whether the peer is heard although what it promises does not count.
     pub(crate) fn is_only_heard(&self, id: u64) -> bool {
-        let mut peers = self.peers.iter();
-        peers.any(|peer| peer.id == id && matches!(peer.state, State::Heard | State::Elsewhere))
+        self.is_elsewhere(id) || self.admission(id) == Some(Admission::Heard)
     }
 
-    /// Whether the peer does not count because it has left its seat's address.
-    pub(crate) fn has_moved(&self, id: u64) -> bool {
-        let mut elsewhere = self.peers.iter().filter(|it| it.state == State::Elsewhere);
-        elsewhere.any(|peer| peer.id == id && peer.directory.place.has_moved())
+    pub(crate) fn is_elsewhere(&self, id: u64) -> bool {
+        self.admission(id) == Some(Admission::Elsewhere)
+    }
+
+    fn admission(&self, id: u64) -> Option<Admission> {
+        self.find(id)?.admission
     }
 
     /// Whether the peer runs at the address that these members have for it. A new directory does too, unless the list has another.
     pub(crate) fn is_in_place(&self, id: u64, members: &Membership) -> bool {
-        let found = self.peers.iter().find(|peer| peer.id == id);
-        found.zip(members.member(id)).is_some_and(|(peer, member)| {
-            let is_new = peer.state == State::Refused && self.listed(id).is_none();
-            (is_new || matches!(peer.state, State::Up | State::Recording))
-                && peer.directory.place.is_at(address_number(&member.address))
-        })
+        let may_be = match self.admission(id) {
+            Some(Admission::Refused { .. }) => self.listed(id).is_none(),
+            admission => admission == Some(Admission::Admitted),
+        };
+        let is_at = |it: &Member| self.directory(id).place.is_at(address_number(&it.address));
+        may_be && members.member(id).is_some_and(is_at)
     }
 
     /// Records that this node is excluded.
@@ -356,7 +271,7 @@ impl Peers {
 
     /// Requests that everything new is recorded, unless an earlier update is still being written.
     fn update(&mut self) {
-        let new = self.peers.iter().filter(|peer| !peer.is_recorded);
+        let new = self.peers.iter().filter(|peer| peer.is_recording);
         let update = Update {
             incarnations: new.map(|peer| (peer.id, peer.incarnation)).collect(),
             exclusion: self.exclusion.as_deref().copied(),
@@ -375,49 +290,53 @@ impl Peers {
         self.request.is_answered()
     }
 
-    /// Takes the updates that have become durable since the last call. An error means that this node cannot remember its peers.
-    pub(crate) fn take_recorded(&mut self) -> Result<Recorded, StorageError> {
-        let mut recorded = Recorded::default();
-        let Some(answer) = self.request.take_answer() else {
-            return Ok(recorded);
+    /// Takes the update that has become durable, and the peers that are up from now on. An error means that this node cannot remember its peers.
+    pub(crate) fn take_recorded(&mut self) -> Result<(Update, Vec<u64>), StorageError> {
+        let Some(mut update) = self.request.take_answer().transpose()? else {
+            return Ok(Default::default());
         };
-        let update = answer?;
         self.is_updating = false;
-        recorded.exclusion = update.exclusion;
-        if update.exclusion.is_some() {
-            self.exclusion = None;
+        self.exclusion.take_if(|_| update.exclusion.is_some());
+        // The group or a peer's directory may have been replaced meanwhile.
+        update.group = self.new_group.take_if(|it| update.group == Some(*it));
+        match update.group {
+            Some(NewGroup::Joined(group)) => self.settle(group),
+            Some(NewGroup::GivenUp { .. }) => self.settle(0),
+            _ => {}
         }
-        if update.group.is_some() && update.group == self.new_group {
-            recorded.group = self.new_group.take();
-            match recorded.group {
-                Some(NewGroup::Joined(group)) => self.settle(group),
-                Some(NewGroup::GivenUp { .. }) => self.settle(0),
-                _ => {}
-            }
-        }
+        let mut up = Vec::new();
         for peer in &mut self.peers {
-            // It may have been replaced meanwhile.
-            if !update.incarnations.contains(&(peer.id, peer.incarnation)) {
-                continue;
-            }
-            peer.is_recorded = true;
-            if peer.state == State::Recording {
-                peer.state = State::Up;
-                recorded.up.push(peer.id);
+            if update.incarnations.contains(&(peer.id, peer.incarnation)) {
+                peer.is_recording = false;
+                up.extend(peer.is_up().then_some(peer.id));
             }
         }
         self.update();
-        Ok(recorded)
+        Ok((update, up))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use ringbuf::Sleeper;
-    use storage::{Log, Member, Memory, Options};
+    use storage::{Log, Memory, Options};
 
     use super::*;
     use crate::flow::handoff::peer_files::PeerFiles;
+
+    /// The admission of a peer, and whether it is up.
+    type Answer = (Option<Admission>, bool);
+    const UP: Answer = (Some(Admission::Admitted), true);
+    const LATER: Answer = (Some(Admission::Admitted), false);
+    const HEARD: Answer = (Some(Admission::Heard), false);
+
+    fn refused(known: u64) -> Answer {
+        (Some(Admission::Refused { known }), false)
+    }
+
+    fn connect(peers: &mut Peers, id: u64, directory: Directory, members: &Membership) -> Answer {
+        (peers.connected(id, directory, members), peers.is_up(id))
+    }
 
     /// The founders 1 to 3.
     fn members() -> Membership {
@@ -476,21 +395,15 @@ mod tests {
     }
 
     fn up(peers: &mut Peers) -> Vec<u64> {
-        peers.take_recorded().expect("it was written").up
+        peers.take_recorded().expect("it was written").1
     }
 
     #[test]
     fn a_new_peer_is_up_once_its_incarnation_is_on_disk() {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
-        assert_eq!(
-            peers.connected(2, founder(20), &members()),
-            Admission::Later
-        );
-        assert_eq!(
-            peers.connected(3, founder(30), &members()),
-            Admission::Later
-        );
+        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
+        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
         assert!(!peers.is_up(2) && up(&mut peers).is_empty());
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [2]);
@@ -502,11 +415,11 @@ mod tests {
 
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
-        assert_eq!(peers.connected(2, founder(20), &members()), Admission::Up);
+        assert_eq!(connect(&mut peers, 2, founder(20), &members()), UP);
         let known = 30;
         assert_eq!(
-            peers.connected(3, founder(31), &members()),
-            Admission::Refused { known }
+            connect(&mut peers, 3, founder(31), &members()),
+            refused(known)
         );
         assert!(!peers.is_up(3) && !peers.disconnected(3));
     }
@@ -514,34 +427,25 @@ mod tests {
     #[test]
     fn a_peer_that_changes_while_it_is_recorded_is_not_up_too_early() {
         let (mut peers, mut files) = start(&Memory::new(1));
-        assert_eq!(
-            peers.connected(2, founder(20), &members()),
-            Admission::Later
-        );
+        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
         assert!(!peers.disconnected(2), "it was never up");
         // Another directory than the one that is being written.
         let known = 20;
         assert_eq!(
-            peers.connected(2, founder(21), &members()),
-            Admission::Refused { known }
+            connect(&mut peers, 2, founder(21), &members()),
+            refused(known)
         );
-        assert_eq!(
-            peers.connected(2, replacement(21), &members()),
-            Admission::Later
-        );
+        assert_eq!(connect(&mut peers, 2, replacement(21), &members()), LATER);
         files.poll();
         assert!(up(&mut peers).is_empty() && !peers.is_up(2));
         files.poll();
         assert_eq!(up(&mut peers), [2]);
         // Gone when the file is written: its next connection is up at once.
-        assert_eq!(
-            peers.connected(3, founder(30), &members()),
-            Admission::Later
-        );
+        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
         assert!(!peers.disconnected(3));
         files.poll();
         assert!(up(&mut peers).is_empty());
-        assert_eq!(peers.connected(3, founder(30), &members()), Admission::Up);
+        assert_eq!(connect(&mut peers, 3, founder(30), &members()), UP);
     }
 
     #[test]
@@ -554,7 +458,7 @@ mod tests {
             ..joined(40)
         };
         for (id, directory) in [(4, unknown), (2, founder(20)), (3, founder(30))] {
-            peers.connected(id, directory, &nobody);
+            connect(&mut peers, id, directory, &nobody);
         }
         while files.poll() > 0 {
             peers.take_recorded().expect("it was written");
@@ -563,29 +467,32 @@ mod tests {
         assert_eq!(files.poll(), 0, "it waits to join as well");
         peers.join(2);
         peers.join(3);
-        assert_eq!({ peers.history().number }, 0, "not before it is on disk");
+        assert_eq!({ peers.history.number }, 0, "not before it is on disk");
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
-        assert_eq!(recorded.group, Some(NewGroup::Joined(7)));
+        assert_eq!(recorded.0.group, Some(NewGroup::Joined(7)));
         assert_eq!(peers.disconnect_all(), [4, 2, 3]);
         drop((peers, files));
 
         // A reset replaces the group, and forgets the peers.
         let (mut peers, mut files) = start(&memory);
-        assert_eq!({ peers.history().number }, 7);
-        assert_eq!(peers.connected(2, founder(20), &members()), Admission::Up);
-        peers.reset(7, 9);
-        assert!(peers.history().number == 9 && !peers.is_up(2));
+        assert_eq!({ peers.history.number }, 7);
+        assert_eq!(connect(&mut peers, 2, founder(20), &members()), UP);
+        peers.leave(NewGroup::Reset {
+            number: 9,
+            parent: 7,
+        });
+        assert!(peers.history.number == 9 && !peers.is_up(2));
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
         let (number, parent) = (9, 7);
-        assert_eq!(recorded.group, Some(NewGroup::Reset { number, parent }));
+        assert_eq!(recorded.0.group, Some(NewGroup::Reset { number, parent }));
         assert!(files.take_reset() && !files.take_reset());
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
-        assert_eq!({ peers.history().number }, 9);
+        assert_eq!({ peers.history.number }, 9);
         let directory = founder(21);
-        assert_eq!(peers.connected(2, directory, &members()), Admission::Later);
+        assert_eq!(connect(&mut peers, 2, directory, &members()), LATER);
     }
 
     /// A peer that this node has never met, or met with the directory 30, connects with another one.
@@ -597,17 +504,17 @@ mod tests {
             learner: !votes,
             ..Member::voter(3, "")
         };
-        let (known, later) = (|known| Admission::Refused { known }, Admission::Later);
+        let (known, later) = (refused, LATER);
         for (member, has_met, directory, expected) in [
             // It has lost its directory, and joins as a new node. This one need not have met it before.
             (Some(member(30, true)), false, waiting(31), known(30)),
             (Some(member(30, true)), false, founder(31), known(30)),
             // It was added again, and this node does not have that entry yet.
-            (Some(member(30, true)), false, joined(31), Admission::Heard),
+            (Some(member(30, true)), false, joined(31), HEARD),
             (Some(member(31, true)), true, joined(31), later),
             // A founder did not join.
             (Some(member(0, true)), false, waiting(31), known(0)),
-            (Some(member(0, true)), false, joined(31), Admission::Heard),
+            (Some(member(0, true)), false, joined(31), HEARD),
             (Some(member(0, true)), false, founder(31), later),
             (Some(member(0, true)), true, founder(31), known(30)),
             (Some(member(0, true)), true, replacement(31), later),
@@ -621,12 +528,12 @@ mod tests {
             let members = Membership::new(7, 5, others.chain(member.clone()).collect());
             let members = members.expect("at most two members");
             if has_met {
-                peers.connected(3, founder(30), &Membership::default());
+                connect(&mut peers, 3, founder(30), &Membership::default());
                 files.poll();
                 peers.take_recorded().expect("it was written");
                 peers.disconnected(3);
             }
-            let admission = peers.connected(3, directory, &members);
+            let admission = connect(&mut peers, 3, directory, &members);
             assert_eq!(admission, expected, "{member:?}, {has_met}, {directory:?}");
             assert!(!peers.contradict(&members));
         }
@@ -638,12 +545,12 @@ mod tests {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
         let no_log = Membership::default();
-        assert_eq!(peers.connected(3, founder(30), &no_log), Admission::Later);
+        assert_eq!(connect(&mut peers, 3, founder(30), &no_log), LATER);
         files.poll();
         drop((peers, files));
 
         let (mut peers, _files) = start(&memory);
-        assert_eq!(peers.connected(3, founder(31), &no_log), Admission::Heard);
+        assert_eq!(connect(&mut peers, 3, founder(31), &no_log), HEARD);
         assert!(peers.is_only_heard(3) && !peers.contradict(&no_log));
         let with = |incarnation| {
             let voter = Member {
@@ -653,37 +560,28 @@ mod tests {
             Membership::new(7, 1, vec![voter]).expect("one member")
         };
         assert!(peers.contradict(&with(31)));
-        assert_eq!(peers.connected(3, founder(31), &with(31)), Admission::Later);
+        assert_eq!(connect(&mut peers, 3, founder(31), &with(31)), LATER);
         let known = 30;
-        let refused = Admission::Refused { known };
-        assert_eq!(peers.connected(3, founder(31), &with(30)), refused);
+        let refused = refused(known);
+        assert_eq!(connect(&mut peers, 3, founder(31), &with(30)), refused);
     }
 
     #[test]
     fn a_node_that_is_refused_does_not_take_the_place_of_the_member() {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
-        let refused = Admission::Refused { known: 0 };
-        assert_eq!(peers.connected(3, waiting(31), &members()), refused);
-        assert_eq!(
-            peers.connected(2, founder(20), &members()),
-            Admission::Later
-        );
+        let refused = refused(0);
+        assert_eq!(connect(&mut peers, 3, waiting(31), &members()), refused);
+        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
         while files.poll() > 0 {
             peers.take_recorded().expect("it was written");
         }
         peers.disconnected(3);
-        assert_eq!(
-            peers.connected(3, founder(30), &members()),
-            Admission::Later
-        );
+        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
-        assert_eq!(
-            peers.connected(3, founder(30), &members()),
-            Admission::Later
-        );
-        assert_eq!(peers.connected(2, founder(20), &members()), Admission::Up);
+        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
+        assert_eq!(connect(&mut peers, 2, founder(20), &members()), UP);
     }
 
     #[test]
@@ -691,9 +589,9 @@ mod tests {
         let (mut peers, _files) = start(&Memory::new(1));
         let founders = (1..=3).map(|id| Member::voter(id, ""));
         let restored = Membership::new(7, 0, founders.collect()).expect("three members");
-        assert_eq!(peers.connected(2, waiting(21), &restored), Admission::Up);
+        assert_eq!(connect(&mut peers, 2, waiting(21), &restored), UP);
         peers.disconnected(2);
-        assert_eq!(peers.connected(2, founder(20), &restored), Admission::Later);
+        assert_eq!(connect(&mut peers, 2, founder(20), &restored), LATER);
     }
 
     #[test]
@@ -702,10 +600,7 @@ mod tests {
         let at = |index, member: Option<Member>| {
             Membership::new(7, index, member.into_iter().collect()).expect("valid")
         };
-        assert_eq!(
-            peers.connected(3, joined(31), &at(1, None)),
-            Admission::Later
-        );
+        assert_eq!(connect(&mut peers, 3, joined(31), &at(1, None)), LATER);
         let voter = Member {
             incarnation: 30,
             ..Member::voter(3, "")
@@ -713,14 +608,11 @@ mod tests {
         let (with, without) = (at(2, Some(voter)), at(3, None));
         assert!(peers.contradict(&with) && !peers.contradict(&without));
         let known = 30;
-        for (directory, expected) in [
-            (waiting(31), Admission::Refused { known }),
-            (joined(31), Admission::Heard),
-        ] {
-            assert_eq!(peers.connected(3, directory, &with), expected);
+        for (directory, expected) in [(waiting(31), refused(known)), (joined(31), HEARD)] {
+            assert_eq!(connect(&mut peers, 3, directory, &with), expected);
             assert!(!peers.contradict(&with) && peers.contradict(&without));
             assert!(!peers.is_up(3), "it does not count");
-            assert_eq!(peers.is_only_heard(3), expected == Admission::Heard);
+            assert_eq!(peers.is_only_heard(3), expected == HEARD);
         }
     }
 
@@ -729,11 +621,11 @@ mod tests {
         let (mut peers, mut files) = start(&Memory::new(1));
         for id in 2..1000 {
             let expected = match id - 2 < MAX_PEERS as u64 {
-                true => Admission::Later,
-                false => Admission::TooMany,
+                true => LATER,
+                false => (None, false),
             };
             assert_eq!(
-                peers.connected(id, founder(id), &members()),
+                connect(&mut peers, id, founder(id), &members()),
                 expected,
                 "node {id}"
             );
@@ -750,10 +642,7 @@ mod tests {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
         memory.fail_at(memory.steps(), storage::medium::memory::Fault::Io);
-        assert_eq!(
-            peers.connected(2, founder(20), &members()),
-            Admission::Later
-        );
+        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
         files.poll();
         assert!(peers.take_recorded().is_err() && !peers.is_up(2));
     }

@@ -1,0 +1,254 @@
+//! Finds out what each meeting means for this node (`life_cycle::judge`), and carries that out.
+//!
+//! A node that a peer outranks stops at once. Only the consensus stage knows whether its log is empty, and stays so:
+//!
+//! ```text
+//!  network                          consensus                    transfer
+//!    │  Outranked                     │                            │
+//!    ├───────────────────────────────▶│  the core is excluded      │
+//!    │  Yield {is_empty}              │                            │
+//!    │◀───────────────────────────────┤                            │
+//!    ├────────────────────────────────────────────────────────────▶│ writes `identity` and `peers`, or `excluded`
+//!    │◀────────────────────────────────────────────────────────────┤
+//!    │  if empty: Reset, on both rings│                            │
+//!    ├───────────────────────────────▶│  the core waits to join    │
+//! ```
+
+use storage::{Exclusion, ExclusionCause, MAX_ANCESTORS, Member};
+
+use crate::advice;
+use crate::error::Fault;
+use crate::flow::handoff::peer_files::NewGroup;
+use crate::flow::members::seat_of;
+use crate::flow::network::admission::statuses::{Contact, ContactState};
+use crate::flow::network::receive::{Inbound, Joins, Reason};
+use crate::flow::rings::{Order, PeerEvent};
+use crate::life_cycle::{self, Cause, Has, Kin, Meeting, Seat, Side, Verdict};
+use crate::wire::member_status::MemberStatus;
+
+impl Inbound {
+    /// A peer knows this node with another directory.
+    pub(super) fn judge_refusal(&mut self, by: u64, expects: u64) {
+        let contact = self.statuses.meet(by, ContactState::Refused);
+        contact.expects = Some(expects);
+        // Otherwise its member status follows.
+        let is_due = contact.is_earlier_version || !self.has_entries();
+        if is_due && self.shared.life_cycle.member_status(by).is_none() {
+            // Taken for a node of this group, at the address that this node has for it.
+            let (places, mut theirs) = (self.statuses.dialed.places(), MemberStatus::default());
+            let place = places.iter().find(|place| u64::from(place.id) == by);
+            theirs.own_address = place.map_or(0, |place| place.address);
+            self.judge((by, self.shared.cluster(), false), &theirs);
+        }
+    }
+
+    /// A peer has a later generation of the group. A node that has lost its directory has lost the record of that too.
+    pub(super) fn judge_generation(&mut self, by: u64, later: u16) {
+        if self.statuses.takes_generation && !self.has_entries() && self.statuses.is_dialed(by) {
+            let (known, cause) = (0, ExclusionCause::NoCommands);
+            let (cluster, generation) = (self.shared.cluster(), Some(later));
+            let joins = Joins {
+                cluster,
+                generation,
+            };
+            self.yield_to(Reason { by, known, cause }, Some(joins));
+        }
+    }
+
+    /// This node has changed, or a peer has gone that may have kept a node without entries in its group.
+    pub(super) fn judge_again(&mut self) {
+        for (other, theirs) in self.shared.life_cycle.statuses() {
+            self.judge((other, self.shared.cluster(), false), &theirs);
+        }
+    }
+
+    pub(super) fn has_entries(&self) -> bool {
+        self.shared.watermarks.last.get() > 0
+    }
+
+    /// A peer has shown its member status. `from`: its id and its cluster, and whether this node is known to have dialed it.
+    pub(super) fn judge(&mut self, from: (u64, u64, bool), theirs: &MemberStatus) {
+        let ((id, cluster, was_dialed), own) = (from, self.own);
+        let members = self.shared.report.members.get();
+        let ours = self.statuses.current(own.has_joined, &self.peers);
+        let is_same_cluster = cluster == self.shared.cluster();
+        // The log tells all others whether a node that has joined votes, and they refuse it until it is added again.
+        let expects = self.statuses.contact(id).and_then(|it| it.expects);
+        let expects = expects.filter(|_| is_same_cluster && !own.has_joined);
+        let kin = match Kin::of(&ours.lineage(), &theirs.lineage()) {
+            _ if !is_same_cluster => Kin::None,
+            // An earlier release has reset the members, and recorded no parent.
+            Kin::None if members.forced && self.statuses.ancestors.is_empty() => Kin::Ancestor,
+            kin => kin,
+        };
+        let is_restored = Member::is_open_since_restore;
+        let mut meeting = Meeting {
+            kin,
+            has_seat: seat_of(&members, own.id) == Seat::Held(own.incarnation),
+            is_only_voter: members.is_only_voter(own.id),
+            own: side(&ours, ours.has(id, theirs)),
+            other: side(theirs, theirs.has(own.id, &ours)),
+            is_same_cluster,
+            was_dialed,
+            is_holder: seat_of(&members, id) == Seat::Held(theirs.incarnation),
+            is_refused: expects.is_some(),
+            is_restored: members.member(id).is_some_and(is_restored),
+            replaces: ours.replaces,
+        };
+        meeting.own.has_entries = self.has_entries();
+        // One address may be written in two ways. Then only this node's own dial, by the log, shows that it is the same.
+        if let [place] = Vec::from_iter(ours.places_of(id))[..]
+            && was_dialed
+            && place.has > Has::Listed
+        {
+            meeting.own.has_other = place.has;
+        }
+        let (cause, joins) = match life_cycle::judge(&meeting) {
+            None => return,
+            Some(Verdict::Stop(cause)) => (cause, None),
+            Some(Verdict::Wait) if is_same_cluster && ours.history.fits(theirs.history) => {
+                (Cause::Replaced, Some(cluster))
+            }
+            Some(Verdict::Wait) => {
+                // In a cluster that has this node's id on another machine, it would displace that machine's connections.
+                let is_welcome =
+                    meeting.other.has_other != Has::Elsewhere || ours.replaces_anywhere;
+                let turns = is_welcome && !ours.is_named && !is_same_cluster;
+                if own.has_joined && !self.may_leave(turns) {
+                    return;
+                }
+                let cluster = if turns {
+                    cluster
+                } else {
+                    self.shared.cluster()
+                };
+                (Cause::Unwritten, Some(cluster))
+            }
+        };
+        let cause = match cause {
+            Cause::Replaced => ExclusionCause::OtherDirectory,
+            Cause::Unwritten => ExclusionCause::NoCommands,
+            Cause::FoundedOver => ExclusionCause::FoundedOver,
+            Cause::SeatTaken => ExclusionCause::SeatTaken,
+            Cause::Reset => ExclusionCause::Reset,
+        };
+        let (by, known) = (id, expects.unwrap_or(0));
+        let joins = joins.map(|cluster| Joins {
+            cluster,
+            generation: None,
+        });
+        self.yield_to(Reason { by, known, cause }, joins);
+    }
+
+    /// Whether a node that waits already `turns` to another cluster, or leaves the group that has begun to add it: only while it is
+    /// connected to no member of its present one.
+    fn may_leave(&self, turns: bool) -> bool {
+        let may_be_member = |(id, contact): &(u64, Contact)| {
+            let theirs = self.shared.life_cycle.member_status(*id);
+            (contact.state == ContactState::Up || turns && contact.state == ContactState::Refused)
+                && theirs.is_none_or(|it| it.has_history)
+        };
+        let is_bound = self.statuses.contacts.iter().any(may_be_member);
+        !is_bound && (turns || self.peers.history.number != 0)
+    }
+
+    /// The entry at this index is another one than the leader's, although both have the same term.
+    pub(crate) fn diverge(&mut self, by: u64, index: u64) {
+        // A tentative node has no commands, and its entries are of another founding.
+        let (known, cause) = match self.peers.history.is_tentative {
+            true => (0, ExclusionCause::NoCommands),
+            false => (index, ExclusionCause::Diverged),
+        };
+        self.yield_to(Reason { by, known, cause }, None);
+    }
+
+    /// The core takes part in nothing from now on, see `raft/exclusion.rs`. Unless the node `joins` a group, it is excluded.
+    fn yield_to(&mut self, reason: Reason, joins: Option<Joins>) {
+        if self.outranked.is_some() || self.statuses.is_excluded {
+            return;
+        }
+        if let Some(joins) = joins {
+            self.outranked = Some(Box::new((reason, joins)));
+            self.backlog.small(self.own.id, PeerEvent::Outranked, &[]);
+        } else {
+            self.backlog.small(self.own.id, PeerEvent::Excluded, &[]);
+            self.exclude(reason);
+        }
+    }
+
+    /// The status shows the exclusion once it also holds after a restart.
+    fn exclude(&mut self, Reason { by, known, cause }: Reason) {
+        if !std::mem::replace(&mut self.statuses.is_excluded, true) {
+            let incarnation = self.own.incarnation;
+            self.peers.exclude(
+                Exclusion {
+                    by,
+                    known,
+                    incarnation,
+                },
+                cause,
+            );
+            self.statuses.told = None;
+        }
+    }
+
+    /// Carries out what the consensus stage has decided.
+    pub(crate) fn obey(&mut self, order: Order) {
+        match order {
+            Order::Reset { founding } => self.reset(founding),
+            Order::Diverged { leader, index } => self.exclude(Reason {
+                by: leader,
+                known: index,
+                cause: ExclusionCause::Diverged,
+            }),
+            Order::Yield { is_empty } => self.give_up_founding(is_empty),
+        }
+    }
+
+    /// This node goes on alone, as the history with this number.
+    fn reset(&mut self, number: u64) {
+        self.disconnect_all();
+        let parent = self.shared.report.members.get().founding;
+        self.peers.leave(NewGroup::Reset { number, parent });
+        self.statuses.ancestors.insert(0, parent);
+        self.statuses.ancestors.truncate(MAX_ANCESTORS);
+        self.group_changed();
+        self.shared.report.refusals.clear_former(|_| true);
+    }
+
+    fn give_up_founding(&mut self, is_empty: bool) {
+        let outranked = self.outranked.as_deref();
+        let &(reason, joins) = outranked.expect("only this stage asks for it");
+        let (applied, list) = (self.shared.unproven_state, self.statuses.list_number);
+        if !is_empty {
+            return self.exclude(reason);
+        }
+        if reason.cause == ExclusionCause::NoCommands && applied > 0 {
+            // The state was taken on trust for the group of the list, and this is another one.
+            return self.shared.fail(Fault::ForeignState { applied });
+        }
+        let ((node, group), nodes) = (self.shared.ids(), self.statuses.dialed.nodes());
+        let (peer, cluster, generation) = (reason.by, joins.cluster, joins.generation);
+        let addr = nodes.member(peer).map(|member| member.address.as_str());
+        tracing::info!(node, group, peer, addr, "{}", advice::waiting_to_join());
+        self.disconnect_all();
+        self.peers.leave(NewGroup::GivenUp {
+            cluster,
+            list,
+            generation,
+        });
+    }
+}
+
+fn side(member_status: &MemberStatus, has_other: Has) -> Side {
+    Side {
+        history: member_status.history,
+        has_other,
+        is_named: member_status.is_named,
+        has_entries: member_status.has_history,
+        is_written: member_status.is_written,
+        is_seated: member_status.is_seated,
+        has_leader: member_status.has_leader,
+        leads: member_status.leads,
+    }
+}
