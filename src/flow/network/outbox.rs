@@ -1,8 +1,9 @@
 //! The outbox of a peer: the bulk frames that wait because the link is full.
 //!
 //! The bulk lane of a connection is kept short. Further frames wait here, in one queue for each
-//! group, and the groups take turns by bytes (deficit round robin). So the snapshot or the catch-up
-//! of one group delays the entries of another by a frame, and not by its whole window.
+//! group, and the groups get equal shares in bytes (fair queueing). The next frame is the one that
+//! would end first if all queues sent at once. So a group with little to send waits neither for the
+//! windows of the others nor for a chunk of each.
 //!
 //! No entry and no chunk is dropped for want of room, since it would have to be sent again. Entries stay in the
 //! mapped log, within the window of their group. Chunks are within the window that the transfers to
@@ -10,7 +11,7 @@
 //!
 //! Invariant: the frames of a group leave in their order.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use net::{Lane, SendError};
 
@@ -21,8 +22,6 @@ use crate::wire::{self, Head};
 
 /// The bulk lane gets a frame while it holds less than this: enough for an efficient write.
 pub(crate) const LANE_BYTES: usize = 256 << 10;
-/// The bytes that a group may send in a turn: the longest append of a small group.
-const TURN_BYTES: usize = 16 << 10;
 /// Limit on the waiting proposals and refusals of all groups: one group's default for commands that
 /// wait. Further proposals get `Busy`.
 const MAX_COPIED_BYTES: usize = 64 << 20;
@@ -62,17 +61,53 @@ impl Waiting {
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Waiting>,
-    /// The bytes of its turns that the group has not sent yet.
-    credit: usize,
+    /// The virtual time at which the first frame begins, or the last one has ended. It counts bytes.
+    start: u64,
     /// A frame has waited here since the last review.
     was_used: bool,
+}
+
+impl Queue {
+    /// The virtual time at which the first frame ends.
+    fn finish(&self) -> Option<u64> {
+        Some(self.start + self.frames.front()?.bytes() as u64)
+    }
+}
+
+/// The groups whose queues have frames, by the virtual times of their first ones. A queue is taken out while it changes.
+#[derive(Debug, Default)]
+struct Turns {
+    by_start: BTreeSet<(u64, u32)>,
+    by_finish: BTreeSet<(u64, u32)>,
+    /// When all frames that have left have ended.
+    end: u64,
+}
+
+impl Turns {
+    /// The virtual time of the group that is farthest behind. A group that was idle gets no credit for the time before it.
+    fn now(&self) -> u64 {
+        self.by_start.first().map_or(self.end, |first| first.0)
+    }
+
+    fn add(&mut self, group: u32, queue: &Queue) {
+        if let Some(finish) = queue.finish() {
+            self.by_start.insert((queue.start, group));
+            self.by_finish.insert((finish, group));
+        }
+    }
+
+    fn remove(&mut self, group: u32, queue: &Queue) {
+        if let Some(finish) = queue.finish() {
+            self.by_start.remove(&(queue.start, group));
+            self.by_finish.remove(&(finish, group));
+        }
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Outbox {
     queues: BTreeMap<u32, Queue>,
-    /// The groups whose queues have frames, the next one first.
-    turns: VecDeque<u32>,
+    turns: Turns,
     copied_bytes: usize,
     /// Frames have waited without a break since the last review.
     is_congested: bool,
@@ -80,7 +115,7 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn is_empty(&self) -> bool {
-        self.turns.is_empty()
+        self.turns.by_start.is_empty()
     }
 
     /// Keeps a frame until its turn.
@@ -96,20 +131,20 @@ impl Outbox {
         }
         self.copied_bytes += new.copied_bytes();
         let queue = self.queues.entry(frame.group).or_default();
-        if queue.frames.is_empty() {
-            self.turns.push_back(frame.group);
-        }
+        queue.start = queue.start.max(self.turns.now());
         queue.was_used = true;
+        self.turns.remove(frame.group, queue);
         // Repetitions must not pile up: a probe replaces the one before it, and a repair gets one answer.
         let is_same = |old: &Waiting| old.kind == new.kind && old.head.as_ref() == frame.head;
         if new.body.is_none() {
             queue
                 .frames
                 .retain(|old| old.kind != new.kind || old.body.is_some());
-        } else if new.kind == wire::RECORDS && queue.frames.iter().any(is_same) {
-            return Ok(());
         }
-        queue.frames.push_back(new);
+        if new.kind != wire::RECORDS || !queue.frames.iter().any(is_same) {
+            queue.frames.push_back(new);
+        }
+        self.turns.add(frame.group, queue);
         Ok(())
     }
 
@@ -135,25 +170,15 @@ impl Outbox {
 
     /// Takes the frame whose turn it is, with its group.
     fn pop(&mut self) -> Option<(u32, Waiting)> {
-        loop {
-            let group = *self.turns.front()?;
-            let queue = self.queues.get_mut(&group).expect("it has a turn");
-            let bytes = queue.frames[0].bytes();
-            if queue.credit < bytes && 1 < self.turns.len() {
-                queue.credit += TURN_BYTES;
-                self.turns.rotate_left(1);
-                continue;
-            }
-            queue.credit = queue.credit.saturating_sub(bytes);
-            let frame = queue.frames.pop_front().expect("it has a turn");
-            if queue.frames.is_empty() {
-                queue.credit = 0;
-                self.turns.pop_front();
-                self.is_congested &= !self.turns.is_empty();
-            }
-            self.copied_bytes -= frame.copied_bytes();
-            return Some((group, frame));
-        }
+        let &(finish, group) = self.turns.by_finish.first()?;
+        let queue = self.queues.get_mut(&group).expect("it has a turn");
+        self.turns.remove(group, queue);
+        let frame = queue.frames.pop_front().expect("it has a turn");
+        (queue.start, self.turns.end) = (finish, finish.max(self.turns.end));
+        self.turns.add(group, queue);
+        self.is_congested &= !self.is_empty();
+        self.copied_bytes -= frame.copied_bytes();
+        Some((group, frame))
     }
 
     /// Drops the frames of a group.
@@ -164,26 +189,28 @@ impl Outbox {
                 .iter()
                 .map(Waiting::copied_bytes)
                 .sum::<usize>();
-            self.turns.retain(|other| *other != group);
+            self.turns.remove(group, &queue);
         }
     }
 
-    /// Frees the queues that were not used since the last review. If the link has been full for all
+    /// Frees the queues that were not used since the last review, and are not ahead of the others. If the link has been full for all
     /// that time, returns the groups that have waited for it.
     pub(super) fn review(&mut self, now_us: u64) -> Vec<u32> {
-        self.queues.retain(|_, queue| {
+        let (is_congested, virtual_now) = (!self.is_empty(), self.turns.now());
+        let was_congested = std::mem::replace(&mut self.is_congested, is_congested);
+        let mut waited = Vec::new();
+        self.queues.retain(|group, queue| {
             let newest_first = queue.frames.iter_mut().rev();
             for frame in newest_first.take_while(|frame| frame.since_us == u64::MAX) {
                 frame.since_us = now_us;
             }
-            std::mem::replace(&mut queue.was_used, !queue.frames.is_empty())
+            let was_used = std::mem::replace(&mut queue.was_used, !queue.frames.is_empty());
+            if was_used && was_congested {
+                waited.push(*group);
+            }
+            was_used || virtual_now < queue.start
         });
-        let was_congested = std::mem::replace(&mut self.is_congested, !self.turns.is_empty());
-        self.queues
-            .keys()
-            .copied()
-            .filter(|_| was_congested)
-            .collect()
+        waited
     }
 
     /// Drops a group's appends of terms before `term`. Passes its forwarded proposals that have waited
@@ -202,6 +229,7 @@ impl Outbox {
         else {
             return;
         };
+        self.turns.remove(group, queue);
         queue.frames.retain_mut(|frame| {
             if frame.kind != wire::FORWARD || before_us <= frame.since_us {
                 return !frame.is_append_before(term);
@@ -211,9 +239,7 @@ impl Outbox {
             self.copied_bytes += frame.copied_bytes();
             frame.body.is_some()
         });
-        if queue.frames.is_empty() {
-            self.close(group);
-        }
+        self.turns.add(group, queue);
     }
 }
 
@@ -263,6 +289,30 @@ mod tests {
         assert!((1..=3).all(|mark| push(&mut outbox, 1, DATA, mark, 128 << 10)));
         assert!((4..=6).all(|mark| push(&mut outbox, 2, DATA, mark, 100)));
         assert_eq!(marks(&mut outbox), [4, 5, 6, 1, 2, 3]);
+    }
+
+    #[test]
+    fn a_short_frame_does_not_wait_for_a_chunk_of_each_group() {
+        let mut outbox = Outbox::default();
+        for mark in 1..=6 {
+            push(&mut outbox, u32::from(mark - 1) % 3, DATA, mark, 64 << 10);
+        }
+        outbox.pop();
+        push(&mut outbox, 7, DATA, 7, 100);
+        assert_eq!(marks(&mut outbox), [7, 2, 3, 4, 5, 6]);
+    }
+
+    #[test]
+    fn short_frames_that_keep_coming_do_not_hold_a_long_one_back_for_good() {
+        let mut outbox = Outbox::default();
+        push(&mut outbox, 1, DATA, 1, 100_000);
+        let passed = (0..100).take_while(|_| {
+            push(&mut outbox, 2, DATA, 2, 10_000);
+            let next = outbox.pop().expect("there are two");
+            drop([outbox.review(0), outbox.review(0)]);
+            next.0 == 2
+        });
+        assert_eq!(passed.count(), 9);
     }
 
     #[test]
