@@ -535,7 +535,7 @@ impl Engine {
                 // At the limit of uncommitted entries they are refused: if they waited here, their callers would get no answer, and
                 // later messages no room.
                 let leads = self.core.term() == term && self.core.takes_forwarded();
-                if leads && self.admits_forwarded(&slot.body) {
+                if leads && self.admits_forwarded(slot.from, &slot.body) {
                     self.append_forwarded(now_us, origin, &slot.body);
                 } else {
                     self.refuse_forwarded(slot.from, term, &slot.body);

@@ -9,7 +9,8 @@
 //! Beyond this limit the leader's own commands wait in their ring, which slows down a caller with a
 //! window of its own. A command gets `Busy` only when it has waited for another three tenths of the
 //! timeout. Forwarded commands cannot wait here. They get `Busy` if the backlog is also old, and if
-//! they have had as many bytes as the leader's own, which would otherwise take all the room.
+//! their node has had as many bytes as the others have got within the limit. Otherwise the leader, or
+//! the follower whose commands happen to arrive after each commit, would take all the room.
 //!
 //! Many callers repeat a refused command at once, which must not add load. So a follower whose leader
 //! has refused commands forwards none for a short pause, and answers `Busy` at the end of it.
@@ -45,8 +46,8 @@ pub(super) struct Overload {
     /// The limit of the backlog, and whether that was old, as of the last review.
     max_bytes: u64,
     is_old: bool,
-    /// The bytes that forwarded commands may add beyond the limit; negative if they were ahead.
-    forward_credit: i64,
+    /// For each node that was refused: the bytes that it may forward beyond the limit; negative if it was ahead.
+    credits: Vec<(u64, i64)>,
     /// A *sweep* is due: it refuses the commands in the ring that have waited too long.
     is_sweep_due: bool,
     next_sweep_us: u64,
@@ -69,7 +70,7 @@ impl Overload {
             due_us: 0,
             max_bytes: window_bytes,
             is_old: false,
-            forward_credit: 0,
+            credits: Vec::new(),
             is_sweep_due: false,
             next_sweep_us: 0,
             pause_us: micros(config.heartbeat_interval()) / 2,
@@ -125,19 +126,28 @@ impl Overload {
         self.is_sweep_due
     }
 
-    /// The leader has appended so many bytes of its own commands.
-    pub(super) fn note_own(&mut self, bytes: usize) {
-        self.forward_credit = (self.forward_credit + bytes as i64).min((self.max_bytes / 8) as i64);
+    /// The leader has appended so many bytes of this node's commands, within the limit.
+    pub(super) fn note_admitted(&mut self, node: u64, bytes: usize) {
+        // All credits together are at most half of the limit.
+        let most = (self.max_bytes / (2 * self.credits.len() as u64).max(8)) as i64;
+        for (_, credit) in self.credits.iter_mut().filter(|it| it.0 != node) {
+            *credit = most.min(*credit + bytes as i64);
+        }
     }
 
-    /// Decides whether the leader appends so many bytes of forwarded commands.
-    pub(super) fn admits_forwarded(&mut self, backlog_bytes: u64, bytes: usize) -> bool {
+    /// Decides whether the leader appends so many bytes of commands that this node has forwarded.
+    pub(super) fn admits_forwarded(&mut self, node: u64, backlog_bytes: u64, bytes: usize) -> bool {
         if backlog_bytes <= self.max_bytes || !self.is_old {
+            self.note_admitted(node, bytes);
             return true;
         }
-        let has_credit = 0 < self.forward_credit;
+        let Some((_, credit)) = self.credits.iter_mut().find(|it| it.0 == node) else {
+            self.credits.push((node, 0));
+            return false;
+        };
+        let has_credit = 0 < *credit;
         if has_credit {
-            self.forward_credit -= bytes as i64;
+            *credit -= bytes as i64;
         }
         has_credit
     }
@@ -238,7 +248,7 @@ mod tests {
             assert_eq!(
                 (
                     overload.room(backlog).is_none(),
-                    !overload.admits_forwarded(backlog, 1)
+                    !overload.admits_forwarded(2, backlog, 1)
                 ),
                 (holds, refuses),
                 "{case}"
@@ -259,8 +269,21 @@ mod tests {
     #[test]
     fn forwarded_commands_get_as_many_bytes_as_those_of_the_leader() {
         let mut overload = after(MB, 3000, true);
-        overload.note_own(3000);
-        let admitted = (0..9).filter(|_| overload.admits_forwarded(4 * MB, 1000));
+        assert!(!overload.admits_forwarded(2, 4 * MB, 1000));
+        overload.note_admitted(1, 3000);
+        let admitted = (0..9).filter(|_| overload.admits_forwarded(2, 4 * MB, 1000));
         assert_eq!(admitted.count(), 3);
+    }
+
+    #[test]
+    fn the_follower_that_is_first_after_each_commit_does_not_starve_the_others() {
+        let mut overload = after(MB, 3000, true);
+        let mut admitted = [0; 3];
+        for _ in 0..10 {
+            for (node, backlog) in [(0, MB), (0, 4 * MB), (1, 4 * MB), (1, 4 * MB), (2, 4 * MB)] {
+                admitted[node] += u32::from(overload.admits_forwarded(node as u64, backlog, 1000));
+            }
+        }
+        assert_eq!(admitted, [10, 9, 9]);
     }
 }

@@ -85,9 +85,12 @@ impl Engine {
     }
 
     /// Whether the leader has room for these forwarded proposals.
-    pub(super) fn admits_forwarded(&mut self, body: &[u8]) -> bool {
+    pub(super) fn admits_forwarded(&mut self, from: u64, body: &[u8]) -> bool {
         let backlog_bytes = self.core.uncommitted_bytes();
-        self.has_room_for_proposals() && self.overload.admits_forwarded(backlog_bytes, body.len())
+        self.has_room_for_proposals()
+            && self
+                .overload
+                .admits_forwarded(from, backlog_bytes, body.len())
     }
 
     pub(super) fn review_load(&mut self, now_us: u64) {
@@ -132,7 +135,8 @@ impl Engine {
         self.forwards.clear();
         let first = batch.writer.next_index();
         let taken = propose.drain_while(8 * TURN, |slot| self.proposal(now_us, &mut batch, slot));
-        self.overload.note_own(self.batch.len());
+        self.overload
+            .note_admitted(self.shared.id.0.into(), self.batch.len());
         self.append(now_us, first, batch.writer);
         if let Some(leader) = batch.forward_to.filter(|_| !self.forwards.is_empty()) {
             let mut forwards = std::mem::take(&mut self.forwards);

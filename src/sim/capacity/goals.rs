@@ -110,8 +110,8 @@ impl Testbed<'_> {
         let percent = plain_us * 100 / (last_us - first_us);
         let facts = format!("the copy has {percent} % of the rate of a plain one");
         self.require(FILLS_LINK, percent >= 80, facts)?;
-        // The kernel, the lane and a turn of each group have less than this ahead of a command.
-        let ahead_bytes = (3 << 19) + self.plan.filled_groups() * (16 << 10) + link.queue_bytes;
+        // The kernel and the lane have less than this ahead of a command, however many groups wait.
+        let ahead_bytes = (3 << 19) + link.queue_bytes;
         let wait_us = link.time_us(ahead_bytes) + 3 * link.round_trip_us;
         self.check_pauses(SHARES_LINK, &[LAGGARD], first_us, wait_us + ELECTION_US / 2)?;
         self.check_no_election()
@@ -173,8 +173,9 @@ impl Testbed<'_> {
             .rng
             .pick::<&[usize]>(&[&[0], &[0], &[1], &[1, 2], &[0, 1, 2]]);
         self.add_share_of_link(hosts, bytes, self.plan.load_percent);
-        // Without a bound, the wait would reach the timeout of a proposal after 20 s.
-        let earlier = self.measure_backlog(16 * SECOND_US)?;
+        // Without a bound, the wait would reach the timeout of a proposal after 20 s. Long commands
+        // make the backlog vary, so its first peak needs as many of them as the second.
+        let earlier = self.measure_backlog(2 * self.measure_us())?;
         let since_us = self.now_us;
         let later = self.measure_backlog(self.measure_us())?;
         let count = self.clients.successes_since(since_us).len() as u64;

@@ -50,6 +50,11 @@ fn load_beyond_the_links_gets_busy_and_the_rest_commits() {
 }
 
 #[test]
+fn two_followers_share_an_overloaded_leader() {
+    passes(1_728_545_473, &["load on hosts [1, 2]", "1048576"]);
+}
+
+#[test]
 fn disks_that_are_slower_than_the_election_timeout_elect_a_leader() {
     passes(24, &["flushes take up to 1500000 us"]);
     passes(14, &["flushes take up to 2000000 us"]);
