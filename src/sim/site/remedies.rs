@@ -14,7 +14,7 @@
 //! | a node that is to leave still runs with a wrong address in its list, and other remedies do not apply or have failed | corrects that line |
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
-//! | a wrong address has stopped the cluster beside, and is corrected | resumes that cluster |
+//! | a wrong address has stopped the cluster beside, and is corrected | empties its nodes that have joined the site's group, and resumes the others |
 //! | after a rollback, some members serve and others do not | empties the directories of the others |
 //! | there is no leader, and the only members left have missed later changes of the members | resets the members on one of them |
 
@@ -145,6 +145,22 @@ impl Site<'_> {
     fn resume_beside(&mut self) -> Applied {
         let is_excluded = |at: &usize| self.status(*at).is_some_and(|it| it.excluded.is_some());
         let excluded = Vec::from_iter((OWN..self.servers.len()).filter(is_excluded));
+        // An empty node at a reused address joins the group that it meets first.
+        let has_strayed = |at: &usize| {
+            let server = &self.servers[*at];
+            let history = server.dir.history.map(|it| &self.histories[it]);
+            let is_cause = server.is_on() && !excluded.is_empty() && !excluded.contains(at);
+            is_cause && history.is_some_and(|it| !it.is_beside)
+        };
+        let strayed = Vec::from_iter((OWN..self.servers.len()).filter(has_strayed));
+        self.remedy(
+            "remedy: node beside taken out of the site's group",
+            &strayed,
+        );
+        for at in strayed {
+            self.empty_directory(at)?;
+            self.restart_all(&[at], &self.servers[at].list.clone())?;
+        }
         self.resume_all(&excluded)?;
         Ok(self.remedy("remedy: cluster beside resumed", &excluded))
     }

@@ -37,6 +37,12 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
     assert!(passes(684).counts.of("path: node gave up founding") > 0);
 }
 
+#[test]
+fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_back() {
+    let remedy = "remedy: node beside taken out of the site's group";
+    assert!(passes(690_356_714).counts.of(remedy) > 0);
+}
+
 /// The only voter returns from a copy that was made between the restore and its first start.
 #[test]
 fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() -> CheckResult {
