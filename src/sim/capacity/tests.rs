@@ -39,6 +39,11 @@ fn groups_that_share_a_slow_link_catch_up_at_its_rate() {
 }
 
 #[test]
+fn a_light_group_serves_beside_a_hundred_snapshots_that_are_sent_once() {
+    passes(501_390, &["Snapshot", "groups: 100", "light_group: true"]);
+}
+
+#[test]
 fn the_rate_returns_after_a_stall_on_full_links() {
     let report = passes(52, &["HungDisk of 1500 ms on hosts [1, 2]"]);
     assert_eq!(report.counts.of("network: bytes sent twice"), 0);
