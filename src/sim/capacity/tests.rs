@@ -50,6 +50,11 @@ fn the_rate_returns_after_a_stall_on_full_links() {
 }
 
 #[test]
+fn the_rate_returns_when_long_commands_have_to_be_forwarded_after_a_cut() {
+    passes(478_014_672, &["1048576", "n3 is leader in term 3"]);
+}
+
+#[test]
 fn load_beyond_the_links_gets_busy_and_the_rest_commits() {
     assert!(passes(3, &["Overload"]).counts.of("answer: busy") > 0);
 }
