@@ -156,13 +156,12 @@ impl Inbound {
     fn admit(&mut self, peer: u64, directory: Directory) {
         let ((node, group), incarnation) = (self.shared.ids(), directory.incarnation);
         if directory.replaces && !directory.has_joined {
-            let what = "peer has lost its directory and rejoins with a new one";
             tracing::warn!(
                 node,
                 group,
                 peer,
                 incarnation,
-                "{what}: the old one is refused from now on"
+                "peer has lost its directory and rejoins with a new one: the old one is refused from now on"
             );
         }
         let members = self.shared.report.members.get();
@@ -181,8 +180,12 @@ impl Inbound {
         } else if admission == Some(Admission::Elsewhere) {
             self.report_refusal(peer, false, advice::other_address(peer), Some(0));
         } else if admission.is_none() {
-            let why = "too many nodes have connected for this group; correct their configuration";
-            tracing::warn!(node, group, peer, "peer not heard: {why}");
+            tracing::warn!(
+                node,
+                group,
+                peer,
+                "peer not heard: too many nodes have connected for this group; correct their configuration"
+            );
         }
     }
 
