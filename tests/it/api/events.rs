@@ -197,8 +197,9 @@ fn a_slow_listener_delays_nothing_and_learns_how_many_events_it_missed() {
         let changed = node.change_members(&members.list, members.index);
         answer(changed.expect("it is taken")).expect("the members change");
     }
-    drop(gate);
+    // Otherwise the events of the shutdown could make the listener miss some a second time.
     node.shutdown().expect("an orderly shutdown");
+    drop(gate);
     listener
         .expect("a thread")
         .join()
