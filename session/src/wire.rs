@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use crate::position::Position;
 
-/// The versions of these messages that this release speaks.
-pub const VERSIONS: RangeInclusive<u16> = 1..=1;
+/// The versions of these messages that this release speaks. A connection has the newest one
+/// that both sides speak (`Outbox::version`), and neither side sends an addition of a later one.
+pub const VERSIONS: RangeInclusive<u16> = 1..=2;
 
 // The kinds of frames: those of a client, and those of a node.
 pub const COMMANDS: u8 = 0x01;

@@ -78,6 +78,8 @@ impl From<Reason> for ChannelError {
 #[derive(Debug)]
 pub(super) struct Handshake {
     ours: Hello,
+    /// The newest version that both sides speak; 0 before the hello of the other side.
+    pub(super) version: u16,
     is_client: bool,
     /// The client chooses between TLS and no protection.
     accepts_plain: bool,
@@ -94,6 +96,7 @@ impl Handshake {
         };
         Self {
             ours,
+            version: 0,
             is_client: true,
             accepts_plain: false,
             exchange,
@@ -108,6 +111,7 @@ impl Handshake {
         };
         Self {
             ours,
+            version: 0,
             is_client: false,
             accepts_plain: terms.guard.accepts_plain(),
             exchange,
@@ -141,6 +145,7 @@ impl Handshake {
                 })?;
             self.check(&theirs, stream)
                 .map_err(|refusal| self.refuse(refusal, outbox))?;
+            self.version = theirs.version.min(self.ours.version);
         }
         match self.exchange.as_mut().map(|exchange| exchange.take(frame)) {
             None | Some(Ok(Next::Proven(..))) => {}

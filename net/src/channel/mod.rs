@@ -118,7 +118,7 @@ impl Channel {
             };
             self.buffer.consume(bytes);
             if opens {
-                self.handshake = None;
+                self.outbox.version = self.handshake.take().map_or(0, |it| it.version);
                 self.buffer.resize(IDLE_BYTES, self.max_frame_bytes);
             }
         }

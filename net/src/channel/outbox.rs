@@ -12,9 +12,15 @@ pub struct Outbox {
     sent: usize,
     /// The start and the kind of the last frame, while it lacks its header.
     open: Option<(usize, u8)>,
+    pub(super) version: u16,
 }
 
 impl Outbox {
+    /// The version of the messages in both directions; 0 during the handshake.
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
     /// Begins a frame. The caller appends its body.
     pub fn frame(&mut self, kind: u8) -> &mut Vec<u8> {
         self.seal();
