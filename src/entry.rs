@@ -14,6 +14,13 @@ pub(crate) use storage::record::KIND_SKIPPED;
 pub(crate) use storage::record::KIND_SKIPPED_TIMER;
 /// A timer is due (`state_machine/timers.rs`). Empty; the token is the timer's key.
 pub(crate) use storage::record::KIND_TIMER;
+/// A request of a session's owner (`session/table.rs`). It is applied like a command. A release
+/// that knows no owners stops at it, and so never misjudges the commands of that session.
+pub(crate) const KIND_CLAIM: u8 = 9;
+
+/// The bit in the session of a numbered command by which a port for clients says that the sender
+/// has claimed the session. No id has it.
+pub(crate) const FROM_OWNER: u64 = 1 << 63;
 
 /// The most that some entries have, in rising order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

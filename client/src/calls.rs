@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use net::channel::Outbox;
-use ringraft_session::wire::{self, Call, Outcome, Response, Status};
+use ringraft_session::wire::{self, Call, Consistency, Outcome, Response, Role, Status};
 
 use crate::error::{Done, Error};
 use crate::time::{Backoff, NEVER};
@@ -23,6 +23,8 @@ struct Slot<T> {
 enum Kind {
     Read {
         query_bytes: usize,
+        /// The read needs no leader.
+        is_stale: bool,
     },
     /// A fetch may wait at the node, and does not count as in flight.
     Fetch,
@@ -35,6 +37,8 @@ pub(crate) struct Calls<T> {
     next: u64,
     /// The time from which a call may be sent, and its number.
     waiting: BTreeSet<(u64, u64)>,
+    /// The element of `waiting` for the last call of the session, which passes all others.
+    urgent: Option<(u64, u64)>,
     pub(crate) bytes: usize,
     pub(crate) in_flight: usize,
     /// The most in flight: 1 after a discarded reply, and one more for each that arrives.
@@ -47,6 +51,7 @@ impl<T> Calls<T> {
             slots: BTreeMap::new(),
             next: 1,
             waiting: BTreeSet::new(),
+            urgent: None,
             bytes: 0,
             in_flight: 0,
             slow_start: wire::MAX_CALLS,
@@ -62,8 +67,11 @@ impl<T> Calls<T> {
         let retry_us = self
             .waiting
             .first()
+            .into_iter()
+            .chain(&self.urgent)
             .map(|(at_us, _)| *at_us)
-            .filter(|at_us| *at_us > sent_us);
+            .filter(|at_us| *at_us > sent_us)
+            .min();
         self.slots
             .values()
             .next()
@@ -73,11 +81,15 @@ impl<T> Calls<T> {
 
     pub(crate) fn push(&mut self, tag: T, call: Call<'_>, now_us: u64, timeout_us: u64) {
         let kind = match call {
-            Call::Read { query, .. } => Kind::Read {
+            Call::Read { query, consistency } => Kind::Read {
+                is_stale: matches!(
+                    consistency,
+                    Consistency::Stale | Consistency::BoundedStaleness { .. }
+                ),
                 query_bytes: query.len(),
             },
             Call::Fetch(_) => Kind::Fetch,
-            Call::Open | Call::Keep { .. } | Call::Close { .. } => Kind::Session,
+            Call::Open | Call::Keep { .. } | Call::Close { .. } | Call::Claim(_) => Kind::Session,
         };
         let mut body = Vec::with_capacity(64);
         call.encode(self.next as u32, &mut body);
@@ -94,11 +106,19 @@ impl<T> Calls<T> {
                 problem: None,
             },
         );
-        self.waiting.insert((now_us, self.next));
+        self.enqueue(now_us, self.next, kind);
         self.next += 1;
     }
 
+    fn enqueue(&mut self, at_us: u64, number: u64, kind: Kind) {
+        self.waiting.insert((at_us, number));
+        if kind == Kind::Session {
+            self.urgent = Some((at_us, number));
+        }
+    }
+
     /// Sends the next call that waits. Returns false if there is none, or it has to wait longer.
+    /// A node that is not fit gets only stale reads; the other calls wait for [`resume`](Calls::resume).
     pub(crate) fn send(
         &mut self,
         now_us: u64,
@@ -106,23 +126,30 @@ impl<T> Calls<T> {
         outbox: &mut Outbox,
         done: &mut impl Done<T>,
     ) -> bool {
-        let Some(&(_, number)) = self
-            .waiting
-            .first()
-            .filter(|(at_us, _)| *at_us <= now_us && self.in_flight < self.slow_start)
-        else {
+        let is_due = |(at_us, _): &(u64, u64)| *at_us <= now_us;
+        let urgent = self.urgent.take_if(|it| is_due(it));
+        let next = match urgent.and_then(|it| self.waiting.take(&it)) {
+            None if self.in_flight < self.slow_start
+                && self.waiting.first().is_some_and(is_due) =>
+            {
+                self.waiting.pop_first()
+            }
+            urgent => urgent,
+        };
+        let Some((_, number)) = next else {
             return false;
         };
-        self.waiting.pop_first();
         let (slot, max) = (
             self.slots
                 .get_mut(&number)
                 .expect("a call waits only until it ends"),
             node.max_request_bytes as usize,
         );
-        if matches!(slot.kind, Kind::Read { query_bytes } if query_bytes > max) {
+        if matches!(slot.kind, Kind::Read { query_bytes, .. } if query_bytes > max) {
             done(self.remove(number).tag, Err(Error::TooLarge { max }));
-        } else {
+        } else if node.role >= Role::Follower
+            || matches!(slot.kind, Kind::Read { is_stale: true, .. })
+        {
             outbox.frame(wire::CALL).extend_from_slice(&slot.body);
             slot.is_sent = true;
             self.in_flight += usize::from(slot.kind != Kind::Fetch);
@@ -158,16 +185,12 @@ impl<T> Calls<T> {
             }
             Outcome::Unavailable | Outcome::NotLeader | Outcome::Unknown => {}
             Outcome::Busy if !matches!(slot.kind, Kind::Read { .. }) => {}
-            // The session that was to be closed or kept has ended. The next command would report that.
-            Outcome::Expired if slot.kind == Kind::Session => {
-                return done(self.remove(number).tag, Ok((response.value, &[])));
-            }
             _ => return done(self.remove(number).tag, Err(Error::of(response))),
         }
         slot.is_sent = false;
         self.in_flight -= usize::from(slot.kind != Kind::Fetch);
-        self.waiting
-            .insert((now_us + slot.backoff.next_pause_us(), number));
+        let (at_us, kind) = (now_us + slot.backoff.next_pause_us(), slot.kind);
+        self.enqueue(at_us, number, kind);
     }
 
     /// The node has room for another fetch. Before a pause is over, the feed that was answered would take it again, each time.
@@ -196,6 +219,9 @@ impl<T> Calls<T> {
             slot.backoff = Backoff::default();
             if !slot.is_sent {
                 self.waiting.insert((0, *number));
+                if slot.kind == Kind::Session {
+                    self.urgent = Some((0, *number));
+                }
             }
         }
     }
@@ -259,7 +285,7 @@ impl<T> Calls<T> {
 #[cfg(test)]
 mod tests {
     use ringraft_session::Position;
-    use ringraft_session::wire::{Fetch, Role};
+    use ringraft_session::wire::Fetch;
 
     use super::*;
 
@@ -273,6 +299,8 @@ mod tests {
             max_request_bytes: 1,
             role: Role::Leader,
             has_sessions: false,
+            takes_claims: false,
+            generation: None,
         };
         let fetch = Call::Fetch(Fetch {
             position: Position::at(1),

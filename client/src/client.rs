@@ -13,6 +13,7 @@ use ringraft_session::wire::{Call, Consistency};
 
 use crate::engine::Engine;
 use crate::error::{Done, Error};
+use crate::finder;
 use crate::options::Options;
 use crate::pending::{self, Pending, Promise};
 
@@ -86,12 +87,25 @@ impl Client {
         self.request(Engine::close)
     }
 
+    /// Replaces the addresses, also for clones and feeds. Requests and the session go on. If the
+    /// connected node is no longer listed, the client moves as soon as a listed one can serve.
+    ///
+    /// # Errors
+    /// `InvalidInput` if there is no address, or one is invalid. The client then keeps its addresses.
+    pub fn set_addresses(&self, addresses: impl IntoIterator<Item: ToString>) -> io::Result<()> {
+        let addresses = finder::parse(addresses)?;
+        lock(&self.0.state).engine.set_addresses(addresses);
+        self.0.thread.wake();
+        Ok(())
+    }
+
     /// The id of the node to which it is connected.
     pub fn node(&self) -> Option<u32> {
         lock(&self.0.state).engine.node()
     }
 
     /// The id of its session, as the state machine and the feed see it. The first command opens one, if the group has sessions.
+    /// `None` again once a keep-alive or a command has found that the session has ended.
     pub fn session(&self) -> Option<u64> {
         lock(&self.0.state).engine.session()
     }

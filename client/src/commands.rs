@@ -9,6 +9,8 @@
 //! - The number of a command is its sequence number, and it is sent in one session only. So the group applies it at most once.
 //! - Without a session, a command that may have been applied is not sent again.
 //! - A command that may have been applied never ends with an error that says otherwise.
+//! - The group keeps the order of a claimed session. Without a session, a command is not sent again
+//!   once a later one may have been applied.
 
 use std::collections::VecDeque;
 
@@ -27,6 +29,19 @@ pub(crate) struct Session {
     pub(crate) window: u32,
     /// Once it has expired: the first command that was proposed after the caller could know that. Earlier ones fail with the session.
     pub(crate) ends_at: Option<u64>,
+    /// The group has said that it has ended. It stays here until a command has reported that.
+    pub(crate) has_ended: bool,
+}
+
+impl Session {
+    pub(crate) fn new(id: u64, window: u32) -> Self {
+        Self {
+            id,
+            window,
+            ends_at: None,
+            has_ended: false,
+        }
+    }
 }
 
 struct Slot<T> {
@@ -38,6 +53,8 @@ struct Slot<T> {
     is_sent: bool,
     /// An earlier attempt may have applied it.
     in_doubt: bool,
+    /// The command has ended, and was not applied.
+    is_gap: bool,
 }
 
 pub(crate) struct Commands<T> {
@@ -57,6 +74,8 @@ pub(crate) struct Commands<T> {
     backoff: Backoff,
     /// Limits the window: 1 after a failed attempt, and one more for each reply.
     slow_start: u64,
+    /// An attempt without a session has failed, and later commands may have overtaken it.
+    may_be_overtaken: bool,
 }
 
 impl<T> Commands<T> {
@@ -73,6 +92,7 @@ impl<T> Commands<T> {
             paused_until_us: None,
             backoff: Backoff::default(),
             slow_start: u32::MAX.into(),
+            may_be_overtaken: false,
         }
     }
 
@@ -100,6 +120,7 @@ impl<T> Commands<T> {
             len: command.len() as u32,
             is_sent: false,
             in_doubt: false,
+            is_gap: false,
         });
         wire::put_bytes(&mut self.packed, command);
     }
@@ -124,6 +145,12 @@ impl<T> Commands<T> {
         outbox: &mut Outbox,
         done: &mut impl Done<T>,
     ) -> bool {
+        if self.may_be_overtaken {
+            if self.in_flight > 0 {
+                return false;
+            }
+            self.fail_overtaken(done);
+        }
         let end = self.first
             + self
                 .slow_start
@@ -141,6 +168,10 @@ impl<T> Commands<T> {
         };
         let waits = |slot: &Slot<T>| slot.tag.is_some() && !slot.is_sent;
         while self.cursor < end && !waits(&self.slots[(self.cursor - self.first) as usize]) {
+            // The group would refuse the later commands, until `acked_below` has passed the gap.
+            if node.takes_claims && self.slots[(self.cursor - self.first) as usize].is_gap {
+                return false;
+            }
             self.cursor += 1;
         }
         if self.cursor >= end {
@@ -180,6 +211,19 @@ impl<T> Commands<T> {
         true
     }
 
+    /// Ends the commands that wait before one that may have been applied.
+    #[cold]
+    fn fail_overtaken(&mut self, done: &mut impl Done<T>) {
+        self.may_be_overtaken = false;
+        let may_be_applied = |slot: &Slot<T>| slot.tag.is_none() && !slot.is_gap;
+        let count = self.slots.iter().rposition(may_be_applied).unwrap_or(0);
+        for slot in self.slots.range_mut(..count) {
+            let why = "a later command has overtaken it, and the group has no sessions";
+            slot.fail(Error::Unavailable(why.into()), done);
+        }
+        self.release();
+    }
+
     /// Call [`release`](Commands::release) after the last one.
     #[inline]
     pub(crate) fn on_response(
@@ -214,6 +258,7 @@ impl<T> Commands<T> {
         done: &mut impl Done<T>,
     ) {
         let (next, slot) = (self.next(), &mut self.slots[at]);
+        self.cursor = self.first;
         match (response.outcome, &mut self.session) {
             (Outcome::Unknown | Outcome::Discarded, Some(_)) => slot.in_doubt = true,
             (Outcome::Busy, _) if slot.in_doubt => {}
@@ -222,7 +267,13 @@ impl<T> Commands<T> {
                 session.window = session.window.div_ceil(2)
             }
             (Outcome::Unavailable | Outcome::NotLeader | Outcome::TooFar, _) => {}
+            // Without a pause: the oldest command is never out of order.
+            (Outcome::OutOfOrder, Some(_)) => {
+                self.slow_start = 1;
+                return;
+            }
             (Outcome::Expired, Some(session)) => {
+                session.has_ended = true;
                 session.ends_at.get_or_insert(next);
                 return slot.fail(
                     Error::Expired {
@@ -233,7 +284,8 @@ impl<T> Commands<T> {
             }
             _ => return slot.fail(Error::of(response), done),
         }
-        (self.cursor, self.slow_start) = (self.first, 1);
+        self.slow_start = 1;
+        self.may_be_overtaken = self.session.is_none();
         self.paused_until_us
             .get_or_insert_with(|| now_us + self.backoff.next_pause_us());
     }
@@ -336,6 +388,7 @@ impl<T> Commands<T> {
 impl<T> Slot<T> {
     fn fail(&mut self, error: Error, done: &mut impl Done<T>) {
         if let Some(tag) = self.tag.take() {
+            self.is_gap = !self.in_doubt && error.definitely_not_applied();
             let would_mislead = self.in_doubt && error.definitely_not_applied();
             done(tag, Err(if would_mislead { Error::Unknown } else { error }));
         }

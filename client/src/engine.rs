@@ -10,9 +10,10 @@ use net::channel::{ChannelError, Poller};
 use ringraft_session::wire::{Call, MAX_REQUEST_BYTES, Outcome, Role};
 
 use crate::calls::Calls;
-use crate::commands::{Commands, Session};
+use crate::commands::Commands;
 use crate::error::{Done, Error};
-use crate::finder::Finder;
+use crate::finder::{self, Finder};
+use crate::keeper::Keeper;
 use crate::link::Link;
 use crate::options::Options;
 use crate::time::{NEVER, micros};
@@ -36,35 +37,10 @@ pub(crate) struct Engine<T> {
     commands: Commands<T>,
     /// A call without a tag opens or keeps the session.
     calls: Calls<Option<T>>,
-    own_call: OwnCall,
-    /// When the session has to be marked as used.
-    keep_us: u64,
+    keeper: Keeper,
     is_closed: bool,
     /// The request to close, while it waits for the commands.
     closing: Option<T>,
-}
-
-enum OwnCall {
-    None,
-    Pending,
-    Opened(Session),
-}
-
-impl OwnCall {
-    /// Takes the outcome of this call, and passes those of the others on.
-    fn filter<T>(&mut self, done: &mut impl Done<T>) -> impl Done<Option<T>> {
-        move |tag: Option<T>, result: Result<(u64, &[u8]), Error>| match (tag, result) {
-            (Some(tag), result) => done(tag, result),
-            (None, Ok((id, &[a, b, c, d]))) => {
-                *self = Self::Opened(Session {
-                    id,
-                    window: u32::from_le_bytes([a, b, c, d]),
-                    ends_at: None,
-                })
-            }
-            (None, _) => *self = Self::None,
-        }
-    }
 }
 
 impl<T> Engine<T> {
@@ -72,27 +48,10 @@ impl<T> Engine<T> {
         addresses: impl IntoIterator<Item: ToString>,
         options: &Options,
     ) -> io::Result<(Self, Poller)> {
-        let refuse = |problem: String| Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
-        let addresses: Vec<String> = addresses
-            .into_iter()
-            .map(|address| address.to_string())
-            .collect();
-        let is_valid = |(host, port): (&str, &str)| {
-            !host.is_empty() && !host.contains([',', '/', ' ']) && port.parse::<u16>().is_ok()
-        };
-        if let Some(address) = addresses
-            .iter()
-            .find(|address| !address.rsplit_once(':').is_some_and(is_valid))
-        {
-            return refuse(format!(
-                "the address {address:?} is not of the form host:port"
-            ));
-        }
-        if addresses.is_empty() {
-            return refuse("a client needs the address of at least one node".into());
-        }
+        let addresses = finder::parse(addresses)?;
         if let Some(name) = options.zero() {
-            return refuse(format!("Options::{name} must be more than 0"));
+            let problem = format!("Options::{name} must be more than 0");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         }
         let (poller, registry) = Poller::new()?;
         let engine = Self {
@@ -107,8 +66,7 @@ impl<T> Engine<T> {
             times_silence: false,
             commands: Commands::new(),
             calls: Calls::new(),
-            own_call: OwnCall::None,
-            keep_us: NEVER,
+            keeper: Keeper::new(micros(options.keep_alive)),
             is_closed: false,
             closing: None,
         };
@@ -130,6 +88,12 @@ impl<T> Engine<T> {
         }))
     }
 
+    pub(crate) fn set_addresses(&mut self, addresses: Vec<String>) {
+        self.successor = None;
+        self.finder
+            .set_addresses(addresses, self.link.as_deref_mut());
+    }
+
     pub(crate) fn waker(&self) -> net::Waker {
         self.finder.registry.waker.clone()
     }
@@ -143,7 +107,8 @@ impl<T> Engine<T> {
     }
 
     pub(crate) fn session(&self) -> Option<u64> {
-        self.commands.session.map(|session| session.id)
+        let session = self.commands.session?;
+        (!session.has_ended).then_some(session.id)
     }
 
     /// Whether no answer is about to arrive.
@@ -210,12 +175,12 @@ impl<T> Engine<T> {
     pub(crate) fn due_us(&self) -> u64 {
         let search_us = match &self.successor {
             Some((link, _)) => link.due_us().min(self.move_us()),
-            None => self.finder.due_us(self.role()),
+            None => self.finder.due_us(self.rank()),
         };
         let link_us = self.link.as_ref().map_or(NEVER, |link| link.due_us());
         search_us
             .min(link_us)
-            .min(self.keep_us)
+            .min(self.keeper.due_us)
             .min(self.commands.due_us())
             .min(self.calls.due_us(self.sent_us))
     }
@@ -249,16 +214,17 @@ impl<T> Engine<T> {
         let Some(link) = &mut self.link else {
             return Ok(());
         };
-        let mut has_success = false;
+        // For commands, and for calls.
+        let mut has_success = [false; 2];
         let is_moving = link.receive(now_us, |response| {
-            has_success |= response.outcome == Outcome::Done;
+            has_success[usize::from(response.is_call)] |= response.outcome == Outcome::Done;
             if response.outcome == Outcome::NotLeader {
                 self.finder.wanted = Role::Leader;
             }
             match response.is_call {
                 true => self
                     .calls
-                    .on_response(&response, now_us, &mut self.own_call.filter(done)),
+                    .on_response(&response, now_us, &mut self.keeper.filter(done)),
                 false => self.commands.on_response(&response, now_us, done),
             }
         })?;
@@ -270,7 +236,10 @@ impl<T> Engine<T> {
         if is_moving || is_answered {
             self.progress_us = now_us;
         }
-        if is_answered && has_success {
+        if let [true, _] = has_success {
+            self.keeper.postpone(now_us);
+        }
+        if is_answered && has_success.contains(&true) {
             self.served_us = Some(now_us);
         }
         if is_moving && self.times_silence {
@@ -284,10 +253,15 @@ impl<T> Engine<T> {
     }
 
     fn search(&mut self, now_us: u64, done: &mut impl Done<T>) {
-        let role = self.role();
+        let role = self.rank();
         // The successor may wait for long, so it gets pings too, and has to stay the better node.
         self.successor.take_if(|(link, _)| {
-            link.receive(now_us, |_| ()).is_err() || link.flush().is_err() || link.role() <= role
+            link.receive(now_us, |_| ()).is_err()
+                || link.flush().is_err()
+                || link.role() <= role
+                || link
+                    .status
+                    .is_some_and(|it| self.finder.check(&it).is_err())
         });
         if self.successor.is_none() {
             self.successor = self.finder.poll(now_us, role).map(|link| (link, now_us));
@@ -307,7 +281,7 @@ impl<T> Engine<T> {
         };
         let (has_leader, has_session) = (
             self.role() >= Some(Role::Follower),
-            self.session().is_some(),
+            self.commands.session.is_some(),
         );
         if self.is_quiet() || !has_leader && has_session {
             // A node without a leader may take long to answer, and a session needs no answers.
@@ -334,7 +308,7 @@ impl<T> Engine<T> {
         let error = || error(self.finder.problems());
         self.commands.give_up(until_us, error, done);
         self.calls
-            .give_up(until_us, error, &mut self.own_call.filter(done));
+            .give_up(until_us, error, &mut self.keeper.filter(done));
         if self.in_flight() < in_flight {
             self.shed(now_us, done);
         }
@@ -352,7 +326,7 @@ impl<T> Engine<T> {
         {
             self.commands.shed(now_us + half_us, done);
             self.calls
-                .shed(now_us + half_us, &mut self.own_call.filter(done));
+                .shed(now_us + half_us, &mut self.keeper.filter(done));
         }
     }
 
@@ -370,59 +344,43 @@ impl<T> Engine<T> {
     /// Opens a session for the first command, keeps it, and closes it after the last one.
     fn tend_session(&mut self, done: &mut impl Done<T>) {
         let (now_us, timeout_us) = (self.sent_us, micros(self.options.timeout));
-        if let OwnCall::Opened(session) = self.own_call {
-            self.commands.session.get_or_insert(session);
-            self.own_call = OwnCall::None;
-        }
-        let (has_commands, is_unused) = (self.commands.len() > 0, now_us >= self.keep_us);
-        if has_commands || is_unused {
-            self.keep_us = now_us + micros(self.options.keep_alive);
-        }
-        if let Some(tag) = self.closing.take_if(|_| !has_commands) {
+        self.keeper.update(&mut self.commands.session);
+        if let Some(tag) = self.closing.take_if(|_| self.commands.len() == 0) {
             return match self.commands.session.take() {
-                Some(session) => self.calls.push(
-                    Some(tag),
-                    Call::Close {
-                        session: session.id,
-                    },
-                    now_us,
-                    timeout_us,
-                ),
+                Some(session) => {
+                    let call = self.keeper.closing_call(session.id);
+                    self.calls.push(Some(tag), call, now_us, timeout_us);
+                }
                 None => done(tag, Ok((0, &[]))),
             };
         }
         let node = self.link.as_ref().and_then(|link| link.status);
-        let call = match self.session() {
-            _ if matches!(self.own_call, OwnCall::Pending) => return,
-            None if has_commands
-                && node.is_some_and(|it| it.has_sessions && it.role >= Role::Follower) =>
-            {
-                Call::Open
-            }
-            Some(session) if is_unused && !has_commands => Call::Keep {
-                session,
-                acked_below: self.commands.first,
-            },
-            _ => return,
-        };
-        self.own_call = OwnCall::Pending;
-        self.calls.push(None, call, now_us, timeout_us);
+        if let Some(call) = self.keeper.next_call(&self.commands, node, now_us) {
+            self.finder.needs_claims = self.keeper.has_claimed;
+            self.calls.push(None, call, now_us, timeout_us);
+        }
     }
 
     fn write(&mut self, done: &mut impl Done<T>) -> Result<(), ChannelError> {
         let Some(link) = &mut self.link else {
             return Ok(());
         };
+        let least = if self.finder.has_searched() {
+            Role::Leaderless
+        } else {
+            Role::Follower
+        };
         if let Some(node) = link
             .status
-            .filter(|node| node.role > Role::OutOfService && self.successor.is_none())
+            .filter(|node| node.role >= least && self.successor.is_none())
         {
+            let may_propose = node.role >= Role::Follower
+                && !self.keeper.owes_claim(self.commands.session, &node);
             while let Some(outbox) = link.outbox()? {
                 let has_called =
                     self.calls
-                        .send(self.sent_us, &node, outbox, &mut self.own_call.filter(done));
-                let has_proposed =
-                    node.role >= Role::Follower && self.commands.send(&node, outbox, done);
+                        .send(self.sent_us, &node, outbox, &mut self.keeper.filter(done));
+                let has_proposed = may_propose && self.commands.send(&node, outbox, done);
                 if !has_called && !has_proposed {
                     break;
                 }
@@ -436,6 +394,15 @@ impl<T> Engine<T> {
             self.finder.note_loss(&link, why);
             self.commands.on_link_lost(done);
             self.calls.on_link_lost();
+            self.keeper.on_link_lost();
+        }
+    }
+
+    /// The role that another node has to exceed. Any fit node replaces one that is no longer listed.
+    fn rank(&self) -> Option<Role> {
+        match self.link.as_ref()?.address {
+            Some(_) => self.role(),
+            None => self.role().min(Some(Role::Leaderless)),
         }
     }
 

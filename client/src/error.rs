@@ -71,7 +71,7 @@ impl Error {
                 first: response.value,
             },
             Outcome::OtherHistory => Self::OtherHistory,
-            Outcome::Unavailable | Outcome::NotLeader | Outcome::TooFar => {
+            Outcome::Unavailable | Outcome::NotLeader | Outcome::TooFar | Outcome::OutOfOrder => {
                 Self::Unavailable(text())
             }
             Outcome::Failed => Self::Failed(text()),

@@ -47,7 +47,7 @@ pub struct Feed {
     detour: Option<Detour>,
 }
 
-/// The connected node has dropped the next entries, so the feed asks each address in turn.
+/// The connected node has dropped the next entries or cannot read them, so the feed asks each address in turn.
 #[derive(Debug)]
 struct Detour {
     /// A client of only the address at `place`.
@@ -57,6 +57,8 @@ struct Detour {
     until: u64,
     /// The earliest entry after the position that any node has offered.
     first: u64,
+    /// The error of the connected node, if its log is damaged.
+    damage: Option<Error>,
 }
 
 /// Items of the feed in their order; at least one.
@@ -92,7 +94,7 @@ impl Feed {
     /// Waits for the next batch, on any executor. Cancelling it loses nothing.
     ///
     /// # Errors
-    /// `Compacted` and `OtherHistory` for the position; `Unavailable`, `Refused`, `Closed`; `Failed` if the node's log is damaged;
+    /// `Compacted` and `OtherHistory` for the position; `Unavailable`, `Refused`, `Closed`; `Failed` if the node's log is damaged and no other has the entry;
     /// `ReplyLost` if the next item alone has about 64 MiB or more.
     pub async fn next_batch(&mut self) -> Result<FeedBatch, Error> {
         loop {
@@ -140,8 +142,13 @@ impl Feed {
 
     /// Begins or continues a detour after a failed fetch. Returns the error for the caller if there is no other way.
     fn ask_next_address(&mut self, error: Error) -> Result<(), Error> {
+        let mut damage = self.detour.as_mut().and_then(|it| it.damage.take());
         let (place, until, first) = match (self.detour.take(), error) {
             (None, Error::Compacted { first }) => (0, first, first),
+            (None, error @ Error::Failed(_)) => {
+                damage = Some(error);
+                (0, self.position.index().saturating_add(1), u64::MAX)
+            }
             (None, error) | (_, error @ Error::OtherHistory) => return Err(error),
             // The search begins anew, because a node that was passed over has the feed from here on.
             (Some(it), _) if self.position.index() > it.first => return Ok(()),
@@ -151,12 +158,13 @@ impl Feed {
         let client = self
             .client
             .of_address(place)
-            .ok_or(Error::Compacted { first })?;
+            .ok_or_else(|| damage.take().unwrap_or(Error::Compacted { first }))?;
         self.detour = Some(Detour {
             client,
             place,
             until,
             first,
+            damage,
         });
         Ok(())
     }

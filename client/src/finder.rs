@@ -35,8 +35,13 @@ pub(crate) struct Finder {
     connected: Option<Role>,
     /// The role with which the search ends.
     pub(crate) wanted: Role,
-    /// The first node that knew a leader. Every other one has to be of its group.
+    /// The first node that knew a leader. Every other one has to be of its group, and of no earlier
+    /// generation. The generation is the latest that such a node has had.
     pub(crate) first: Option<Status>,
+    /// The client has claimed a session, which a node of version 1 cannot serve.
+    pub(crate) needs_claims: bool,
+    /// The addresses to try before an unfit node that was just found is the last resort.
+    untried: usize,
     /// A round has ended since [`take_refusal`](Finder::take_refusal).
     has_ended_round: bool,
 }
@@ -79,12 +84,32 @@ impl Finder {
                 Role::Follower
             },
             first: None,
+            needs_claims: false,
+            untried: 0,
             has_ended_round: false,
         }
     }
 
     pub(crate) fn address(&self, place: usize) -> Option<&str> {
         Some(&self.addresses.get(place)?.0)
+    }
+
+    /// Replaces the addresses, and begins a new round.
+    pub(crate) fn set_addresses(&mut self, addresses: Vec<String>, connected: Option<&mut Link>) {
+        if let Some(link) = connected {
+            let name = link.address.and_then(|place| self.address(place));
+            link.address = addresses.iter().position(|it| Some(it.as_str()) == name);
+        }
+        self.addresses = addresses.into_iter().map(|it| (it, None)).collect();
+        self.at = 0;
+        self.resolved.clear();
+        self.step = Step::Pause { until_us: 0 };
+        self.pause_us = FIRST_PAUSE_US;
+    }
+
+    /// Whether the connected node has been fit, or each other address was tried since it was found.
+    pub(crate) fn has_searched(&self) -> bool {
+        self.untried == 0
     }
 
     pub(crate) fn on_ready(&mut self, ready: Ready) {
@@ -111,12 +136,18 @@ impl Finder {
                 *until_us = (*until_us).min(now_us + FIRST_PAUSE_US);
             }
         }
+        if connected >= Some(Role::Follower) {
+            self.untried = 0;
+        }
         match self.advance(now_us) {
             Ok(false) => None,
             ended => {
                 self.addresses[self.at].1 = ended.clone().err();
                 match self.next_address(now_us) {
-                    Step::Handshake(link) if ended.is_ok() && link.role() > connected => Some(link),
+                    Step::Handshake(link) if ended.is_ok() && link.role() > connected => {
+                        self.untried = self.addresses.len() - usize::from(self.resolved.is_empty());
+                        Some(link)
+                    }
                     _ => None,
                 }
             }
@@ -193,6 +224,7 @@ impl Finder {
     fn next_address(&mut self, now_us: u64) -> Step {
         let mut until_us = now_us;
         if self.resolved.is_empty() {
+            self.untried = self.untried.saturating_sub(1);
             self.at = (self.at + 1) % self.addresses.len();
             if self.at == 0 {
                 let max_us = if self.connected >= Some(Role::Follower) {
@@ -207,7 +239,7 @@ impl Finder {
         mem::replace(&mut self.step, Step::Pause { until_us })
     }
 
-    /// Refuses a node of another group than the client has used so far. An empty node may still change its cluster.
+    /// Refuses a node of another group than the client has used so far, and an outdated one. An empty node may still change its cluster.
     pub(crate) fn check(&mut self, status: &Status) -> Result<(), ChannelError> {
         let identity = |it: &Status| (it.cluster, it.group, it.has_sessions);
         match &self.first {
@@ -217,7 +249,16 @@ impl Finder {
                     status.group, status.cluster, first.group, first.cluster
                 )));
             }
-            None if status.role >= Role::Follower => self.first = Some(*status),
+            _ if self.needs_claims && status.generation.is_none() => {
+                let why = "the node is too old for the client's session: upgrade it";
+                return Err(ChannelError::Refused(why.into()));
+            }
+            Some(first) if status.generation.is_some() && status.generation < first.generation => {
+                let why = "the node has an earlier generation of the group: delete the group there";
+                return Err(ChannelError::Lost(why.into()));
+            }
+            Some(first) if status.generation <= first.generation => {}
+            _ if status.role >= Role::Follower => self.first = Some(*status),
             _ => {}
         }
         Ok(())
@@ -228,7 +269,9 @@ impl Finder {
     }
 
     pub(crate) fn note_loss(&mut self, link: &Link, why: ChannelError) {
-        self.addresses[link.address].1 = Some(why);
+        if let Some(place) = link.address {
+            self.addresses[place].1 = Some(why);
+        }
     }
 
     /// Whether a round has just ended in which every address has refused.
@@ -241,7 +284,7 @@ impl Finder {
     pub(crate) fn problems(&self) -> String {
         let connected = self.connected.map(|role| match role {
             Role::OutOfService => "the connected node is no member, or is stopping",
-            Role::Leaderless => "the connected node knows no leader, or is stalled",
+            Role::Leaderless => "the connected node knows no leader, is behind, or is stalled",
             Role::Follower => "the connected node, a follower, has not carried it out",
             Role::Leader => "the leader has not carried it out",
         });
@@ -259,5 +302,26 @@ impl Finder {
         } else {
             all.join("; ")
         }
+    }
+}
+
+/// Checks the addresses that a caller has given.
+pub(crate) fn parse(addresses: impl IntoIterator<Item: ToString>) -> io::Result<Vec<String>> {
+    let refuse = |problem: String| Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
+    let addresses = Vec::from_iter(addresses.into_iter().map(|address| address.to_string()));
+    let is_valid = |(host, port): (&str, &str)| {
+        !host.is_empty() && !host.contains([',', '/', ' ']) && port.parse::<u16>().is_ok()
+    };
+    match addresses
+        .iter()
+        .find(|address| !address.rsplit_once(':').is_some_and(is_valid))
+    {
+        Some(address) => refuse(format!(
+            "the address {address:?} is not of the form host:port"
+        )),
+        None if addresses.is_empty() => {
+            refuse("a client needs the address of at least one node".into())
+        }
+        None => Ok(addresses),
     }
 }

@@ -12,8 +12,8 @@ pub(crate) struct Link {
     channel: Channel,
     /// The number of its socket.
     socket: usize,
-    /// The place of its address in the client's list.
-    pub(crate) address: usize,
+    /// The place of its address in the client's list. `None`: the list no longer has it.
+    pub(crate) address: Option<usize>,
     /// `None` during the handshake.
     pub(crate) status: Option<Status>,
     timeout_us: u64,
@@ -33,7 +33,7 @@ impl Link {
         Self {
             channel,
             socket,
-            address,
+            address: Some(address),
             status: None,
             timeout_us,
             is_awaited: true,
@@ -68,7 +68,7 @@ impl Link {
         mut take: impl FnMut(Response<'_>),
     ) -> Result<bool, ChannelError> {
         let mut is_answer = self.is_awaited;
-        let has_heard = self.channel.receive(|kind, mut body, _| {
+        let has_heard = self.channel.receive(|kind, mut body, outbox| {
             let malformed = || ChannelError::malformed(kind);
             match kind {
                 wire::ANSWERS => {
@@ -77,7 +77,10 @@ impl Link {
                         take(Response::decode(&mut body).ok_or_else(malformed)?);
                     }
                 }
-                wire::STATUS => self.status = Some(Status::decode(body).ok_or_else(malformed)?),
+                wire::STATUS => {
+                    self.status =
+                        Some(Status::decode(outbox.version(), body).ok_or_else(malformed)?)
+                }
                 wire::GOODBYE => {
                     return Err(ChannelError::Lost(String::from_utf8_lossy(body).into()));
                 }

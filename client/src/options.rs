@@ -79,7 +79,7 @@ impl Options {
         }
     }
 
-    /// False: the client stays at the first node in its list that knows a leader. That spreads reads and feeds over the followers, which
+    /// False: the client stays at the first node in its list that is fit. That spreads reads and feeds over the followers, which
     /// forward commands. Default: true, it moves to the leader.
     pub fn prefer_leader(self, prefer_leader: bool) -> Self {
         Self {

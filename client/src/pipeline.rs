@@ -8,6 +8,7 @@ use ringraft_session::wire::{Call, Consistency};
 
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::finder;
 use crate::options::Options;
 use crate::time::micros;
 
@@ -121,6 +122,17 @@ impl Pipeline {
                 return count.get();
             }
         }
+    }
+
+    /// Like [`Client::set_addresses`](crate::Client::set_addresses).
+    ///
+    /// # Errors
+    /// `InvalidInput` if there is no address, or one is invalid.
+    pub fn set_addresses(
+        &mut self,
+        addresses: impl IntoIterator<Item: ToString>,
+    ) -> io::Result<()> {
+        finder::parse(addresses).map(|addresses| self.engine.set_addresses(addresses))
     }
 
     /// Like [`Client::node`](crate::Client::node).

@@ -1,12 +1,16 @@
 //! Fuzzes the messages between `ringraft-client` and a node. The first byte is the kind of frame; any other means the reply to a fetch.
+//! The whole input is also read as the session table of a snapshot, and as the answer of one.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and whatever is decoded encodes to the same bytes. Each decoded command
 //! gets a header for `Sessions`. The target `frames` covers the frames around them, and the hello.
 
+use std::io;
 use std::time::Duration;
 
+use ringraft::session::{Answer, SessionLimits, Sessions};
+use ringraft::{Batch, CapturedState, StateMachine};
 use ringraft_session::wire::{
-    self, Call, Commands, Consistency, FeedEvent, Fetch, Outcome, Response, Role, Status,
+    self, Call, Claim, Commands, Consistency, FeedEvent, Fetch, Outcome, Response, Role, Status,
 };
 use ringraft_session::{Position, Request};
 
@@ -16,6 +20,52 @@ pub(super) fn check(data: &[u8]) {
     {
         assert_eq!(again, body);
     }
+    if let Some(again) = write_table_again(data) {
+        assert!(data.starts_with(&again));
+    }
+    let (answer, mut again) = (Answer::decode(data), Vec::new());
+    answer.encode(&mut again);
+    assert!(answer == Answer::Malformed || again == data);
+}
+
+struct Stateless;
+
+impl StateMachine for Stateless {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while batch.next().is_some() {}
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        Ok(Box::new(|_| Ok(())))
+    }
+
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn write_table_again(mut bytes: &[u8]) -> Option<Vec<u8>> {
+    let (mut sessions, mut out) = (Sessions::new(Stateless, SessionLimits::DEFAULT), Vec::new());
+    sessions.restore(&mut bytes).ok()?;
+    sessions.snapshot().expect("captured")(&mut out).expect("written");
+    Some(out)
+}
+
+/// A table with session 7, which has a key and one short answer.
+fn table_with_a_key() -> Vec<u8> {
+    let mut table = b"RGSESS02".to_vec();
+    SessionLimits::DEFAULT.encode(&mut table);
+    table.extend(
+        [1, 0, 1, 7, 9, 1000, 3, 0x4b]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+    );
+    table.extend(b"\x01\0\0\0\0\0\0\0\x02ok\0\0\0\0\0\0\0\0");
+    assert_eq!(write_table_again(&table).as_ref(), Some(&table));
+    table
 }
 
 fn encode_again(kind: u8, mut body: &[u8]) -> Option<Vec<u8>> {
@@ -41,7 +91,9 @@ fn encode_again(kind: u8, mut body: &[u8]) -> Option<Vec<u8>> {
             }
         }
         wire::CALL => Call::decode(body).map(|(id, call)| call.encode(id, &mut out))?,
-        wire::STATUS => Status::decode(body)?.encode(&mut out),
+        wire::STATUS => wire::VERSIONS.into_iter().find_map(|version| {
+            Status::decode(version, body).map(|it| it.encode(version, &mut out))
+        })?,
         wire::ANSWERS => {
             while let Some(response) = Response::decode(&mut body) {
                 assert_eq!(response.number(response.value) as u32, response.id);
@@ -87,6 +139,8 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         max_request_bytes: 1 << 20,
         role: Role::Leader,
         has_sessions: true,
+        takes_claims: true,
+        generation: Some(1),
     };
     let response = Response {
         is_call: false,
@@ -127,7 +181,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     ];
     let mut seeds = vec![
         seed(wire::COMMANDS, &|out| commands.encode(out)),
-        seed(wire::STATUS, &|out| status.encode(out)),
+        seed(wire::STATUS, &|out| status.encode(1, out)),
         seed(wire::ANSWERS, &|out| {
             (0..2).for_each(|_| response.encode(out))
         }),
@@ -139,5 +193,17 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         }),
     ];
     seeds.extend(calls.map(|call| seed(wire::CALL, &|out| call.encode(1, out))));
+    let claim = Claim {
+        session,
+        key: 0x4b,
+        acked_below: 3,
+        keep_alive_ms: 1000,
+        closes: false,
+    };
+    seeds.extend([
+        seed(wire::STATUS, &|out| status.encode(2, out)),
+        seed(wire::CALL, &|out| Call::Claim(claim).encode(1, out)),
+        table_with_a_key(),
+    ]);
     seeds
 }

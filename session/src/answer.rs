@@ -16,6 +16,8 @@ const NOT_KEPT: u8 = 4;
 const TOO_FAR: u8 = 5;
 const EXPIRED: u8 = 6;
 const MALFORMED: u8 = 7;
+const NOT_OWNER: u8 = 8;
+const OUT_OF_ORDER: u8 = 9;
 
 /// The answer of a `Sessions` machine. The [table](crate#answers) says what each one promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,12 @@ pub enum Answer<'a> {
     Expired,
     /// Not applied: the bytes are not a request.
     Malformed,
+    /// Not applied: the session belongs to a client of `ringraft-client`, and the request is not
+    /// from that client.
+    NotOwner,
+    /// Not applied by this attempt: the command before it is missing. Only an owner gets it.
+    #[doc(hidden)]
+    OutOfOrder,
 }
 
 impl<'a> Answer<'a> {
@@ -62,6 +70,8 @@ impl<'a> Answer<'a> {
             Some((&NOT_KEPT, [])) => Self::NotKept,
             Some((&TOO_FAR, [])) => Self::TooFar,
             Some((&EXPIRED, [])) => Self::Expired,
+            Some((&NOT_OWNER, [])) => Self::NotOwner,
+            Some((&OUT_OF_ORDER, [])) => Self::OutOfOrder,
             _ => Self::Malformed,
         }
     }
@@ -90,6 +100,8 @@ impl<'a> Answer<'a> {
             Self::TooFar => TOO_FAR,
             Self::Expired => EXPIRED,
             Self::Malformed => MALFORMED,
+            Self::NotOwner => NOT_OWNER,
+            Self::OutOfOrder => OUT_OF_ORDER,
         };
         out.push(verdict);
     }
@@ -115,6 +127,8 @@ mod tests {
             Answer::TooFar,
             Answer::Expired,
             Answer::Malformed,
+            Answer::NotOwner,
+            Answer::OutOfOrder,
         ] {
             let mut bytes = Vec::new();
             answer.encode(&mut bytes);

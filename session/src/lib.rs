@@ -52,7 +52,7 @@
 //! | [`Answer::TooFar`] | Not by this attempt: the window is full. | Wait for older answers, then retry. |
 //! | [`Answer::TooOld`] | Not by this attempt: the client has said that it finished this number. | Nothing: this is a late duplicate, or a bug in the client. |
 //! | [`Answer::Expired`] | Not by this attempt. An earlier one may have applied it. | Open a new session. Commands without an outcome stay unknown. |
-//! | [`Answer::Malformed`] | No. | Fix the client. |
+//! | [`Answer::Malformed`], [`Answer::NotOwner`] | No. | Fix the client. |
 //! | none in time | Unknown, until a later command carries an `acked_below` above its number. From then on it is never applied. | Retry, or give up. |
 //!
 //! - **No number below `acked_below` is ever applied.** A client that gives up on a command settles it by raising

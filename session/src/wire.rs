@@ -112,6 +112,41 @@ pub enum Call<'a> {
         query: &'a [u8],
     },
     Fetch(Fetch),
+    /// Since version 2.
+    Claim(Claim),
+}
+
+/// Opens, keeps or closes a session that belongs to one client. The log stores these bytes too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// 0: a new one.
+    pub session: u64,
+    /// The client's secret; never 0. A session without a key gets this one.
+    pub key: u64,
+    pub acked_below: u64,
+    /// The interval of the client's keep-alives.
+    pub keep_alive_ms: u32,
+    pub closes: bool,
+}
+
+impl Claim {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_numbers(out, [self.session, self.key, self.acked_below]);
+        out.extend_from_slice(&self.keep_alive_ms.to_le_bytes());
+        out.push(self.closes.into());
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut from = Reader(bytes);
+        let claim = Self {
+            session: from.u64()?,
+            key: from.u64().filter(|key| *key != 0)?,
+            acked_below: from.u64()?,
+            keep_alive_ms: from.u32()?,
+            closes: from.flag()?,
+        };
+        from.0.is_empty().then_some(claim)
+    }
 }
 
 /// Asks for the next batch of the feed. The reply has its items, and then the position after them.
@@ -128,6 +163,10 @@ impl<'a> Call<'a> {
         out.extend_from_slice(&id.to_le_bytes());
         match *self {
             Self::Open => out.push(0),
+            Self::Claim(claim) => {
+                out.push(5);
+                claim.encode(out);
+            }
             Self::Keep {
                 session,
                 acked_below,
@@ -171,6 +210,7 @@ impl<'a> Call<'a> {
         let id = from.u32()?;
         let call = match from.u8()? {
             0 => Self::Open,
+            5 => Self::Claim(Claim::decode(std::mem::take(&mut from.0))?),
             1 => Self::Keep {
                 session: from.u64()?,
                 acked_below: from.u64()?,
@@ -208,6 +248,7 @@ impl<'a> Call<'a> {
 pub enum Role {
     /// The node is not a member, or is stopping.
     OutOfService,
+    /// The node knows no leader, or is not fit for another reason.
     Leaderless,
     Follower,
     Leader,
@@ -224,10 +265,14 @@ pub struct Status {
     pub max_request_bytes: u32,
     pub role: Role,
     pub has_sessions: bool,
+    /// Whether all members read a [`Claim`]. Since version 2.
+    pub takes_claims: bool,
+    /// The generation of the group; `None` in version 1.
+    pub generation: Option<u16>,
 }
 
 impl Status {
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, version: u16, out: &mut Vec<u8>) {
         put_numbers(out, [self.cluster]);
         for number in [
             self.group,
@@ -238,9 +283,13 @@ impl Status {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.extend_from_slice(&[self.role as u8, self.has_sessions.into()]);
+        if version >= 2 {
+            out.push(self.takes_claims.into());
+            out.extend_from_slice(&self.generation.unwrap_or(0).to_le_bytes());
+        }
     }
 
-    pub fn decode(body: &[u8]) -> Option<Self> {
+    pub fn decode(version: u16, body: &[u8]) -> Option<Self> {
         let mut from = Reader(body);
         let status = Self {
             cluster: from.u64()?,
@@ -255,6 +304,11 @@ impl Status {
                 Role::Leader,
             ])?,
             has_sessions: from.flag()?,
+            takes_claims: version >= 2 && from.flag()?,
+            generation: match version {
+                ..2 => None,
+                2.. => Some(u16::from_le_bytes(from.array()?)),
+            },
         };
         from.0.is_empty().then_some(status)
     }
@@ -263,7 +317,7 @@ impl Status {
 /// How an attempt has ended. Unless a variant says otherwise, the attempt had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The request has succeeded. The value is the index, and the bytes are the reply. For `Open` they are the session and its window.
+    /// The request has succeeded. The value is the index, and the bytes are the reply. For `Open` and `Claim` they are the session and its window.
     Done,
     /// The request has succeeded, but the client has too many unread answers. A repetition gets the reply.
     Discarded,
@@ -278,7 +332,7 @@ pub enum Outcome {
     Unavailable,
     /// The value is the limit.
     TooLarge,
-    /// The session has ended.
+    /// The session has ended, or belongs to another client. The bytes may say so.
     Expired,
     /// The number is beyond the session's window.
     TooFar,
@@ -288,6 +342,8 @@ pub enum Outcome {
     Compacted,
     /// The position is of another cluster, group or history.
     OtherHistory,
+    /// The command before it in its claimed session was neither applied nor given up.
+    OutOfOrder,
 }
 
 const OUTCOMES: &[Outcome] = {
@@ -306,6 +362,7 @@ const OUTCOMES: &[Outcome] = {
         Failed,
         Compacted,
         OtherHistory,
+        OutOfOrder,
     ]
 };
 

@@ -1,6 +1,7 @@
 //! The handle of a node: propose, read, watch, status, shutdown. `builder` starts it.
 
 pub(crate) mod backup;
+mod claims;
 pub(crate) mod committed;
 pub(crate) mod events;
 pub(crate) mod holds;
@@ -12,6 +13,7 @@ mod tests;
 pub(crate) mod watch;
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -104,6 +106,8 @@ struct Inner {
     ending: Arc<Ending>,
     /// Whether the state machine has commands.
     takes_commands: bool,
+    /// `StateMachine::has_claims`
+    has_claims: Option<Arc<AtomicBool>>,
     max_entry_bytes: usize,
     inline_bytes: usize,
     max_batch_bytes: usize,
@@ -124,12 +128,14 @@ impl Node {
             ingress,
             ending,
             takes_commands,
+            has_claims,
         } = handles;
         let inner = Inner {
             shared,
             ingress,
             ending,
             takes_commands,
+            has_claims,
             max_entry_bytes: config.group.max_entry_bytes,
             inline_bytes: config.group.inline_bytes,
             max_batch_bytes: config.group.max_batch_bytes,
@@ -446,6 +452,12 @@ impl Node {
     pub fn until_caught_up(&self) -> Result<Pending<ReadError>, ReadError> {
         let token = self.request_read(A_READ, &[], ReadLevel::CaughtUp)?;
         Ok(self.pending(token))
+    }
+
+    /// Completes like [`until_caught_up`](Node::until_caught_up); the answer goes to `queue` with `tag`.
+    pub(crate) fn until_caught_up_to(&self, queue: QueueId, tag: u64) -> Result<(), ReadError> {
+        self.request_read(self.caller(queue, tag, true)?, &[], ReadLevel::CaughtUp)?;
+        Ok(())
     }
 
     /// Completes like [`until_applied`](Node::until_applied); the answer goes to `queue` with `tag`.

@@ -1,7 +1,7 @@
 //! The answers of the node, as a client gets them.
 
 use net::channel::Outbox;
-use ringraft_session::wire::{ANSWERS, MAX_REPLY_BYTES, Outcome, Response};
+use ringraft_session::wire::{ANSWERS, MAX_REPLY_BYTES, Outcome, Response, STATUS, Status};
 use ringraft_session::{Answer, NUMBERED_BYTES};
 
 use crate::error::{ProposeError, ReadError, RequestError};
@@ -9,22 +9,53 @@ use crate::error::{ProposeError, ReadError, RequestError};
 /// A reply up to this length is never discarded. The limits of requests in flight bound the sum of those.
 const SHORT_REPLY_BYTES: usize = 256;
 
-/// The tag of a request: `connection << 33 | is a call << 32 | the client's id for it`.
+/// The tag of a request: `purpose << 62 | connection << 33 | is a call << 32 | the client's id for it`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tag(pub(super) u64);
 
+/// Why the port has made a request of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The client waits for the answer.
+    Client,
+    /// The node keeps the client's session alive.
+    KeepAlive,
+    /// The node proves that it is current, before it calls a position foreign.
+    OtherHistory,
+}
+
 impl Tag {
+    pub(super) fn with(self, purpose: Purpose) -> Self {
+        Self(self.0 | (purpose as u64) << 62)
+    }
+
+    pub(super) fn purpose(self) -> Purpose {
+        match self.0 >> 62 {
+            0 => Purpose::Client,
+            1 => Purpose::KeepAlive,
+            _ => Purpose::OtherHistory,
+        }
+    }
+
+    pub(super) fn id(self) -> u32 {
+        self.0 as u32
+    }
+
     pub(super) fn new(connection: usize, is_call: bool, id: u32) -> Self {
         Self((connection as u64) << 33 | u64::from(is_call) << 32 | u64::from(id))
     }
 
     pub(super) fn connection(self) -> usize {
-        (self.0 >> 33) as usize
+        (self.0 << 2 >> 35) as usize
     }
 
     pub(super) fn is_call(self) -> bool {
         self.0 >> 32 & 1 == 1
     }
+}
+
+pub(super) fn send_status(status: &Status, to: &mut Outbox) {
+    status.encode(to.version(), to.frame(STATUS));
 }
 
 /// Writes answers to the outbox of a connection.
@@ -50,7 +81,7 @@ impl Answers {
             _ if to.unsent_bytes() > self.max_unsent_bytes => (Outcome::Discarded, &[][..]),
             _ => (outcome, bytes),
         };
-        let (is_call, id) = (tag.is_call(), tag.0 as u32);
+        let (is_call, id) = (tag.is_call(), tag.id());
         Response {
             is_call,
             id,
@@ -77,6 +108,11 @@ impl Answers {
             Answer::NotKept => Outcome::ReplyLost,
             Answer::TooFar => Outcome::TooFar,
             Answer::Expired => Outcome::Expired,
+            Answer::OutOfOrder => Outcome::OutOfOrder,
+            Answer::NotOwner => {
+                let why = b"the session belongs to another client: claim it with its key, or open a new one";
+                return self.send(to, tag, Outcome::Expired, index, why);
+            }
             other => return self.fail(to, tag, &format!("the session table answers {other:?}")),
         };
         self.send(to, tag, outcome, index, &[]);
@@ -104,6 +140,10 @@ impl Answers {
             Propose(_) | Read(_) => (Outcome::Unavailable, 0),
         };
         self.send(to, tag, outcome, value, &[]);
+    }
+
+    pub(super) fn unavailable(self, to: &mut Outbox, tag: Tag, why: &str) {
+        self.send(to, tag, Outcome::Unavailable, 0, why.as_bytes());
     }
 
     pub(super) fn fail(self, to: &mut Outbox, tag: Tag, why: &str) {

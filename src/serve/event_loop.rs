@@ -16,16 +16,18 @@ use std::{io, mem};
 
 use net::Listener;
 use net::channel::{Channel, ChannelError, Poller, Registry, Terms};
-use ringraft_session::wire::{self, Role, Status};
+use ringraft_session::wire::{self, Outcome, Role, Status};
 
 use crate::node::Node;
 use crate::node::watch::Watch;
 use crate::request::completion_queue::CompletionQueue;
 use crate::request::table::Table;
-use crate::serve::answers::{Answers, Tag};
+use crate::serve::answers::{Answers, Purpose, Tag, send_status};
 use crate::serve::feeder::Feeder;
 use crate::serve::options::ServeOptions;
+use crate::serve::owner::Owner;
 use crate::serve::requests::{InFlight, Requests, Sender};
+use crate::serve::role::RoleJudge;
 use crate::state_machine::Kind;
 use crate::util::clock::micros;
 use crate::util::log_limiter::LogLimiter;
@@ -40,6 +42,8 @@ const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
 const MAX_UNANSWERED_US: u64 = 100_000;
 /// The interval at which timeouts are checked and idle buffers released.
 const TICK: Duration = Duration::from_millis(500);
+/// The interval at which a node that is about to be fit is checked.
+const SETTLING_TICK: Duration = Duration::from_millis(10);
 /// The most new connections, and the most answers, in one turn.
 const TURN_ACCEPTS: usize = 8;
 const TURN_ANSWERS: usize = 4096;
@@ -79,6 +83,7 @@ struct Connection {
 struct Link {
     channel: Channel,
     addr: SocketAddr,
+    owner: Owner,
     /// When the connection is closed, unless a client makes progress before.
     deadline_us: u64,
     /// When the first bytes arrived after the last ones that the client was sent.
@@ -124,8 +129,7 @@ pub(super) struct EventLoop {
     watch: Watch,
     requests: Requests,
     now_us: u64,
-    /// When a stall of the node has outlasted the timeout of a request; `u64::MAX` without a stall.
-    useless_from_us: u64,
+    role: RoleJudge,
     refusals: LogLimiter,
 }
 
@@ -151,6 +155,8 @@ impl EventLoop {
             max_request_bytes: options.max_request_bytes as u32,
             role: Role::OutOfService,
             has_sessions: shared.machine.kind == Kind::Sessions as u16,
+            takes_claims: false,
+            generation: None,
         };
         let control = Arc::new(Control {
             clients: AtomicUsize::new(0),
@@ -184,7 +190,7 @@ impl EventLoop {
                 node,
             },
             now_us: 0,
-            useless_from_us: u64::MAX,
+            role: RoleJudge::default(),
             refusals: LogLimiter::default(),
             options,
             poller,
@@ -222,25 +228,11 @@ impl EventLoop {
             }
         };
         let (node, before) = (&self.requests.node, self.requests.status);
-        let shared = node.shared();
-        self.useless_from_us = match shared.fitness_at(self.now_us) {
-            Err(unfit) if unfit.is_stall() => {
-                let patience_us = shared.published_fitness.patience_us();
-                self.useless_from_us.min(self.now_us + patience_us)
-            }
-            _ => u64::MAX,
-        };
-        let role = match node.leader() {
-            _ if node.shared().is_stopping() || !node.is_member() => Role::OutOfService,
-            None => Role::Leaderless,
-            Some(leader) if leader.0 == before.node => Role::Leader,
-            // Clients of every release leave a node with this role. A stalled leader hands over.
-            Some(_) if self.useless_from_us <= self.now_us => Role::Leaderless,
-            Some(_) => Role::Follower,
-        };
         let status = Status {
-            role,
+            role: self.role.judge(node, self.now_us),
             cluster: node.shared().cluster(),
+            takes_claims: node.takes_claims(),
+            generation: Some(node.shared().generation()),
             ..before
         };
         if status != before {
@@ -252,7 +244,7 @@ impl EventLoop {
                     ..
                 } = self.connections.touch(number)
                 {
-                    status.encode(link.channel.outbox.frame(wire::STATUS));
+                    send_status(&status, &mut link.channel.outbox);
                 }
             }
         }
@@ -284,6 +276,7 @@ impl EventLoop {
                         addr,
                         deadline_us,
                         unanswered_since_us: None,
+                        owner: Owner::default(),
                     }));
                     connections.handshakes.push_back(number);
                     if connections.handshakes.len() > MAX_HANDSHAKES {
@@ -306,9 +299,33 @@ impl EventLoop {
         self.queue.drain(limit, |completion| {
             let tag = Tag(completion.tag);
             let connection = connections.touch(tag.connection());
-            match tag.is_call() {
-                true => connection.in_flight.calls -= 1,
-                false => connection.in_flight.commands -= 1,
+            match tag.purpose() {
+                Purpose::Client if tag.is_call() => {
+                    connection.in_flight.calls -= 1;
+                    if let (Some(link), Ok(_)) = (&mut connection.link, &completion.result) {
+                        link.owner.on_reply(tag.id(), completion.reply);
+                    }
+                }
+                Purpose::Client => connection.in_flight.commands -= 1,
+                Purpose::KeepAlive => {
+                    connection.in_flight.keep_alives -= 1;
+                    if let Some(link) = &mut connection.link {
+                        link.owner.on_kept(tag.id(), completion.reply);
+                    }
+                    return;
+                }
+                Purpose::OtherHistory => {
+                    connection.in_flight.fetches -= 1;
+                    if let (Some(link), Ok(_)) = (&mut connection.link, &completion.result) {
+                        return answers.send(
+                            &mut link.channel.outbox,
+                            tag,
+                            Outcome::OtherHistory,
+                            0,
+                            &[],
+                        );
+                    }
+                }
             }
             match (&mut connection.link, &completion.result) {
                 (Some(link), Ok(index)) => {
@@ -318,7 +335,19 @@ impl EventLoop {
                 (None, _) => {}
             }
         });
-        for fetched in self.requests.feeder.fetched() {
+        for mut fetched in self.requests.feeder.fetched() {
+            if fetched.outcome == Outcome::OtherHistory {
+                let tag = fetched.tag.with(Purpose::OtherHistory);
+                if self
+                    .requests
+                    .node
+                    .until_caught_up_to(self.requests.queue, tag.0)
+                    .is_ok()
+                {
+                    continue;
+                }
+                fetched.outcome = Outcome::Busy;
+            }
             let connection = connections.touch(fetched.tag.connection());
             connection.in_flight.fetches -= 1;
             if let Some(link) = &mut connection.link {
@@ -354,6 +383,7 @@ impl EventLoop {
             channel,
             deadline_us,
             unanswered_since_us,
+            owner,
             ..
         }) = link.as_deref_mut()
         else {
@@ -377,10 +407,22 @@ impl EventLoop {
                         connection: number,
                         in_flight,
                         outbox,
+                        owner,
+                        now_us: self.now_us,
                     },
                 ),
                 false => Err(ChannelError::malformed(kind)), // It has not waited for the status.
             })?;
+        }
+        // The socket of a lost client takes a short write too, but makes no room for a long one.
+        if has_received || has_sent && channel.outbox.unsent_bytes() > 0 {
+            self.requests.keep_alive(Sender {
+                connection: number,
+                in_flight,
+                outbox: &mut channel.outbox,
+                owner,
+                now_us: self.now_us,
+            });
         }
         if channel.is_open() && !*is_client {
             let max = self.options.max_connections;
@@ -392,9 +434,7 @@ impl EventLoop {
             *is_client = true;
             self.control.clients.fetch_add(1, Ordering::Relaxed);
             self.connections.handshakes.retain(|other| *other != number);
-            self.requests
-                .status
-                .encode(channel.outbox.frame(wire::STATUS));
+            send_status(&self.requests.status, &mut channel.outbox);
         }
         if has_sent || channel.outbox.unsent_bytes() > 0 {
             *unanswered_since_us = None;
@@ -402,9 +442,7 @@ impl EventLoop {
             let since_us = unanswered_since_us.get_or_insert(self.now_us);
             if *since_us + MAX_UNANSWERED_US <= self.now_us {
                 *since_us = self.now_us;
-                self.requests
-                    .status
-                    .encode(channel.outbox.frame(wire::STATUS));
+                send_status(&self.requests.status, &mut channel.outbox);
             }
         }
         channel.flush()?;
@@ -472,10 +510,15 @@ impl EventLoop {
         let (connections, poller) = (&mut self.connections, &mut self.poller);
         let is_idle = connections.due.is_empty() && !self.may_accept;
         let needs_ticks = connections.free.len() < connections.all.len() || self.is_exhausted;
+        let tick = if self.role.is_settling {
+            SETTLING_TICK
+        } else {
+            TICK
+        };
         if !(is_idle
             && self
                 .queue
-                .sleep(|| poller.wait(needs_ticks.then_some(TICK))))
+                .sleep(|| poller.wait(needs_ticks.then_some(tick))))
         {
             poller.wait(Some(Duration::ZERO));
         }

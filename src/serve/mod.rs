@@ -5,13 +5,15 @@
 //!                                └─────▶ feeder, on a thread of its own ─────────────────────────────────┘
 //! ```
 //!
-//! A connection has no state that a client could lose: sessions are in the group, and positions at the client.
+//! A connection has no state that a client could lose: sessions are in the group, and their keys and the positions at the client.
 
 mod answers;
 mod event_loop;
 mod feeder;
 mod options;
+mod owner;
 mod requests;
+mod role;
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

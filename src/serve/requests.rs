@@ -11,11 +11,14 @@ use ringraft_session::wire::{self, Call, Commands, Outcome, Role, Status};
 use crate::error::{ProposeError, RequestError};
 use crate::node::{Consistency, Node};
 use crate::request::completion_queue::QueueId;
-use crate::serve::answers::{Answers, Tag};
+use crate::serve::answers::{Answers, Purpose, Tag, send_status};
 use crate::serve::feeder::Feeder;
+use crate::serve::owner::Owner;
 
 /// The commands of one call of the node. Their addresses are on the stack.
 const BATCH_COMMANDS: usize = 256;
+/// The calls of a session have this much room beyond `MAX_CALLS`, so that reads keep none out.
+const SESSION_CALLS: usize = 16;
 /// The most fetches that a connection has in flight.
 const MAX_FETCHES: usize = 16;
 
@@ -24,6 +27,8 @@ const MAX_FETCHES: usize = 16;
 pub(super) struct InFlight {
     pub(super) commands: usize,
     pub(super) calls: usize,
+    /// The claims that the node has repeated by itself.
+    pub(super) keep_alives: u8,
     pub(super) fetches: usize,
 }
 
@@ -32,6 +37,8 @@ pub(super) struct Sender<'a> {
     pub(super) connection: usize,
     pub(super) in_flight: &'a mut InFlight,
     pub(super) outbox: &'a mut Outbox,
+    pub(super) owner: &'a mut Owner,
+    pub(super) now_us: u64,
 }
 
 pub(super) struct Requests {
@@ -63,16 +70,22 @@ impl Requests {
             }
             wire::CALL => {
                 let (id, call) = Call::decode(body).ok_or_else(malformed)?;
+                if matches!(call, Call::Claim(_)) && from.outbox.version() < 2 {
+                    return Err(malformed());
+                }
                 self.take_call(Tag::new(from.connection, true, id), call, from);
             }
-            wire::PING if body.is_empty() => self.status.encode(from.outbox.frame(wire::STATUS)),
+            wire::PING if body.is_empty() => send_status(&self.status, from.outbox),
             _ => return Err(malformed()),
         }
         Ok(())
     }
 
     fn take_commands(&mut self, commands: &Commands<'_>, mut from: Sender<'_>) {
-        let (session, acked_below) = (commands.session, Some(commands.acked_below));
+        let (session, acked_below) = (
+            from.owner.mark(commands.session),
+            Some(commands.acked_below),
+        );
         let (mut first, mut rest) = (commands.first, commands.iter());
         loop {
             self.encoded.clear();
@@ -105,13 +118,17 @@ impl Requests {
         }
     }
 
-    fn propose(&self, is_in_session: bool, mut batch: &[(u64, &[u8])], from: &mut Sender<'_>) {
-        // A follower needs the usual timeout: a forwarded command is lost with its connection.
-        let node = if is_in_session && self.status.role == Role::Leader {
+    /// A follower needs the usual timeout: a forwarded command is lost with its connection.
+    fn node_for(&self, is_in_session: bool) -> &Node {
+        if is_in_session && self.status.role == Role::Leader {
             &self.node_for_sessions
         } else {
             &self.node
-        };
+        }
+    }
+
+    fn propose(&self, is_in_session: bool, mut batch: &[(u64, &[u8])], from: &mut Sender<'_>) {
+        let node = self.node_for(is_in_session);
         while let [(tag, _), rest @ ..] = batch {
             let proposed = match self.status.max_in_flight as usize - from.in_flight.commands {
                 0 => Err(ProposeError::Busy),
@@ -120,6 +137,7 @@ impl Requests {
             match proposed {
                 Ok(count) => {
                     from.in_flight.commands += count;
+                    from.owner.used_us = from.now_us;
                     batch = &batch[count..];
                 }
                 Err(error @ ProposeError::TooLarge { .. }) => {
@@ -140,13 +158,27 @@ impl Requests {
     fn take_call(&mut self, tag: Tag, call: Call<'_>, from: Sender<'_>) {
         let (answers, outbox) = (self.answers, from.outbox);
         self.encoded.clear();
+        let max_calls = match call {
+            Call::Open | Call::Keep { .. } | Call::Close { .. } | Call::Claim(_) => {
+                wire::MAX_CALLS + SESSION_CALLS
+            }
+            _ => wire::MAX_CALLS,
+        };
         let started = match call {
             // The state of such a node says nothing about the group's, so it answers no stale read either.
             _ if self.status.role == Role::OutOfService => {
                 return answers.send(outbox, tag, Outcome::Unavailable, 0, &[]);
             }
-            _ if from.in_flight.calls >= wire::MAX_CALLS => {
+            _ if from.in_flight.calls >= max_calls => {
                 return answers.send(outbox, tag, Outcome::Busy, 0, &[]);
+            }
+            // Its feed could look like that of a quiet group, or be that of a deleted one.
+            Call::Fetch(_) if self.status.role < Role::Follower => {
+                return answers.unavailable(
+                    outbox,
+                    tag,
+                    "the node knows no leader, is behind, or is stalled",
+                );
             }
             Call::Fetch(_) if from.in_flight.fetches >= MAX_FETCHES => {
                 return answers.send(outbox, tag, Outcome::Busy, 0, &[]);
@@ -169,6 +201,19 @@ impl Requests {
             _ if !self.status.has_sessions => {
                 return answers.fail(outbox, tag, "the group has no sessions");
             }
+            Call::Claim(_) if !self.status.takes_claims => {
+                return answers.unavailable(
+                    outbox,
+                    tag,
+                    "a member may not read claims: upgrade all members",
+                );
+            }
+            Call::Claim(claim) => {
+                let proposed = self.node_for(true).claim_to(self.queue, tag.0, claim);
+                proposed
+                    .map(|()| from.owner.on_claim(tag.id(), claim, from.now_us))
+                    .map_err(RequestError::Propose)
+            }
             Call::Open => self.ask_sessions(tag, Request::Open),
             Call::Keep {
                 session,
@@ -185,6 +230,19 @@ impl Requests {
         match started {
             Ok(()) => from.in_flight.calls += 1,
             Err(error) => answers.error(outbox, tag, &error),
+        }
+    }
+
+    /// Keeps the session of a live client whose own keep-alive is late.
+    pub(super) fn keep_alive(&self, from: Sender<'_>) {
+        if let Some((id, claim)) = from.owner.overdue_claim(from.now_us)
+            && from.in_flight.keep_alives < SESSION_CALLS as u8
+        {
+            let tag = Tag::new(from.connection, true, id).with(Purpose::KeepAlive);
+            if self.node.claim_to(self.queue, tag.0, claim).is_ok() {
+                from.in_flight.keep_alives += 1;
+                from.owner.used_us = from.now_us;
+            }
         }
     }
 

@@ -74,7 +74,7 @@ mod table;
 mod tests;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use storage::feed::Note;
@@ -262,6 +262,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         Kind::Sessions
     }
 
+    fn has_claims(&self) -> Option<Arc<AtomicBool>> {
+        Some(self.table.metrics.0.has_claims.clone())
+    }
+
     fn new_term(&mut self, term: Term, at: Index, time_us: u64) {
         self.machine.new_term(term, at, time_us);
     }
@@ -361,21 +365,21 @@ impl Lend for SessionFilter<'_, '_> {
         while self.outer.advance() {
             let (entry, reply) = self.outer.current();
             let timer = || entry.timer.map(|_| entry.command);
-            self.current =
-                if let Some(command) = Request::plain_command(entry.command).or_else(timer) {
-                    let offset = entry.command.len() - command.len();
-                    self.table.expire(entry.time_us);
-                    Some((offset, None))
-                } else {
-                    match self.table.admit(&entry, reply) {
-                        Admission::Answered => None,
-                        Admission::Skipped => {
-                            self.outer.note(Note::Skipped);
-                            None
-                        }
-                        Admission::Apply(offset, slot) => Some((offset, Some(slot))),
+            let plain = Request::plain_command(entry.command).filter(|_| !entry.is_claim);
+            self.current = if let Some(command) = plain.or_else(timer) {
+                let offset = entry.command.len() - command.len();
+                self.table.expire(entry.time_us);
+                Some((offset, None))
+            } else {
+                match self.table.admit(&entry, reply) {
+                    Admission::Answered => None,
+                    Admission::Skipped => {
+                        self.outer.note(Note::Skipped);
+                        None
                     }
-                };
+                    Admission::Apply(offset, slot) => Some((offset, Some(slot))),
+                }
+            };
             if !self.table.ended.is_empty() {
                 return false;
             }
@@ -424,6 +428,7 @@ struct Gauges {
     repeated: AtomicU64,
     refused: AtomicU64,
     limits: Mutex<SessionLimits>,
+    has_claims: Arc<AtomicBool>,
 }
 
 /// The values of [`SessionMetrics`] at one moment.
@@ -440,7 +445,7 @@ pub struct SessionStatus {
     pub evicted: u64,
     /// Retries answered with the stored first answer, since this node started.
     pub repeated: u64,
-    /// Commands answered `TooOld`, `TooFar`, `NotKept` or `Expired`, since this node started.
+    /// Commands answered `TooOld`, `TooFar`, `NotKept`, `NotOwner` or `Expired`, or out of order, since this node started.
     pub refused: u64,
     /// The limits in force, which need not be those that this node was started with.
     pub limits: SessionLimits,
@@ -470,6 +475,10 @@ impl SessionMetrics {
 
     fn set_limits(&self, limits: SessionLimits) {
         *self.0.limits.lock().unwrap_or_else(PoisonError::into_inner) = limits;
+    }
+
+    fn set_has_claims(&self) {
+        self.0.has_claims.store(true, Ordering::Relaxed);
     }
 
     fn add_repeated(&self) {

@@ -9,6 +9,8 @@
 //!     answer: index: u64 │ session: u64 │ sequence: u64 │ length: u32 │ the bytes
 //! ```
 //!
+//! Once a claim was applied, the table begins with "RGSESS02", and each `low` is followed by `key: u64`.
+//!
 //! The bytes depend on the table's state alone: two nodes that applied the same entries write the same snapshot. `read`
 //! checks everything before the new table replaces the old one.
 
@@ -22,6 +24,7 @@ use super::SessionMetrics;
 use super::table::{LongAnswer, SHORT_BYTES, Stored, Table};
 
 const MAGIC: &[u8; 8] = b"RGSESS01";
+const MAGIC_WITH_KEYS: &[u8; 8] = b"RGSESS02";
 const LONG: u8 = SHORT_BYTES as u8 + 1;
 const EVICTED: u8 = LONG + 1;
 /// No entry can produce a longer answer: a larger length means damage.
@@ -38,7 +41,11 @@ impl Captured {
     pub(super) fn of(table: &Table) -> Self {
         let sessions = table.sorted();
         let mut out = Vec::with_capacity(96 + sessions.len() * 96);
-        out.extend_from_slice(MAGIC);
+        out.extend_from_slice(if table.has_claims {
+            MAGIC_WITH_KEYS
+        } else {
+            MAGIC
+        });
         table.limits.encode(&mut out);
         for number in [table.opened, table.evicted, sessions.len() as u64] {
             out.extend_from_slice(&number.to_le_bytes());
@@ -46,6 +53,9 @@ impl Captured {
         for session in sessions {
             for number in [session.id, session.used_at, session.used_us, session.low] {
                 out.extend_from_slice(&number.to_le_bytes());
+            }
+            if table.has_claims {
+                out.extend_from_slice(&session.key.to_le_bytes());
             }
             let count_at = out.len();
             out.extend_from_slice(&[0; 4]);
@@ -92,7 +102,8 @@ impl Captured {
 /// Reads a table and leaves the reader at the wrapped machine's state.
 pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<Table> {
     let from = &mut Counted { from, at: 0 };
-    if from.bytes()? != *MAGIC {
+    let magic = from.bytes()?;
+    if ![MAGIC, MAGIC_WITH_KEYS].contains(&&magic) {
         return Err(
             from.bad("no session table; was the snapshot made by a machine without `Sessions`?")
         );
@@ -102,6 +113,7 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
         return Err(from.bad("session limits out of range"));
     };
     let mut table = Table::new(limits, metrics);
+    table.has_claims = magic == *MAGIC_WITH_KEYS;
     (table.opened, table.evicted) = (from.u64()?, from.u64()?);
     let count = from.u64()?;
     if count > u64::from(limits.sessions) {
@@ -113,7 +125,7 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
     // A damaged count must not allocate: the vector grows as sessions are read.
     let mut found: Vec<Found> = Vec::new();
     for _ in 0..count {
-        let session = read_session(from)?;
+        let session = read_session(from, table.has_claims)?;
         if found.last().is_some_and(|before| before.id >= session.id) {
             return Err(from.bad(&format!("session {} is out of order", session.id)));
         }
@@ -133,6 +145,7 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
         }
         used_at = session.used_at;
         let place = table.add(session.id, session.used_at, session.used_us, session.low);
+        table.session_mut(place).key = session.key;
         places.insert(session.id, place);
         for (sequence, answer) in session.answers {
             table.session_mut(place).put(sequence, answer);
@@ -181,14 +194,16 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
 /// A decoded session.
 struct Found {
     id: u64,
+    key: u64,
     used_at: u64,
     used_us: u64,
     low: u64,
     answers: Vec<(u64, Stored)>,
 }
 
-fn read_session(from: &mut Counted<'_>) -> io::Result<Found> {
+fn read_session(from: &mut Counted<'_>, has_key: bool) -> io::Result<Found> {
     let (id, used_at, used_us, low) = (from.u64()?, from.u64()?, from.u64()?, from.u64()?);
+    let key = if has_key { from.u64()? } else { 0 };
     // The lower half of the index at which it was opened, so the index is not less.
     let opened = id & u64::from(u32::MAX);
     if used_at < opened {
@@ -234,6 +249,7 @@ fn read_session(from: &mut Counted<'_>) -> io::Result<Found> {
     }
     Ok(Found {
         id,
+        key,
         used_at,
         used_us,
         low,

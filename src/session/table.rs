@@ -14,6 +14,10 @@
 //! - A sequence at or above `low` is stored here (as an answer or as `Evicted`) exactly when it has been applied.
 //! - The list `oldest … newest` is ordered by the last entry that named each session.
 //!
+//! A *claim* gives a session a key, and so an owner. Such a session takes only claims with that key,
+//! and commands with [`FROM_OWNER`]. A command is applied only if its number is `low`, or the one
+//! before it was applied. So the applied numbers rise, and a gap is one that the owner has given up.
+//!
 //! Memory: a short answer (up to 22 bytes) is stored in the session's ring. The ring grows to the window that the client
 //! uses and is then reused, so there is no allocation per entry. A longer answer is one allocation and counts against
 //! `kept_bytes`; the oldest are evicted first. Raft thesis §6.3.
@@ -22,9 +26,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
+use ringraft_session::wire::Claim;
 use ringraft_session::{Answer, Request, Sequence, SessionLimits};
 
 use super::SessionMetrics;
+use crate::entry::FROM_OWNER;
 use crate::state_machine::Entry;
 use crate::types::Index;
 use crate::util::clock::micros;
@@ -55,6 +61,8 @@ const _: () = assert!(size_of::<Stored>() == 24);
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) id: u64,
+    /// The secret of its owner; 0: it has none.
+    pub(super) key: u64,
     /// Index and timestamp of the last entry that named the session.
     pub(super) used_at: Index,
     pub(super) used_us: u64,
@@ -109,6 +117,8 @@ pub(super) struct Table {
     /// Sessions opened and sessions evicted since the group was founded.
     pub(super) opened: u64,
     pub(super) evicted: u64,
+    /// A claim was applied since the group was founded.
+    pub(super) has_claims: bool,
     pub(super) metrics: SessionMetrics,
 }
 
@@ -147,12 +157,19 @@ impl Table {
             ended: Vec::new(),
             opened: 0,
             evicted: 0,
+            has_claims: false,
             metrics,
         }
     }
 
     /// Decides about an entry that is not `Plain`. Writes the reply itself unless the command is to be applied.
     pub(super) fn admit(&mut self, entry: &Entry<'_>, reply: &mut Vec<u8>) -> Admission {
+        if entry.is_claim {
+            let (Ok(answer) | Err(answer)) = self.claim(entry);
+            answer.encode(reply);
+            self.publish();
+            return Admission::Answered;
+        }
         let Some((request, rest)) = Request::decode(entry.command) else {
             Answer::Malformed.encode(reply);
             return Admission::Answered;
@@ -178,31 +195,25 @@ impl Table {
                 }
             },
             Request::Open => {
-                self.expire(entry.time_us);
-                let id = self.new_id(entry);
-                self.open(id, entry.index, entry.time_us);
-                Answer::Opened {
-                    session: id,
-                    window: self.limits.window,
-                }
+                let place = self.open(entry);
+                self.opened(place)
             }
-            Request::Close { session } => match self.touch(entry, session) {
-                Some(place) => {
+            Request::Close { session } => match self.touch(entry, session, |key| key == 0) {
+                Ok(place) => {
                     self.remove(place);
                     Answer::Done
                 }
-                None => Answer::Expired,
+                Err(refusal) => refusal,
             },
             Request::Keep {
                 session,
                 acked_below,
-            } => match self.touch(entry, session) {
-                Some(place) => {
-                    self.drop_answers_below(place, acked_below);
-                    self.places[place as usize].release_empty_ring();
+            } => match self.touch(entry, session, |key| key == 0) {
+                Ok(place) => {
+                    self.keep(place, acked_below);
                     Answer::Done
                 }
-                None => Answer::Expired,
+                Err(refusal) => refusal,
             },
             Request::SetLimits(limits) => {
                 self.limits = limits;
@@ -220,6 +231,35 @@ impl Table {
         Admission::Answered
     }
 
+    #[cold]
+    fn claim(&mut self, entry: &Entry<'_>) -> Result<Answer<'static>, Answer<'static>> {
+        self.has_claims = true;
+        let claim = Claim::decode(entry.command).ok_or(Answer::Malformed)?;
+        let place = match claim.session {
+            0 if !claim.closes => self.open(entry),
+            id => self.touch(entry, id, |key| key == 0 || key == claim.key)?,
+        };
+        if claim.closes {
+            self.remove(place);
+            return Ok(Answer::Done);
+        }
+        self.places[place as usize].key = claim.key;
+        self.keep(place, claim.acked_below);
+        Ok(self.opened(place))
+    }
+
+    fn keep(&mut self, place: u32, acked_below: Sequence) {
+        self.drop_answers_below(place, acked_below);
+        self.places[place as usize].release_empty_ring();
+    }
+
+    fn opened(&self, place: u32) -> Answer<'static> {
+        Answer::Opened {
+            session: self.places[place as usize].id,
+            window: self.limits.window,
+        }
+    }
+
     /// `None`: the command was applied before, and its first answer is in `reply`.
     fn admit_numbered(
         &mut self,
@@ -229,8 +269,8 @@ impl Table {
         acked_below: Option<Sequence>,
         reply: &mut Vec<u8>,
     ) -> Result<Option<AnswerSlot>, Answer<'static>> {
-        let id = session;
-        let place = self.touch(entry, id).ok_or(Answer::Expired)?;
+        let (id, is_from_owner) = (session & !FROM_OWNER, session & FROM_OWNER != 0);
+        let place = self.touch(entry, id, |key| (key != 0) == is_from_owner)?;
         let session = &self.places[place as usize];
         if sequence < session.low {
             return Err(Answer::TooOld);
@@ -243,6 +283,10 @@ impl Table {
         // An applied command keeps its answer even if the window has shrunk since.
         if answer == Stored::NotApplied && sequence - low >= window {
             return Err(Answer::TooFar);
+        }
+        let follows_gap = || low < sequence && !session.is_applied(sequence - 1);
+        if is_from_owner && answer == Stored::NotApplied && follows_gap() {
+            return Err(Answer::OutOfOrder);
         }
         self.drop_answers_below(place, low);
         match answer {
@@ -299,27 +343,33 @@ impl Table {
         }
     }
 
-    /// Looks up a session that an entry names, and marks it as the most recently used.
+    /// Looks up a session that an entry names, and marks it as the most recently used, if the entry
+    /// `may_use` a session with its key.
     #[inline(always)]
-    fn touch(&mut self, entry: &Entry<'_>, session: u64) -> Option<u32> {
+    fn touch(
+        &mut self,
+        entry: &Entry<'_>,
+        session: u64,
+        may_use: impl Fn(u64) -> bool,
+    ) -> Result<u32, Answer<'static>> {
         if self.limits.expire_after.is_some() {
             self.expire(entry.time_us);
         }
         // The commands of a client come in batches.
         let place = match self.places.get(self.newest as usize) {
             Some(newest) if newest.id == session => self.newest,
-            _ => self.make_newest(session)?,
+            _ => *self.by_id.get(&session).ok_or(Answer::Expired)?,
         };
+        if !may_use(self.places[place as usize].key) {
+            return Err(Answer::NotOwner);
+        }
+        if place != self.newest {
+            self.unlink(place);
+            self.link_newest(place);
+        }
         let session = &mut self.places[place as usize];
         (session.used_at, session.used_us) = (entry.index, entry.time_us);
-        Some(place)
-    }
-
-    fn make_newest(&mut self, session: u64) -> Option<u32> {
-        let place = *self.by_id.get(&session)?;
-        self.unlink(place);
-        self.link_newest(place);
-        Some(place)
+        Ok(place)
     }
 
     /// The id of a session that this entry opens. The index alone would come back when a group goes on from an earlier state (a backup, or a
@@ -337,18 +387,21 @@ impl Table {
         }
     }
 
-    fn open(&mut self, id: u64, at: Index, time_us: u64) {
+    fn open(&mut self, entry: &Entry<'_>) -> u32 {
+        self.expire(entry.time_us);
+        let id = self.new_id(entry);
         while self.by_id.len() >= self.limits.sessions as usize {
             self.evict_oldest();
         }
         self.opened += 1;
-        self.add(id, at, time_us, 0);
+        self.add(id, entry.index, entry.time_us, 0)
     }
 
     /// Adds a session as the most recently used.
     pub(super) fn add(&mut self, id: u64, used_at: Index, used_us: u64, low: Sequence) -> u32 {
         let session = Session {
             id,
+            key: 0,
             used_at,
             used_us,
             low,
@@ -532,6 +585,9 @@ impl Table {
 
     /// Updates the other metrics.
     pub(super) fn publish(&self) {
+        if self.has_claims {
+            self.metrics.set_has_claims();
+        }
         self.metrics.set(
             self.by_id.len() as u64,
             self.long_bytes,
@@ -552,6 +608,13 @@ impl Session {
         } else {
             Stored::NotApplied
         }
+    }
+
+    /// Reads only the variant: a copy of an answer that was just written stalls the processor.
+    #[inline]
+    fn is_applied(&self, sequence: Sequence) -> bool {
+        sequence - self.low < self.slots.len() as u64
+            && !matches!(self.slots[self.at(sequence)], Stored::NotApplied)
     }
 
     pub(super) fn put(&mut self, sequence: Sequence, answer: Stored) {

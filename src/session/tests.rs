@@ -7,12 +7,18 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::time::Duration;
 
+use ringraft_session::wire::Claim;
+
 use super::{Answer, MAX_WINDOW, Request, Sequence, SessionLimits, Sessions};
+use crate::entry::FROM_OWNER;
 use crate::state_machine::Lend;
 use crate::state_machine::test_log::TestLog;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, CapturedState, Entry, StateMachine};
 use crate::types::{Index, NodeId};
+
+/// In a script, these bytes precede the payload of a claim.
+const CLAIM: &[u8] = b"claim: ";
 
 /// Feeds entries to a state machine without a log, and collects its answers.
 struct Script {
@@ -43,7 +49,8 @@ impl Lend for Script {
             timer: None,
             due_us: None,
             opening: 0,
-            command,
+            is_claim: command.starts_with(CLAIM),
+            command: command.strip_prefix(CLAIM).unwrap_or(command),
         };
         (entry, &mut self.reply)
     }
@@ -208,6 +215,25 @@ impl Group {
         apply(&mut self.machine, vec![entry]).remove(0)
     }
 
+    /// Returns the session, unless the claim is refused.
+    fn claim(&mut self, session: u64, key: u64) -> Option<u64> {
+        let mut bytes = CLAIM.to_vec();
+        Claim {
+            session,
+            key,
+            acked_below: 0,
+            keep_alive_ms: 0,
+            closes: false,
+        }
+        .encode(&mut bytes);
+        self.index += 1;
+        match Answer::decode(&apply(&mut self.machine, vec![(self.index, self.time_us, bytes)])[0])
+        {
+            Answer::Opened { session, .. } => Some(session),
+            _ => None,
+        }
+    }
+
     fn open(&mut self) -> u64 {
         match Answer::decode(&self.commit(Request::Open, b"")) {
             Answer::Opened { session, .. } => session,
@@ -276,6 +302,46 @@ fn a_window_accepts_numbers_in_any_order_and_refuses_those_outside() {
     let answer = group.send(session, 2, 1, b"\x01");
     assert_eq!(Answer::decode(&answer), Answer::TooOld);
     assert_eq!(group.applied(), 5);
+}
+
+#[test]
+fn a_claimed_session_applies_rising_numbers_and_skips_only_those_that_were_given_up() {
+    // Every sequence of four of these attempts, as number and `acked_below`.
+    let attempts = [(1, 1), (2, 1), (3, 1), (2, 2), (3, 2), (4, 3)];
+    for choices in 0..6_usize.pow(4) {
+        let mut group = Group::new(SMALL);
+        let session = group.claim(0, 7).expect("opened") | FROM_OWNER;
+        let (mut next, mut expected) = (1, Vec::new());
+        for (sequence, acked_below) in [1, 6, 36, 216].map(|it| attempts[choices / it % 6]) {
+            group.send(session, sequence, acked_below, &[sequence as u8]);
+            group.machine = restored(&snapshot(&mut group.machine));
+            if sequence == acked_below.max(next) {
+                expected.push([sequence as u8]);
+                next = sequence + 1;
+            }
+        }
+        assert_eq!(group.machine.machine().applied, expected, "{choices}");
+    }
+}
+
+#[test]
+fn a_snapshot_has_keys_from_the_first_claim_on_and_a_stranger_changes_nothing() {
+    let mut group = Group::new(SMALL);
+    let [session, _] = [group.open(), group.open()];
+    group.send(session | FROM_OWNER, 1, 1, b"\x01");
+    assert!(snapshot(&mut group.machine).starts_with(b"RGSESS01"));
+    assert_eq!(group.claim(session, 7), Some(session));
+    let before = snapshot(&mut group.machine);
+    group.machine = restored(&before);
+    let has_claims = group.machine.has_claims().expect("a flag");
+    assert!(has_claims.load(std::sync::atomic::Ordering::Relaxed));
+    assert_eq!(group.claim(session, 8), None);
+    assert_eq!(
+        Answer::decode(&group.send(session, 1, 1, b"\x01")),
+        Answer::NotOwner
+    );
+    assert_eq!((snapshot(&mut group.machine), group.applied()), (before, 0));
+    assert_eq!(group.claim(session, 7), Some(session));
 }
 
 #[test]
@@ -930,6 +996,7 @@ impl Lend for Endless {
             timer: None,
             due_us: None,
             opening: 0,
+            is_claim: false,
             command: &self.command,
         };
         (entry, &mut self.reply)

@@ -6,7 +6,7 @@ use storage::entries::EntryReader;
 use storage::feed::{FeedWriter, Note};
 use storage::record::Header;
 
-use crate::entry::{KIND_COMMAND, KIND_TIMER};
+use crate::entry::{KIND_CLAIM, KIND_COMMAND, KIND_TIMER};
 use crate::request::table::Table;
 use crate::request::table::run::Replies;
 use crate::request::token::Token;
@@ -40,6 +40,8 @@ pub struct Entry<'a> {
     pub due_us: Option<u64>,
     /// A random number that the node of [`origin`](Self::origin) has drawn when it opened the group.
     pub(crate) opening: u32,
+    /// The entry is a claim, which `Sessions` does not pass on.
+    pub(crate) is_claim: bool,
     /// The proposed bytes.
     pub command: &'a [u8],
 }
@@ -58,6 +60,7 @@ impl<'a> Entry<'a> {
             timer: (header.kind == KIND_TIMER).then_some(header.token),
             due_us: None,
             opening: header.origin as u32,
+            is_claim: header.kind == KIND_CLAIM,
             command,
         }
     }
@@ -445,7 +448,7 @@ impl Records<'_> {
     fn advance_to_record(&mut self) -> bool {
         (self.owes_answer, self.is_at_command) = (false, false);
         let kind = self.entries.next_kind();
-        if kind != Some(KIND_COMMAND) || self.snapshot {
+        if !matches!(kind, Some(KIND_COMMAND | KIND_CLAIM)) || self.snapshot {
             return kind == Some(KIND_TIMER) && !self.snapshot && self.advance_over_timers();
         }
         self.is_at_command = self.entries.advance();

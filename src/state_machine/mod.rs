@@ -9,6 +9,8 @@ pub(crate) mod test_log;
 pub(crate) mod timers;
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use storage::{MachineFormat, ServiceName};
 
@@ -209,6 +211,12 @@ pub trait StateMachine: Send + 'static {
     #[doc(hidden)]
     fn kind(&self) -> Kind {
         Kind::Plain
+    }
+
+    /// The flag by which `Sessions` shows that the group has applied a claim.
+    #[doc(hidden)]
+    fn has_claims(&self) -> Option<Arc<AtomicBool>> {
+        None
     }
 
     /// The first entry of a new term was applied, at index `at` and log time `time_us`. Commands that earlier leaders had

@@ -177,6 +177,7 @@ impl<C: AsRef<[u8]>> Lend for Commands<'_, C> {
             timer: self.timer.map(|(key, _)| key),
             due_us: self.timer.map(|(_, due_us)| due_us),
             opening: 0,
+            is_claim: false,
             command: self.commands[at].as_ref(),
         };
         (entry, &mut self.replies[at])

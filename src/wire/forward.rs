@@ -1,6 +1,6 @@
 //! Proposals that a follower forwards to the leader: `token u64 | len u32 | command`, one after the other. The highest bit of the
 //! length marks a query, which is answered on the node that asked and changes nothing; the second highest a message, which the
-//! leader does not append, and whose token is 0.
+//! leader does not append, and whose token is 0. Both together mark a claim.
 //!
 //! A damaged or hostile body yields the proposals before the damage. The frame's checksum is verified first; this is a second
 //! check.
@@ -16,6 +16,7 @@ pub(crate) enum Forwarded {
     Command,
     Query,
     Message,
+    Claim,
 }
 
 pub(crate) fn push(into: &mut Vec<u8>, token: u64, what: Forwarded, command: &[u8]) {
@@ -23,6 +24,7 @@ pub(crate) fn push(into: &mut Vec<u8>, token: u64, what: Forwarded, command: &[u
         Forwarded::Command => 0,
         Forwarded::Query => IS_QUERY,
         Forwarded::Message => IS_MESSAGE,
+        Forwarded::Claim => IS_QUERY | IS_MESSAGE,
     };
     into.extend_from_slice(&token.to_le_bytes());
     into.extend_from_slice(&(command.len() as u32 | flag).to_le_bytes());
@@ -38,6 +40,7 @@ pub(crate) fn commands(mut body: &[u8]) -> impl Iterator<Item = (u64, Forwarded,
         let (command, rest) = rest.split_at_checked((len & !(IS_QUERY | IS_MESSAGE)) as usize)?;
         body = rest;
         let what = match (len & IS_QUERY != 0, len & IS_MESSAGE != 0) {
+            (true, true) => Forwarded::Claim,
             (_, true) => Forwarded::Message,
             (true, _) => Forwarded::Query,
             _ => Forwarded::Command,

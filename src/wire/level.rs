@@ -34,6 +34,8 @@ impl Level {
     pub(crate) const PLACES: Self = Self(6);
     /// The wall clock of a node that does not know the log time, in answer to the question for that.
     pub(crate) const WALL_CLOCKS: Self = Self(6);
+    /// The entries of claims, and session tables with keys.
+    pub(crate) const CLAIMS: Self = Self(6);
     /// The level that this build reads.
     pub(crate) const OWN: Self = Self::FITNESS;
 

@@ -26,6 +26,12 @@ const IDLE_BYTES: usize = HEADER_BYTES + MAX_HANDSHAKE_BYTES;
 /// The receive buffer of a busy one, unless a frame is longer.
 const BUSY_BYTES: usize = 128 << 10;
 
+/// Draws a number that nobody can predict. It is never 0.
+pub fn draw_key() -> u64 {
+    let bytes = crate::guard::random();
+    u64::from_le_bytes(*bytes.first_chunk().expect("a proof is longer")).max(1)
+}
+
 #[derive(Debug)]
 pub struct Channel {
     stream: Stream,

@@ -27,8 +27,8 @@ use storage::record::Header;
 use storage::{Dir, Membership, Reader, Slice};
 
 use crate::entry::{
-    KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TERM_START,
-    KIND_TIMER,
+    KIND_CLAIM, KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_SKIPPED_TIMER,
+    KIND_TERM_START, KIND_TIMER,
 };
 use crate::error::{ChangeError, Fault, StateMachineError, StateMachineFailure};
 use crate::flow::apply::budget::ApplyBudget;
@@ -317,7 +317,7 @@ impl Apply {
                 "entries are applied in order"
             );
             had_commands |= matches!(kind, KIND_COMMAND | KIND_QUERY | KIND_TIMER);
-            if matches!(kind, KIND_COMMAND | KIND_TIMER) {
+            if matches!(kind, KIND_COMMAND | KIND_TIMER | KIND_CLAIM) {
                 self.apply_commands(&mut entries, now_us)?;
             } else if let Some((header, payload)) = entries.next() {
                 self.apply_other(&header, payload)?;
@@ -378,7 +378,10 @@ impl Apply {
             time_us,
             ..
         } = *entries.header();
-        let untaken = matches!(entries.next_kind(), Some(KIND_COMMAND | KIND_TIMER));
+        let untaken = matches!(
+            entries.next_kind(),
+            Some(KIND_COMMAND | KIND_TIMER | KIND_CLAIM)
+        );
         if untaken && !snapshot {
             let failure = StateMachineFailure::CommandsLeft;
             return Err(machine_fault("apply", last, failure));

@@ -5,7 +5,7 @@ use storage::entries::{self, EntryWriter};
 use storage::record;
 
 use crate::config::group::MAX_FRAME_BATCH;
-use crate::entry::{KIND_COMMAND, KIND_QUERY, KIND_TIMER};
+use crate::entry::{KIND_CLAIM, KIND_COMMAND, KIND_QUERY, KIND_TIMER};
 use crate::flow::consensus::overload::Load;
 use crate::flow::consensus::pacing::FULL_BYTES;
 use crate::flow::consensus::{Engine, TURN};
@@ -235,6 +235,7 @@ impl Engine {
         let token = Token(slot.token);
         let what = match slot.kind {
             ProposalKind::Query => Forwarded::Query,
+            ProposalKind::Claim => Forwarded::Claim,
             ProposalKind::Message => Forwarded::Message,
             _ => Forwarded::Command,
         };
@@ -390,6 +391,7 @@ fn is_load(slot: &Proposal) -> bool {
 fn kind_of(what: Forwarded) -> u8 {
     match what {
         Forwarded::Query => KIND_QUERY,
+        Forwarded::Claim => KIND_CLAIM,
         _ => KIND_COMMAND,
     }
 }

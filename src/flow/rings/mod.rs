@@ -65,6 +65,8 @@ pub(crate) enum ProposalKind {
     Setting,
     /// A query that goes through the log. A follower forwards it to the leader.
     Query,
+    /// The claim of a session. A follower forwards it to the leader.
+    Claim,
     /// A message for the leader, which does not append it. A follower forwards it. Has no token: nobody learns what becomes of it.
     Message,
     /// A timer is due. Its key stands in place of the token. A follower drops it.

@@ -7,7 +7,7 @@ use storage::Slice;
 use storage::feed::{Note, Notes};
 use storage::record::Header;
 
-use crate::entry::{KIND_COMMAND, KIND_TIMER};
+use crate::entry::{FROM_OWNER, KIND_COMMAND, KIND_TIMER};
 use crate::state_machine::{Entry, EntryStamp};
 use crate::types::Index;
 
@@ -145,7 +145,9 @@ impl AppliedBatch {
         if self.has_sessions && entry.timer.is_none() {
             (entry.session, entry.command) = match Request::decode(payload)? {
                 (Request::Plain, command) => (None, command),
-                (Request::Numbered { session, .. }, command) => (Some(session), command),
+                (Request::Numbered { session, .. }, command) => {
+                    (Some(session & !FROM_OWNER), command)
+                }
                 _ => return None,
             };
         }

@@ -12,6 +12,7 @@ pub(crate) mod stages;
 pub(crate) mod stored;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use ringbuf::Receiver;
 use storage::{Dir, SharedDisk};
@@ -57,6 +58,8 @@ pub(crate) struct Handles {
     pub(crate) ending: Arc<Ending>,
     /// Whether the state machine has commands.
     pub(crate) takes_commands: bool,
+    /// `StateMachine::has_claims`
+    pub(crate) has_claims: Option<Arc<AtomicBool>>,
 }
 
 impl<D: Dir> Group<D> {
@@ -110,6 +113,7 @@ impl<D: Dir> Group<D> {
             shared: shared.clone(),
             ingress: ends.ingress,
             takes_commands: machine.kind() != Kind::Election,
+            has_claims: machine.has_claims(),
         };
 
         let (inputs, outputs) = ends.network;

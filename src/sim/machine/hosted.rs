@@ -161,6 +161,7 @@ impl Lend for HostedBatch<'_, '_> {
             local: true,
             // The id of a session is the index at which it was opened, so that drawn commands can name it.
             opening: 0,
+            is_claim: false,
             ..entry
         };
         (entry, reply)

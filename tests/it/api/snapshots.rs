@@ -463,11 +463,11 @@ fn trailing_entries_are_also_limited_by_their_bytes() {
 }
 
 /// A small file system in memory.
-struct Volume(tempfile::TempDir);
+pub(super) struct Volume(pub(super) tempfile::TempDir);
 
 impl Volume {
     /// `None` if this user cannot mount one.
-    fn of(size: &str) -> Option<Self> {
+    pub(super) fn of(size: &str) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "none"]);

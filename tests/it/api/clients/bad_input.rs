@@ -27,10 +27,14 @@ fn empty_commands(count: usize, first: u64, acked_below: u64) -> Vec<u8> {
 }
 
 /// The outcomes of the next `count` answers.
-fn outcomes(raw: &mut Raw, count: usize) -> Vec<Outcome> {
+pub(super) fn outcomes(raw: &mut Raw, count: usize) -> Vec<Outcome> {
     let mut all = Vec::new();
     while all.len() < count {
-        let mut body = &raw.next().expect("it stays open").body[..];
+        let frame = raw.next().expect("it stays open");
+        if frame.kind == wire::STATUS {
+            continue;
+        }
+        let mut body = &frame.body[..];
         all.extend(
             std::iter::from_fn(|| Response::decode(&mut body)).map(|response| response.outcome),
         );

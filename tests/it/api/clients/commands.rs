@@ -112,6 +112,12 @@ fn each_command_counts_once_while_leaders_change_and_fail() {
             _ => service.nodes[1].abort(),
         }
     }
+    assert!(
+        tags.iter()
+            .zip(&counts)
+            .all(|(tag, count)| tag + 1 == *count),
+        "in order"
+    );
     tags.sort_unstable();
     counts.sort_unstable();
     assert!(tags.into_iter().eq(0..COMMANDS) && counts.into_iter().eq(1..=COMMANDS));
@@ -315,7 +321,8 @@ fn commands_keep_their_order_and_adapt_to_a_smaller_window() {
     let mut request = Vec::new();
     Request::SetLimits(SessionLimits::default().with_window(4)).encode(&mut request);
     commit(&service.nodes[0], &request);
-    assert_eq!((run(500).max(), total(&client)), (Some(2500), 2500));
+    assert!(run(500).eq(2001..=2500));
+    assert_eq!(total(&client), 2500);
 }
 
 #[test]

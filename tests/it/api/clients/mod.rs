@@ -2,9 +2,14 @@
 
 mod bad_input;
 mod commands;
+mod failover;
+mod faults;
 mod feed;
 mod guards;
+mod order;
+mod owners;
 mod raw;
+mod relay;
 mod slow;
 
 use std::io;
@@ -90,6 +95,9 @@ impl Service {
             nodes
                 .iter()
                 .all(|node| node.status().applied > 1 && node.status().open_seats.is_empty())
+        });
+        until("all are fit", || {
+            nodes.iter().all(|node| node.fitness().is_ok())
         });
         let serve = |node: &Node| {
             node.serve(("127.0.0.1", places.ports.next()), options)

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use net::fuzzing::{OwnedFrame, decode_all};
 use ringraft::ServeOptions;
 use ringraft_client::Position;
-use ringraft_session::wire::{self, Call, Commands, FeedEvent, Fetch};
+use ringraft_session::wire::{self, Call, Claim, Commands, FeedEvent, Fetch};
 
 use super::{Service, echo};
 use crate::DEADLINE;
@@ -161,5 +161,13 @@ fn the_other_messages_have_the_documented_bytes() {
     events
         .iter()
         .for_each(|event| wire::put_item(&mut bytes, 8, 1000, position, *event));
+    Call::Claim(Claim {
+        session,
+        key: 0x4b,
+        acked_below: 3,
+        keep_alive_ms: 1000,
+        closes: false,
+    })
+    .encode(1, &mut bytes);
     assert_eq!(bytes, documented('=').concat());
 }
