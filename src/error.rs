@@ -22,6 +22,7 @@ use crate::types::{Index, NodeId};
 pub enum ProposeError {
     /// No leader is known, or this node follows one and does not forward ([`Builder::forward`](crate::Builder::forward),
     /// [`Node::propose_as_leader`](crate::Node::propose_as_leader)). Propose again: on the leader, or once there is one.
+    /// After [`Node::propose_in_term`](crate::Node::propose_in_term), this node may also lead in another term.
     NotLeader {
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,

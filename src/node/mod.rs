@@ -27,7 +27,7 @@ use crate::error::{
 };
 use crate::event::members_of;
 use crate::flow::handoff::Call;
-use crate::flow::rings::{Ingress, ProposalKind, ReadLevel};
+use crate::flow::rings::{Ingress, ProposalKind, ReadLevel, ShortTerm};
 use crate::flow::shared::{Shared, Stop};
 use crate::node::committed::{Committed, ReadCommittedError};
 use crate::node::events::Events;
@@ -42,7 +42,7 @@ use crate::runtime::group::Handles;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::threads::HostThreads;
 use crate::status::Status;
-use crate::types::{Index, Member, Members, NewLeader, NodeId};
+use crate::types::{Index, Member, Members, NewLeader, NodeId, Term};
 use crate::unfit::Unfit;
 use crate::util::clock::{deadline, micros, time_left};
 use crate::wire::MAX_ATTACHED;
@@ -209,6 +209,20 @@ impl Node {
     /// As [`propose`](Node::propose).
     pub fn propose_as_leader(&self, command: &[u8]) -> Result<Pending, ProposeError> {
         let token = self.submit(ProposalKind::LeaderCommand, Caller::default(), command)?;
+        Ok(self.pending(token))
+    }
+
+    /// Proposes a command that is appended only if this node leads in exactly `term`. Use it for a
+    /// decision that rests on knowledge outside the log, such as the expiry of a silent client:
+    /// another leader may have heard of that client in between. Take the term before deciding, from
+    /// [`watch`](Node::watch) or [`StateMachine::leader_start`](crate::StateMachine::leader_start).
+    ///
+    /// # Errors
+    /// As [`propose`](Node::propose). `NotLeader` names this very node if it leads in another term:
+    /// decide anew, and do not repeat the call.
+    pub fn propose_in_term(&self, term: Term, command: &[u8]) -> Result<Pending, ProposeError> {
+        let kind = ProposalKind::TermCommand(ShortTerm::new(term, self.inner.shared.term()));
+        let token = self.submit(kind, Caller::default(), command)?;
         Ok(self.pending(token))
     }
 

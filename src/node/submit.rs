@@ -64,7 +64,10 @@ impl Node {
     pub(super) fn check(&self, kind: ProposalKind, command: &[u8]) -> Result<(), Failure> {
         let is_for_machine = matches!(
             kind,
-            ProposalKind::Command | ProposalKind::LeaderCommand | ProposalKind::Query
+            ProposalKind::Command
+                | ProposalKind::LeaderCommand
+                | ProposalKind::TermCommand(_)
+                | ProposalKind::Query
         );
         if is_for_machine && !self.inner.takes_commands {
             return Err(Failure::ElectionOnly);

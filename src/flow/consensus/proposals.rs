@@ -237,6 +237,9 @@ impl Engine {
             ProposalKind::Query => Forwarded::Query,
             ProposalKind::Claim => Forwarded::Claim,
             ProposalKind::Message => Forwarded::Message,
+            ProposalKind::TermCommand(term) if !batch.leads || !term.is(batch.term) => {
+                return self.refuse(token);
+            }
             _ => Forwarded::Command,
         };
         let forwards = batch.forward_to.is_some()
@@ -383,7 +386,7 @@ impl Engine {
 fn is_load(slot: &Proposal) -> bool {
     match slot.kind {
         ProposalKind::Command | ProposalKind::Query | ProposalKind::Run { .. } => true,
-        ProposalKind::LeaderCommand => slot.is_large,
+        ProposalKind::LeaderCommand | ProposalKind::TermCommand(_) => slot.is_large,
         _ => false,
     }
 }

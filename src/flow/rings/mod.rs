@@ -61,6 +61,8 @@ pub(crate) enum ProposalKind {
     Run { count: u8 },
     /// A command. A follower refuses it.
     LeaderCommand,
+    /// A command that only the leader of this term takes.
+    TermCommand(ShortTerm),
     /// A command with a setting of this node. A follower forwards it even if it forwards nothing else.
     Setting,
     /// A query that goes through the log. A follower forwards it to the leader.
@@ -84,6 +86,29 @@ pub(crate) enum ProposalKind {
     /// A `storage::Membership`: this node's new list.
     List,
 }
+
+/// The lower half of a term near the node's own. It fits into the padding of a [`Proposal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ShortTerm([u8; 4]);
+
+impl ShortTerm {
+    /// Far more elections than take place while a proposal is in the ring.
+    const MAX_DISTANCE: u64 = 1 << 30;
+
+    /// A term that is far from the `current` one stays far from it, whatever its lower half is.
+    pub(crate) fn new(term: u64, current: u64) -> Self {
+        let lowest = current.saturating_sub(Self::MAX_DISTANCE);
+        let near = term.clamp(lowest, current.saturating_add(Self::MAX_DISTANCE));
+        Self((near as u32).to_le_bytes())
+    }
+
+    pub(crate) fn is(self, term: u64) -> bool {
+        u32::from_le_bytes(self.0) == term as u32
+    }
+}
+
+// The kind and `is_large` share one word of a slot.
+const _: () = assert!(size_of::<ProposalKind>() < 8);
 
 /// Ring 1, `propose`.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use std::time::Instant;
 use ringraft::session::SessionError;
 use ringraft::{Completion, Consistency, NodeId, ProposeError, ReadError, Session, Threads};
 
-use crate::api::{PLANS, Three, alone, answer, commit, number};
+use crate::api::{MAX_ENTRY, PLANS, Three, alone, answer, commit, lead, number};
 use crate::{DEADLINE, until};
 
 #[test]
@@ -261,6 +261,32 @@ fn a_follower_names_the_leader() {
     assert_eq!(outcome, Err(ProposeError::NotLeader { leader: named }));
     commit(&three.nodes[leader], b"for the leader");
     assert_eq!(three.journals[leader].count(), 1);
+}
+
+#[test]
+fn a_proposal_for_one_term_is_appended_in_no_other() {
+    let three = Three::start(|config| config.group.max_queued_bytes = MAX_ENTRY);
+    let propose = |at: usize, term, command: &[u8]| {
+        three.nodes[at]
+            .propose_in_term(term, command)
+            .and_then(answer)
+    };
+    lead(&three.nodes, 1);
+    let earlier = three.nodes[0].status().term;
+    propose(0, earlier, b"first").expect("it leads in that term");
+    lead(&three.nodes, 2);
+    lead(&three.nodes, 1);
+    let term = three.nodes[0].status().term;
+    let leader = Some(NodeId(1));
+    let refused = Err(ProposeError::NotLeader { leader });
+    for other in [earlier, 0, term + 1, term + (1 << 32), u64::MAX] {
+        assert_eq!(propose(0, other, b"outdated"), refused, "{other}");
+        // A refused command returns its part of the budget.
+        assert_eq!(propose(0, other, &[0; MAX_ENTRY / 4]), refused, "{other}");
+    }
+    assert_eq!(propose(1, term, b"not forwarded"), refused);
+    propose(0, term, b"later").expect("it leads in that term");
+    assert_eq!(three.journals[0].commands(), [b"first", b"later"]);
 }
 
 #[test]

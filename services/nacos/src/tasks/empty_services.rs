@@ -60,14 +60,15 @@ pub(crate) async fn keep(app: Arc<App>) {
     let (mut unused, watch) = (Unused::default(), app.node.watch());
     loop {
         sleep(PERIOD).await;
-        if watch.state().role != Role::Leader {
+        let role = watch.state();
+        if role.role != Role::Leader {
             unused = Unused::default();
             continue;
         }
         let state = app.shared.state().naming.clone();
         let over = unused.check(&state, Instant::now());
         if !over.is_empty() {
-            decide(&app.node, Change::RemoveEmpty(over)).await;
+            decide(&app.node, role.term, Change::RemoveEmpty(over)).await;
         }
     }
 }

@@ -254,7 +254,8 @@ pub(crate) async fn keep(app: Arc<App>) {
                     continue;
                 }
                 if !changed.is_empty() {
-                    decide(&app.node, Change::SetHealth(std::mem::take(&mut changed))).await;
+                    let change = Change::SetHealth(std::mem::take(&mut changed));
+                    decide(&app.node, role.term, change).await;
                 }
                 let state = app.shared.state().naming.clone();
                 for job in checks.due(&state, Instant::now()) {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use ringraft::{Node, Role};
+use ringraft::{Node, Role, Term};
 use tokio::time::{sleep, timeout};
 
 use super::incarnations::Incarnations;
@@ -171,18 +171,19 @@ pub(crate) async fn keep(app: Arc<App>) {
             let state = app.shared.state().naming.clone();
             let expiry = expiry.get_or_insert_with(|| Expiry::new(role.term, now));
             for change in expiry.check(&state, &messages, now) {
-                decide(&app.node, change).await;
+                decide(&app.node, role.term, change).await;
             }
         }
     }
 }
 
-/// Puts a decision of the leader into the log. If that fails, the next check decides again.
-pub(super) async fn decide(node: &Node, change: impl Into<command::Change>) {
+/// Puts a decision into the log, if this server still leads in the `term` in which it has decided.
+/// If that fails, the next check decides again.
+pub(super) async fn decide(node: &Node, term: Term, change: impl Into<command::Change>) {
     let Ok(command) = postcard::to_stdvec(&change.into()) else {
         return;
     };
-    if let Ok(pending) = node.propose_as_leader(&command) {
+    if let Ok(pending) = node.propose_in_term(term, &command) {
         let _ = timeout(LIMIT, pending).await;
     }
 }

@@ -26,11 +26,12 @@ pub(crate) async fn run(app: Arc<App>) {
     let (mut report_at, mut pause) = (Instant::now() + PATIENCE, PATIENCE);
     while app.shared.state().version < Version::OWN {
         let has_grpc = app.shared.state().version >= Version::GRPC;
-        if watch.state().role != Role::Leader {
+        let role = watch.state();
+        if role.role != Role::Leader {
             report_at = Instant::now() + PATIENCE;
         } else if let Some(missing) = not_announced(&app, Version::OWN) {
             if !has_grpc && not_announced(&app, Version::GRPC).is_none() {
-                decide(&app.node, Version::GRPC).await;
+                decide(&app.node, role.term, Version::GRPC).await;
             } else if report_at <= Instant::now() {
                 let effect = match has_grpc {
                     true => "changes of instances by operators do not outlast a reconnect",
@@ -43,7 +44,7 @@ pub(crate) async fn run(app: Arc<App>) {
                 report_at = Instant::now() + pause;
             }
         } else {
-            decide(&app.node, Version::OWN).await;
+            decide(&app.node, role.term, Version::OWN).await;
         }
         sleep(PERIOD).await;
     }

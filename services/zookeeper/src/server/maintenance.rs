@@ -141,7 +141,7 @@ impl Server {
         alive
             .iter()
             .for_each(|session| self.clients.leases.touch(*session, now));
-        if leads_in.is_none() {
+        let Some(term) = leads_in else {
             for sessions in alive.chunks(SESSIONS_IN_MESSAGE) {
                 let mut message = vec![ALIVE];
                 sessions.iter().for_each(|id| message.long(*id));
@@ -149,7 +149,7 @@ impl Server {
                 let _ = self.node.message_leader(&message);
             }
             return;
-        }
+        };
         for (session, connection) in self.clients.leases.expired(now, interval) {
             self.encoded.clear();
             let end = Command::End {
@@ -158,8 +158,8 @@ impl Server {
                 xid: 0,
             };
             end.write(&mut self.encoded);
-            // Never forwarded: a newer leader may have heard of the session. A busy node gets the rest in the next round.
-            let Ok(pending) = self.node.propose_as_leader(&self.encoded) else {
+            // Only in this term: a newer leader may have heard of the session. A busy node gets the rest in the next round.
+            let Ok(pending) = self.node.propose_in_term(term, &self.encoded) else {
                 break;
             };
             pending.on_complete(drop);
