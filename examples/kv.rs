@@ -10,6 +10,15 @@
 //! ```
 //!
 //! Any node may be killed at any time: the others continue, and it catches up when it returns.
+//!
+//! This is the second release of the service: version 1 of its commands adds `Append`. To go through the upgrade, give node 3
+//! `--max-version 0` from its first start, and start it first. It then stands for the first release:
+//!
+//! ```text
+//! curl -d ish 127.0.0.1:8101/keys/sky   # refused; /status of the leader names node 3
+//! # Restart node 3 without the option. All nodes switch at one index.
+//! curl -d ish 127.0.0.1:8101/keys/sky
+//! ```
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -23,7 +32,8 @@ use axum::routing::get;
 use axum::{Json, Router};
 use clap::Parser;
 use ringraft::{
-    Batch, CapturedState, Consistency, Member, Node, NodeId, ProposeError, ReadError, StateMachine,
+    Batch, CapturedState, Consistency, Index, Member, Node, NodeId, ProposeError, ReadError,
+    StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +44,17 @@ use serde::{Deserialize, Serialize};
 enum Command {
     Put { key: String, value: String },
     Delete { key: String },
+    Append { key: String, suffix: String },
+}
+
+impl Command {
+    /// The version of the commands that has introduced it.
+    fn version(&self) -> u16 {
+        match self {
+            Self::Put { .. } | Self::Delete { .. } => 0,
+            Self::Append { .. } => 1,
+        }
+    }
 }
 
 /// The value that a command has replaced or deleted, or why nothing was done.
@@ -41,17 +62,25 @@ type Outcome = Result<Option<String>, String>;
 
 #[derive(Default)]
 struct Store {
+    version_in_force: u16,
     /// Shared with the snapshot that is being written: the first change after that copies it.
     values: Arc<BTreeMap<String, String>>,
 }
 
 impl Store {
     fn execute(&mut self, command: &[u8]) -> Outcome {
-        let command = serde_json::from_slice(command).map_err(|error| error.to_string())?;
+        // Until its version is in force, a command is as unknown here as on a node of an earlier release.
+        let command = serde_json::from_slice::<Command>(command).ok();
+        let command = command.filter(|command| command.version() <= self.version_in_force);
+        let command = command.ok_or("unknown command")?;
         let values = Arc::make_mut(&mut self.values);
         Ok(match command {
             Command::Put { key, value } => values.insert(key, value),
             Command::Delete { key } => values.remove(&key),
+            Command::Append { key, suffix } => {
+                let value = values.get(&key).cloned().unwrap_or_default();
+                values.insert(key, value + &suffix)
+            }
         })
     }
 }
@@ -75,14 +104,34 @@ impl StateMachine for Store {
     }
 
     fn snapshot(&mut self) -> io::Result<CapturedState> {
-        let values = self.values.clone();
+        let (version, values) = (self.version_in_force, self.values.clone());
         Ok(Box::new(move |file| {
-            Ok(serde_json::to_writer(file, &*values)?)
+            serde_json::to_writer(&mut *file, &*values)?;
+            // Until the switch, the first release has to read the snapshot.
+            if version > 0 {
+                serde_json::to_writer(file, &version)?;
+            }
+            Ok(())
         }))
     }
 
     fn restore(&mut self, file: &mut dyn io::Read) -> io::Result<()> {
-        self.values = Arc::new(serde_json::from_reader(io::BufReader::new(file))?);
+        let mut json = serde_json::Deserializer::from_reader(io::BufReader::new(file));
+        self.values = Arc::new(BTreeMap::deserialize(&mut json)?);
+        self.version_in_force = json.into_iter().next().unwrap_or(Ok(0))?;
+        Ok(())
+    }
+
+    fn newest_version(&self) -> u16 {
+        1
+    }
+
+    fn version_in_force(&self) -> u16 {
+        self.version_in_force
+    }
+
+    fn upgrade(&mut self, to: u16, _at: Index) -> io::Result<()> {
+        self.version_in_force = to;
         Ok(())
     }
 }
@@ -93,6 +142,10 @@ impl StateMachine for Store {
 type Answer<T> = Result<T, (StatusCode, String)>;
 
 async fn propose(node: &Node, command: Command) -> Answer<Json<Option<String>>> {
+    if command.version() > node.version_in_force() {
+        let text = "this command works once all nodes are upgraded; try again then";
+        return Err((StatusCode::NOT_IMPLEMENTED, text.into()));
+    }
     let refuse = |error: ProposeError| match error.definitely_not_applied() {
         true => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()), // The client may try again.
         false => (StatusCode::GATEWAY_TIMEOUT, error.to_string()),
@@ -119,6 +172,14 @@ async fn put(
     propose(&node, Command::Put { key, value }).await
 }
 
+async fn append(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+    suffix: String,
+) -> Answer<Json<Option<String>>> {
+    propose(&node, Command::Append { key, suffix }).await
+}
+
 async fn delete(State(node): State<Node>, Path(key): Path<String>) -> Answer<Json<Option<String>>> {
     propose(&node, Command::Delete { key }).await
 }
@@ -142,7 +203,10 @@ async fn status(State(node): State<Node>) -> String {
 async fn serve(node: Node, http: &str) -> io::Result<()> {
     let mut watch = node.watch();
     let routes = Router::new()
-        .route("/keys/{key}", get(read).put(put).delete(delete))
+        .route(
+            "/keys/{key}",
+            get(read).put(put).post(append).delete(delete),
+        )
         .route("/status", get(status))
         .with_state(node);
     let listener = tokio::net::TcpListener::bind(http).await?;
@@ -175,6 +239,9 @@ struct Options {
     /// Takes a snapshot after this many commands
     #[arg(long, default_value_t = 100_000)]
     snapshot_every: u64,
+    /// Agrees to no later version of the commands, so that the nodes can return to an earlier release
+    #[arg(long)]
+    max_version: Option<u16>,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -186,6 +253,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Start and shutdown block, so they are outside of the runtime.
     let node = Node::builder(NodeId(options.id), options.data, members.collect())
         .snapshot_every_entries(options.snapshot_every)
+        .max_version(options.max_version.unwrap_or(u16::MAX))
         .start(Store::default())?;
     tokio::runtime::Runtime::new()?.block_on(serve(node.clone(), &options.http))?;
     Ok(node.shutdown()?) // The fault, if it had stopped.

@@ -14,6 +14,8 @@ pub(crate) use storage::record::KIND_SKIPPED;
 pub(crate) use storage::record::KIND_SKIPPED_TIMER;
 /// A timer is due (`state_machine/timers.rs`). Empty; the token is the timer's key.
 pub(crate) use storage::record::KIND_TIMER;
+/// A `u16`: the version of the commands from then on (`flow/consensus/version.rs`).
+pub(crate) const KIND_VERSION: u8 = 8;
 /// A request of a session's owner (`session/table.rs`). It is applied like a command. A release
 /// that knows no owners stops at it, and so never misjudges the commands of that session.
 pub(crate) const KIND_CLAIM: u8 = 9;
@@ -27,7 +29,7 @@ pub(crate) const FROM_OWNER: u64 = 1 << 63;
 pub(crate) enum Content {
     /// Only entries that begin a term or name the members.
     Raft,
-    /// Also queries, timers, or commands of `StateMachine::housekeeping`.
+    /// Also queries, timers, versions, or commands of `StateMachine::housekeeping`.
     Housekeeping,
     ClientCommand,
 }

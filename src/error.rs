@@ -197,6 +197,14 @@ pub enum ChangeError {
         /// The node, which is no learner, does not answer, or lacks entries; or an absent founder without which the new voters have no majority.
         node: NodeId,
     },
+    /// A node that was to join or to vote lacks the version of the commands that is in force
+    /// ([`StateMachine::newest_version`](crate::StateMachine::newest_version)). Upgrade its program.
+    TooOld {
+        /// The node.
+        node: NodeId,
+        /// The version in force.
+        version: u16,
+    },
     /// No majority of the new voters answered, so the leader has undone the change. Nodes that were to be added are learners.
     TakenBack,
     /// Only of [`Node::take_back_change`](crate::Node::take_back_change): this leader has begun no change of the voters, or it is
@@ -230,6 +238,11 @@ impl fmt::Display for ChangeError {
                 f,
                 "node {node} has not caught up: a node votes only once it is a learner that has the log, \
                  and the voters change only once a majority of the new ones can commit"
+            ),
+            Self::TooOld { node, version } => write!(
+                f,
+                "node {node} has not announced version {version} of the commands, which is in force: upgrade its program, \
+                 or raise its Builder::max_version"
             ),
             Self::TakenBack => {
                 f.write_str("change taken back: no majority of the new voters answered")
@@ -534,6 +547,13 @@ pub enum StartError {
         /// The evidence that the state has not come from this log.
         evidence: &'static str,
     },
+    /// The stored state has a later version of the commands than this program. See [`Fault::TooOld`].
+    TooOld {
+        /// The last entry in the state.
+        index: Index,
+        /// The version in force there.
+        version: u16,
+    },
     /// A group with this number was deleted on this host, and may have replicas left elsewhere. A new group needs a higher
     /// [`Builder::generation`](crate::Builder::generation).
     GroupDeleted {
@@ -550,6 +570,14 @@ fn foreign_state(f: &mut fmt::Formatter<'_>, applied: Index, evidence: &str) -> 
         "state machine: its state ends with entry {applied}, and does not come from this node's log: {evidence}. Check that the data \
          directory is the right one. If it is, move the state machine's own files away and start the node again: it builds the state \
          from its log and its peers"
+    )
+}
+
+fn too_old(f: &mut fmt::Formatter<'_>, index: Index, version: u16) -> fmt::Result {
+    write!(
+        f,
+        "program too old: version {version} of the commands is in force at entry {index}, and this program lacks it \
+         (StateMachine::newest_version). Upgrade it, and start the node on the same directory"
     )
 }
 
@@ -608,6 +636,7 @@ impl fmt::Display for StartError {
                  node's. Restore the log directory that belongs to this state, or empty both and start over"
             ),
             Self::ForeignState { applied, evidence } => foreign_state(f, *applied, evidence),
+            Self::TooOld { index, version } => too_old(f, *index, *version),
             Self::GroupDeleted { group, generation } => write!(
                 f,
                 "generation {generation} of group {group} was deleted on this host. To use its number again, give the new group a \
@@ -636,7 +665,7 @@ pub struct StateMachineError {
     /// The method of [`StateMachine`](crate::StateMachine).
     pub call: &'static str,
     /// The position in the log: for `apply` the last command taken from the batch, or the first of the batch if none was taken;
-    /// for `restore` and `migrate` the last entry in the snapshot; otherwise the last applied entry.
+    /// for `restore` and `migrate` the last entry in the snapshot; for `upgrade` its entry; otherwise the last applied entry.
     pub index: Index,
     /// How the state machine failed.
     pub failure: StateMachineFailure,
@@ -721,6 +750,15 @@ pub enum Fault {
         /// The entry's kind.
         kind: u8,
     },
+    /// The group uses a later version of the commands than
+    /// [`StateMachine::newest_version`](crate::StateMachine::newest_version). The node has applied
+    /// nothing under that version. Start a program that has it, on the same directory.
+    TooOld {
+        /// The entry that puts the version in force, or the last entry of a snapshot that has it.
+        index: Index,
+        /// The version.
+        version: u16,
+    },
     /// Waiting for sockets failed as a whole. (The failure of a single connection is no fault.)
     Network(Arc<io::Error>),
     /// A stage of the node panicked: a bug of ringraft, or of code that it calls, such as a `tracing` subscriber. That stage has
@@ -754,6 +792,7 @@ impl fmt::Display for Fault {
                 *applied,
                 "the group has another entry with that index or none, or is not the one that the list of members founds",
             ),
+            Self::TooOld { index, version } => too_old(f, *index, *version),
             Self::UnknownEntry { index, kind } => write!(
                 f,
                 "entry {index} is of kind {kind}, which this version does not know; a later version wrote it"
@@ -774,6 +813,7 @@ impl std::error::Error for Fault {
             Self::Network(error) => Some(&**error),
             Self::Diverged { .. }
             | Self::ForeignState { .. }
+            | Self::TooOld { .. }
             | Self::UnknownEntry { .. }
             | Self::Panic { .. } => None,
         }

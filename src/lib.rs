@@ -165,6 +165,7 @@ pub use node::backup::restore;
 pub use node::committed::{Committed, ReadCommittedError};
 pub use node::events::Events;
 pub use node::holds::{HoldError, LogHold};
+pub use node::import::{BackupOrigin, write_backup};
 pub use node::subscription::Subscription;
 pub use node::subscription::batch::{AppliedBatch, FeedEvent, FeedItem};
 pub use node::subscription::error::SubscribeError;

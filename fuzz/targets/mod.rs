@@ -11,6 +11,7 @@ mod input;
 mod journal;
 mod membership;
 mod metadata;
+mod preamble;
 mod recovery;
 mod resp;
 mod rings;

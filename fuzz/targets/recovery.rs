@@ -21,8 +21,8 @@ use storage::medium::memory::Loss;
 use storage::medium::{Dir, File};
 use storage::record::{self, Header, Records};
 use storage::{
-    Log, MachineFormat, Member, Membership, Memory, Options, Recovered, SnapshotMeta, StorageError,
-    Vote,
+    Log, MachineFormat, Member, Membership, Memory, Options, Recovered, SnapshotMeta,
+    SnapshotPayload, StorageError, Vote,
 };
 
 use super::input::Input;
@@ -170,7 +170,9 @@ impl Scenario {
             membership: alone(),
             machine: MachineFormat::default(),
         };
-        let mut file = snapshots.create(&meta).expect("no I/O error");
+        let payload =
+            [SnapshotPayload::State, SnapshotPayload::VersionAndState][index as usize % 2];
+        let mut file = snapshots.create_with(&meta, payload).expect("no I/O error");
         let state = vec![index as u8; 300 + index as usize * 7];
         file.write_all(&state).expect("no I/O error");
         file.finish().expect("no I/O error");

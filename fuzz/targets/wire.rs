@@ -1,4 +1,4 @@
-//! Fuzzes message heads, and the runs of commands in an append.
+//! Fuzzes message heads, the runs of commands in an append, and the preamble of a snapshot.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and a decoded head that is
 //! encoded again decodes to the same message.
@@ -9,6 +9,7 @@ pub(super) fn check(data: &[u8]) {
     let Some((&kind, head)) = data.split_first() else {
         return;
     };
+    super::preamble::check(data);
     super::runs::check_run(kind, head);
     if let Some(first) = reread_presence(kind, head) {
         assert_eq!(reread_presence(kind, &first), Some(first));
@@ -30,8 +31,13 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         (0xE2, words(&[1 << 32 | 7, 1, 100, 200])),
     ];
     let run = (3, vec![4, 7, 10, 0x81, 1, 8, 9, 1]);
-    let heads = message_heads().into_iter().chain(presence).chain([run]);
+    let versioned = (0xE0, words(&[6, 1 << 32 | 7, 100, 200, 6 << 34 | 2, 9, 3]));
+    let heads = message_heads()
+        .into_iter()
+        .chain(presence)
+        .chain([run, versioned]);
     heads
         .map(|(kind, head)| [&[kind][..], &head].concat())
+        .chain(super::preamble::seeds())
         .collect()
 }

@@ -181,6 +181,7 @@ impl From<ChangeError> for Answer {
             }
             ChangeError::Unknown | ChangeError::WouldDeadlock => Self::Unknown { why },
             ChangeError::Invalid(_)
+            | ChangeError::TooOld { .. }
             | ChangeError::TakenBack
             | ChangeError::NothingToTakeBack
             | ChangeError::Stopped => Self::Refused { why },

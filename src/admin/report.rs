@@ -90,6 +90,10 @@ pub struct GroupReport {
     pub format_level: u32,
     /// [`Status::common_format_level`]
     pub common_format_level: u32,
+    /// [`Status::version_in_force`]
+    pub version_in_force: u16,
+    /// [`Status::version_held_back_by`]
+    pub version_held_back_by: Option<u32>,
     /// [`Status::refusals`]
     pub refusals: Vec<RefusalReport>,
     /// [`Status::rejected`]
@@ -287,6 +291,8 @@ impl GroupReport {
             lost_by_followers: status.lost_by_followers,
             format_level: status.format_level,
             common_format_level: status.common_format_level,
+            version_in_force: status.version_in_force,
+            version_held_back_by: status.version_held_back_by.map(|member| member.0),
             refusals: status.refusals.iter().map(RefusalReport::from).collect(),
             rejected: status.rejected,
             problems: problems(status),

@@ -142,6 +142,9 @@ impl Builder<Node> {
     /// Starts the node: opens its data directory or creates it, restores the state, listens on this member's address and starts the
     /// threads. Blocks while log and state are read. Returns before there is a leader; see [`Node::wait_for_leader`].
     ///
+    /// `machine` has to be empty, apart from what a node has applied to it: other data reaches no
+    /// other member. To begin with existing data, see [`write_backup`](crate::write_backup).
+    ///
     /// # Errors
     /// [`StartError`]: the node does not run.
     pub fn start(self, machine: impl StateMachine) -> Result<Node, StartError> {
@@ -157,7 +160,8 @@ impl Builder<Node> {
         Ok(node)
     }
 
-    /// Creates the data directory from a backup of [`Node::export_snapshot`] or `ringraft backup`, for a cluster that begins with it.
+    /// Creates the data directory from a backup of [`Node::export_snapshot`], [`write_backup`](crate::write_backup) or `ringraft backup`,
+    /// for a cluster that begins with it.
     /// Blocks until the whole state is copied, and returns the index of its last entry. Afterwards the node starts as usual.
     ///
     /// The listed members found the new cluster. **Restore the same backup on each of them,** with the same list, before it starts. A
@@ -191,6 +195,9 @@ impl Builder<Group> {
     ///
     /// The returned [`Node`] is this host's member of the group. Keep it: the group closes when its last handle is dropped, or by
     /// [`Node::shutdown`]. Then it can be opened again.
+    ///
+    /// `machine` has to be empty, apart from what a node has applied to it: other data reaches no
+    /// other member. To begin with existing data, see [`write_backup`](crate::write_backup).
     ///
     /// # Errors
     /// [`StartError`]: the group does not run. The other groups are not affected.

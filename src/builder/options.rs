@@ -148,6 +148,15 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
+    /// Announces no later version of the commands than this one, whatever
+    /// [`StateMachine::newest_version`](crate::StateMachine::newest_version) is. While any member
+    /// runs with it, the group switches to no later version, so the program can be rolled back. A
+    /// version that is in force already is applied all the same. Default: no limit.
+    pub fn max_version(mut self, version: u16) -> Self {
+        self.options.max_version = Some(version);
+        self
+    }
+
     /// The most bytes of log that a leader keeps, beyond the usual ones, for followers that get a snapshot. A follower needs the entries
     /// that are appended while its snapshot is taken, sent and restored. If they are more, or the disk runs short, the leader warns and the
     /// follower needs another snapshot. Default: 4 GiB.

@@ -16,6 +16,7 @@ pub struct StartOptions {
     pub(crate) catch_up_bytes: Option<u64>,
     pub(crate) max_batch_interval: Option<Duration>,
     pub(crate) generation: Option<u16>,
+    pub(crate) max_version: Option<u16>,
     pub(crate) backup_of_group: Option<u32>,
     pub(crate) deployment: Deployment,
 }

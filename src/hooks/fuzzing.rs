@@ -1,10 +1,13 @@
 //! Access to messages and the consensus core for `fuzz/targets`; not part of the public interface.
 
+use storage::SnapshotPayload;
 use storage::scrub::record_repair::NotFetched;
 
 use crate::raft::{
     Append, Core, CoreConfig, EntrySizes, InitialState, Membership, Message, Outcome, Output,
 };
+use crate::state_machine::Checkpoint;
+use crate::state_machine::preamble::Preamble;
 use crate::wire::member_status::{MEMBER_STATUS, MemberStatus};
 use crate::wire::presence::{self, PresenceFrame};
 use crate::wire::transfer::TransferMessage;
@@ -64,6 +67,22 @@ pub fn reread_presence(kind: u8, head: &[u8]) -> Option<Vec<u8>> {
             refusal,
         } => presence::refuse(group, number, refusal).as_ref().to_vec(),
     })
+}
+
+/// Decodes a checkpoint without its checksum, and encodes it again; `None` if it is invalid.
+pub fn reread_checkpoint(bytes: &[u8]) -> Option<Vec<u8>> {
+    let whole = [&crc32c::crc32c(bytes).to_le_bytes(), bytes].concat();
+    Some(Checkpoint::from_bytes(&whole).ok()?.to_bytes().split_off(4))
+}
+
+/// Decodes the preamble of a snapshot, and encodes it again; `None` if it is invalid.
+pub fn reread_preamble(
+    payload: SnapshotPayload,
+    mut bytes: &[u8],
+) -> Option<(SnapshotPayload, Vec<u8>)> {
+    let (version, timers) = Preamble::read(payload, &mut bytes).ok()?;
+    let Preamble { payload, bytes } = Preamble::new(version, &timers);
+    Some((payload, bytes))
 }
 
 /// Kind and head of an example of each message.

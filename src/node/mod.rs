@@ -5,6 +5,7 @@ mod claims;
 pub(crate) mod committed;
 pub(crate) mod events;
 pub(crate) mod holds;
+pub(crate) mod import;
 mod many;
 mod submit;
 pub(crate) mod subscription;
@@ -622,6 +623,13 @@ impl Node {
     /// removed or excluded: its state says nothing about the group's then, and a server should answer no client. Costs one load.
     pub fn is_member(&self) -> bool {
         self.inner.shared.life_cycle.standing().is_member
+    }
+
+    /// The version of the commands in the state that this node has applied
+    /// ([`StateMachine::version_in_force`](crate::StateMachine::version_in_force)). A command that
+    /// is proposed after the call is applied under this version or a later one. Takes no lock.
+    pub fn version_in_force(&self) -> u16 {
+        self.inner.shared.versions.in_force()
     }
 
     /// Subscribes to changes of role, term, leader, health and shutdown.

@@ -245,6 +245,18 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.machine.service()
     }
 
+    fn newest_version(&self) -> u16 {
+        self.machine.newest_version()
+    }
+
+    fn version_in_force(&self) -> u16 {
+        self.machine.version_in_force()
+    }
+
+    fn upgrade(&mut self, to: u16, at: Index) -> io::Result<()> {
+        self.machine.upgrade(to, at)
+    }
+
     fn open(&mut self) -> io::Result<Index> {
         self.machine.open()
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::sim::file::File;
 use crate::sim::invariants::{CheckResult, violation};
-use crate::sim::machine::hosted::{HostedMachine, Invariant, Surroundings};
+use crate::sim::machine::hosted::{HostedMachine, Invariant, Surroundings, begin_term};
 use crate::sim::machine::reference::{NO_REQUEST, ReferenceHistory};
 use crate::sim::rng::{Rng, digest};
 use crate::sim::service::{AnsweredQuery, Service, SharedService};
@@ -79,6 +79,8 @@ type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
 /// A machine inside [`Sessions`](crate::Sessions) only gets commands and queries that begin with a header: draw that too
 /// ([`Request::encode`](crate::session::Request::encode)), or run the machine without `Sessions`. The id of a session is the index at
 /// which it was opened, here and in a [`TestLog`](crate::TestLog).
+///
+/// Each machine is upgraded to its [`newest_version`](StateMachine::newest_version) before the first command.
 ///
 /// For a state machine that stores its state itself, see [`on_disk`](Cluster::on_disk).
 pub struct Cluster<M> {
@@ -287,7 +289,7 @@ impl<M: StateMachine> Service for Cluster<M> {
                     )?;
                 }
             } else if let Some(entry) = entry.filter(|entry| entry.op == NO_REQUEST) {
-                machine.new_term(entry.term, index, entry.time_us);
+                begin_term(&mut machine, entry.term, index, entry.time_us);
             }
             // Entries after the last command are queries, which change nothing.
             let is_due = |one: &&AnsweredQuery| one.index == index || index == reference.last();

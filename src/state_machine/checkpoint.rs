@@ -1,9 +1,12 @@
 //! Checkpoints of a state machine that keeps its state in files of its own.
 //!
 //! ```text
-//!  0        4         8       16     24        32
-//!  ├ crc32c ┼ version ┼ index ┼ term ┼ time_us ┼─ timers (`timers.rs`) ─┼─ the table of `Sessions`, to the end ─┤
+//!  0        4         6          8       16     24        32
+//!  ├ crc32c ┼ version ┼ commands ┼ index ┼ term ┼ time_us ┼─ timers (`timers.rs`) ─┼─ the table of `Sessions`, to the end ─┤
 //! ```
+//!
+//! `commands` is the version of the commands. Releases before 0.1.2 read it as a part of `version`,
+//! and so refuse any but 0.
 
 use std::{fmt, io};
 
@@ -11,7 +14,7 @@ use crate::state_machine::batch::EntryStamp;
 use crate::state_machine::timers::Timers;
 use crate::types::Index;
 
-const VERSION: u32 = 1;
+const VERSION: u16 = 1;
 
 /// A state that the state machine keeps on disk, for example in a database: see [`StateMachine::durable`](crate::StateMachine::durable).
 ///
@@ -55,6 +58,7 @@ pub type CheckpointFlush = Box<dyn FnOnce() -> io::Result<()> + Send>;
 pub struct Checkpoint {
     pub(crate) index: Index,
     pub(crate) stamp: EntryStamp,
+    pub(crate) version_in_force: u16,
     timers: Vec<u8>,
     pub(crate) sessions: Vec<u8>,
 }
@@ -70,10 +74,16 @@ impl fmt::Debug for Checkpoint {
 }
 
 impl Checkpoint {
-    pub(crate) fn new(index: Index, stamp: EntryStamp, timers: &Timers) -> Self {
+    pub(crate) fn new(
+        index: Index,
+        stamp: EntryStamp,
+        version_in_force: u16,
+        timers: &Timers,
+    ) -> Self {
         Self {
             index,
             stamp,
+            version_in_force,
             timers: timers.encode(),
             sessions: Vec::new(),
         }
@@ -90,7 +100,9 @@ impl Checkpoint {
 
     /// The bytes to store. Every later release reads them.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = [[0; 4], VERSION.to_le_bytes()].concat();
+        let mut out = vec![0; 4];
+        out.extend(VERSION.to_le_bytes());
+        out.extend(self.version_in_force.to_le_bytes());
         let numbers = [self.index, self.stamp.term, self.stamp.time_us];
         out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         out.extend_from_slice(&self.timers);
@@ -121,6 +133,7 @@ impl Checkpoint {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
+        let (version_in_force, bytes) = bytes.split_first_chunk()?;
         let (numbers, _) = bytes.as_chunks();
         let [index, term, time_us, timer_count] = numbers.first_chunk()?.map(u64::from_le_bytes);
         let timers_len = usize::try_from(timer_count.checked_mul(16)?.checked_add(8)?).ok()?;
@@ -128,6 +141,7 @@ impl Checkpoint {
         Some(Self {
             index,
             stamp: EntryStamp { term, time_us },
+            version_in_force: u16::from_le_bytes(*version_in_force),
             timers: timers.into(),
             sessions: sessions.into(),
         })
@@ -143,7 +157,7 @@ mod tests {
         let mut timers = Timers::default();
         timers.set(5, 6, 0).expect("in range");
         let (term, time_us) = (2, 3);
-        let mut checkpoint = Checkpoint::new(7, EntryStamp { term, time_us }, &timers);
+        let mut checkpoint = Checkpoint::new(7, EntryStamp { term, time_us }, 0, &timers);
         checkpoint.sessions = b"table".into();
         let bytes = checkpoint.to_bytes();
         let numbers = [7_u64, 2, 3, 1, 5, 6].map(u64::to_le_bytes).concat();
@@ -155,5 +169,9 @@ mod tests {
             Checkpoint::from_bytes(&damaged).expect_err("damaged");
             Checkpoint::from_bytes(&bytes[..at]).expect_err("cut off");
         }
+        checkpoint.version_in_force = 0x302;
+        let bytes = checkpoint.to_bytes();
+        assert_eq!(bytes[4..8], [1, 0, 2, 3]);
+        assert_eq!(Checkpoint::from_bytes(&bytes).expect("intact"), checkpoint);
     }
 }

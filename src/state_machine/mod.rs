@@ -4,9 +4,11 @@ mod batch;
 pub(crate) mod call;
 mod checkpoint;
 pub(crate) mod election;
+pub(crate) mod preamble;
 mod session_end;
 pub(crate) mod test_log;
 pub(crate) mod timers;
+pub(crate) mod version;
 
 use std::io;
 use std::sync::Arc;
@@ -172,7 +174,7 @@ pub trait StateMachine: Send + 'static {
     ///   one that can read it. This happens in a rolling upgrade, to a node that has been away for long. So upgrade all nodes before
     ///   the log is compacted ([`Builder::trailing_entries`](crate::Builder::trailing_entries)).
     ///
-    /// The commands in the log have no version of their own: a new version has to understand those of the one before. Default: no
+    /// Commands have [a version of their own](StateMachine::newest_version), which can cover snapshots too. Default: no
     /// name, and version 0. A service may get its name later; then begin with version 0.
     ///
     /// ```
@@ -205,6 +207,40 @@ pub trait StateMachine: Send + 'static {
                  version before"
             ),
         ))
+    }
+
+    /// The newest version of the commands that this code can apply. It applies all earlier ones too.
+    /// Raise it by one for a release with new commands, or with another effect of a command.
+    ///
+    /// Each node announces it. When all members, learners too, are connected to the leader and have
+    /// announced more than is in force, the leader appends the lowest of their versions. At that
+    /// entry each node calls [`upgrade`](StateMachine::upgrade). A node whose code lacks the version
+    /// stops before the entry, or a later snapshot, with [`Fault::TooOld`](crate::Fault::TooOld).
+    ///
+    /// Until then new code has to act exactly like old code: the same effects, replies, outputs and
+    /// snapshots. So `apply` refuses a command above the version *in force*, although it knows the
+    /// command. Called when the group opens. Default: 0.
+    fn newest_version(&self) -> u16 {
+        0
+    }
+
+    /// The version of the commands that is in force. It is part of the state: an empty state has 0
+    /// in every release, only [`upgrade`](StateMachine::upgrade) raises it, and snapshots and a state
+    /// on disk keep it. Default: 0.
+    fn version_in_force(&self) -> u16 {
+        0
+    }
+
+    /// Puts version `to` of the commands in force, at entry `at` on every node. `to` is the next one
+    /// after [`version_in_force`](StateMachine::version_in_force). It may convert the state, as
+    /// deterministically as `apply`. One entry may cause several calls, so a state on disk does not
+    /// store `at` as its last applied entry.
+    ///
+    /// # Errors
+    /// Stops the node, as does returning with another version in force than `to`.
+    fn upgrade(&mut self, to: u16, at: Index) -> io::Result<()> {
+        let _ = (to, at);
+        Ok(())
     }
 
     /// Tells the wrappers of this crate from other state machines.

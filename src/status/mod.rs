@@ -110,6 +110,11 @@ pub struct Status {
     /// The lowest format level that a member has announced to this node since its start. A member that has not connected does not
     /// count. So it is lower than `format_level` only if a member is known to run an earlier version.
     pub lowest_format_level: u32,
+    /// See [`Node::version_in_force`](crate::Node::version_in_force).
+    pub version_in_force: u16,
+    /// On a leader that knows of a later version of the commands: a member that has not announced it.
+    /// The member is not upgraded or not connected, or has [`max_version`](crate::Builder::max_version).
+    pub version_held_back_by: Option<NodeId>,
     /// The members of the group.
     pub members: Members,
     /// The founders that have not run yet. They vote only after a leader has named their directories in the log.
@@ -619,6 +624,12 @@ impl fmt::Display for Status {
         )?;
         if self.generation > 0 {
             write!(f, " generation {}", self.generation)?;
+        }
+        if self.version_in_force > 0 {
+            write!(f, " version {}", self.version_in_force)?;
+        }
+        if let Some(member) = self.version_held_back_by {
+            write!(f, ", version held back by node {member}")?;
         }
         if let Some(stall) = self.unfit.filter(|unfit| unfit.is_stall()) {
             write!(f, ", stalled: {}", stall.name())?;

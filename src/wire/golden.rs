@@ -71,6 +71,7 @@ fn lines() -> String {
             has_joined: false,
             level: Default::default(),
             place: Default::default(),
+            command_version: 0,
         },
         number: 4,
     };
@@ -145,6 +146,13 @@ fn lines() -> String {
     let wall_us = 1_000;
     let message = TimeMessage::WallClock { token, wall_us };
     add(TIME, time::encode(message).as_ref(), &message);
+    placed.announcement.command_version = 3;
+    let head = presence::announce(&[placed]);
+    add(
+        presence::ANNOUNCE,
+        &head,
+        &"the opening with a place, and version 3 of the commands",
+    );
     lines
 }
 

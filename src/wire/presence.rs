@@ -16,9 +16,9 @@ pub(crate) const WITHDRAW: u8 = 0xE1;
 /// A group whose member on the other side is refused.
 pub(crate) const REFUSE: u8 = 0xE2;
 
-/// Maximum rows in one frame: with 40 bytes each, less than the 64 KiB of a head.
+/// Maximum rows in one frame: with 48 bytes each, less than the 64 KiB of a head.
 pub(crate) const MAX_ROWS: usize = 1000;
-/// Integers in a row, without the place that follows them since the release 0.1.2.
+/// Integers in a row, without the place and the version of the commands that may follow them since the release 0.1.2.
 const ROW_LEN: usize = 4;
 /// Flag of a row: the directory replaces a lost one.
 const REPLACES: u64 = 1;
@@ -79,6 +79,8 @@ pub(crate) struct Announcement {
     /// The format level that the node can read.
     pub(crate) level: Level,
     pub(crate) place: Place,
+    /// The newest version of the commands that the node agrees to.
+    pub(crate) command_version: u16,
 }
 
 /// An announcement and the number of its opening. The node counts how often it has opened a group, so that a refusal can name
@@ -160,8 +162,14 @@ impl<'a> Rows<'a> {
     pub(crate) fn iter(self) -> impl Iterator<Item = Opening> + use<'a> {
         self.bytes.chunks_exact(self.row_bytes).map(|row| {
             let [id, incarnation, number, rest] = [0, 1, 2, 3].map(|at| u64_at(row, at));
-            let place = row.get(8 * ROW_LEN..).filter(|rest| !rest.is_empty());
-            let place = place.map_or(0, |rest| u64_at(rest, 0));
+            let optional = |at| {
+                if 8 * at < row.len() {
+                    u64_at(row, at)
+                } else {
+                    0
+                }
+            };
+            let [place, command_version] = [ROW_LEN, ROW_LEN + 1].map(optional);
             Opening {
                 announcement: Announcement {
                     group: id as u32,
@@ -180,6 +188,7 @@ impl<'a> Rows<'a> {
                         address: place as u32,
                         seat: (place >> 32) as u32,
                     },
+                    command_version: command_version as u16,
                 },
                 number: (id >> 32) as u32,
             }
@@ -189,7 +198,12 @@ impl<'a> Rows<'a> {
 
 pub(crate) fn announce(openings: &[Opening]) -> Vec<u8> {
     let has_place = |it: &Opening| it.announcement.place != Place::default();
-    let row_len = ROW_LEN + usize::from(openings.iter().any(has_place));
+    let has_version = |it: &Opening| it.announcement.command_version > 0;
+    let row_len = if openings.iter().any(has_version) {
+        ROW_LEN + 2
+    } else {
+        ROW_LEN + usize::from(openings.iter().any(has_place))
+    };
     let mut head = Vec::with_capacity(8 + 8 * row_len * openings.len());
     head.extend_from_slice(&(row_len as u64).to_le_bytes());
     for opening in openings {
@@ -202,7 +216,16 @@ pub(crate) fn announce(openings: &[Opening]) -> Vec<u8> {
         let rest = flags << 32 | u64::from(row.version) << 16 | u64::from(row.kind);
         let id = pair(row.group, opening.number);
         let place = pair(row.place.address, row.place.seat);
-        for value in &[id, row.incarnation, row.history.number, rest, place][..row_len] {
+        let commands = row.command_version.into();
+        let values = [
+            id,
+            row.incarnation,
+            row.history.number,
+            rest,
+            place,
+            commands,
+        ];
+        for value in &values[..row_len] {
             head.extend_from_slice(&value.to_le_bytes());
         }
     }
@@ -301,6 +324,7 @@ mod tests {
         Opening {
             announcement: Announcement {
                 place: Default::default(),
+                command_version: 0,
                 group,
                 incarnation: 1 << 40 | u64::from(group),
                 history: History {
@@ -329,12 +353,21 @@ mod tests {
     }
 
     #[test]
+    fn one_group_of_many_announces_a_version_of_the_commands() {
+        let mut openings: Vec<Opening> = (0..MAX_ROWS as u32).map(opening).collect();
+        openings[7].announcement.command_version = u16::MAX;
+        let head = announce(&openings);
+        assert!(head.len() < 64 << 10, "{}", head.len());
+        assert_eq!(rows(&head), openings);
+    }
+
+    #[test]
     fn longer_rows_of_a_later_version_are_understood() {
         let head = announce(&[opening(5), opening(6)]);
-        let mut longer = (ROW_LEN as u64 + 2).to_le_bytes().to_vec();
+        let mut longer = (ROW_LEN as u64 + 3).to_le_bytes().to_vec();
         for row in head[8..].chunks(8 * ROW_LEN) {
             longer.extend_from_slice(row);
-            longer.extend_from_slice(&[0; 8]); // No place.
+            longer.extend_from_slice(&[0; 16]); // No place, and no version of the commands.
             longer.extend_from_slice(b"new part");
         }
         assert_eq!(rows(&longer), [opening(5), opening(6)]);

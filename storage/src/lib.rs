@@ -87,6 +87,8 @@ mod warnings;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use backup::back_up_state;
 pub use backup::{Backup, NewGroup, SnapshotExport, back_up};
 pub use damage::{Damage, DataLoss};
 pub use decision::Decision;

@@ -368,6 +368,34 @@ fn the_key_value_service_keeps_its_values_when_servers_are_killed() {
     }
 }
 
+#[test]
+fn the_key_value_service_gets_a_new_command_when_all_servers_are_upgraded() {
+    let mut service = Example::new(&["kv", "--snapshot-every", "2", "--max-version", "0"]);
+    let url = format!("http://{}/keys/sky", service.clients[0]);
+    let until_all_have = |service: &Example, path: &str, text: &str| {
+        service.processes.until(text, || {
+            let has = |at| service.get(at, path).is_some_and(|it| it.contains(text));
+            (0..3).all(has).then_some(())
+        });
+    };
+    let put = || until("it is stored", || agent().put(&url).send("blue").is_ok());
+    put();
+    service.command = &["kv", "--snapshot-every", "2"];
+    for id in 1..=3 {
+        until_all_have(&service, "keys/sky", "blue");
+        put();
+        let refused = agent().post(&url).send("ish");
+        assert!(matches!(refused, Err(ureq::Error::StatusCode(501))));
+        service.processes.kill(id);
+        service.start(id);
+    }
+    until_all_have(&service, "status", " version 1");
+    (0..5).for_each(|_| put());
+    service.kill_and_start_all();
+    until("it is appended", || agent().post(&url).send("ish").is_ok());
+    until_all_have(&service, "keys/sky", "blueish");
+}
+
 fn has_snapshot(dir: &std::path::Path) -> bool {
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.any(|entry| {

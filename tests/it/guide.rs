@@ -96,6 +96,77 @@ fn follow(client: &Client, position: &mut Position, sales: &mut Vec<String>) -> 
     Ok(())
 }
 
+fn import(sold: u64, backup: &Path) -> io::Result<()> {
+    let mut file = std::fs::File::create_new(backup)?;
+    let origin = ringraft::BackupOrigin::new(0); // The number of the group.
+    ringraft::write_backup(&mut Tickets { sold }, origin, &mut file)?;
+    file.sync_all()
+}
+
+/// Runs once on each founder, before its first start.
+fn prepare(id: u32, dir: &Path, members: Vec<Member>, backup: &Path) -> Fallible<()> {
+    Node::builder(NodeId(id), dir, members).restore(backup)?;
+    Ok(())
+}
+
+fn raffle(node: &Node, draw: impl FnOnce() -> String) -> Fallible<String> {
+    let term = node.watch().state().term;
+    let winner = draw();
+    let reply = node.propose_in_term(term, winner.as_bytes())?.wait()?;
+    Ok(String::from_utf8(reply.bytes)?)
+}
+
+#[derive(Default)]
+struct NewTickets {
+    sold: u64,
+    version: u16,
+}
+
+impl StateMachine for NewTickets {
+    fn newest_version(&self) -> u16 {
+        1
+    }
+    fn version_in_force(&self) -> u16 {
+        self.version
+    }
+    fn upgrade(&mut self, to: u16, _at: ringraft::Index) -> io::Result<()> {
+        self.version = to;
+        Ok(())
+    }
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, reply)) = batch.next() {
+            if self.version >= 1 && entry.command.is_empty() {
+                reply.extend_from_slice(b"a ticket needs a name");
+                continue;
+            }
+            self.sold += 1;
+            let buyer = String::from_utf8_lossy(entry.command);
+            let sale = format!("ticket {} for {buyer}", self.sold);
+            reply.extend_from_slice(sale.as_bytes());
+            batch.emit(sale.as_bytes());
+        }
+        Ok(())
+    }
+    fn query(&self, _query: &[u8], reply: &mut Vec<u8>) {
+        reply.extend_from_slice(format!("{} sold", self.sold).as_bytes());
+    }
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        let mut bytes = self.sold.to_le_bytes().to_vec();
+        if self.version >= 1 {
+            bytes.extend(self.version.to_le_bytes());
+        }
+        Ok(Box::new(move |to| to.write_all(&bytes)))
+    }
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let (mut sold, mut version) = ([0; 8], Vec::new());
+        from.read_exact(&mut sold)?;
+        from.read_to_end(&mut version)?;
+        self.sold = u64::from_le_bytes(sold);
+        self.version = version.try_into().map_or(0, u16::from_le_bytes);
+        Ok(())
+    }
+}
+
 mod tests {
     use super::*;
     use crate::until;
@@ -118,6 +189,39 @@ mod tests {
         let addr = format!("127.0.0.1:{}", ports.next());
         assert_eq!(sell_alone(dir.path(), &addr)?, "ticket 1 for Ada");
         assert_eq!(sell_alone(dir.path(), &addr)?, "ticket 2 for Ada");
+        Ok(())
+    }
+
+    #[test]
+    fn imported_sales_go_through_an_upgrade_and_a_raffle() -> Fallible<()> {
+        let (root, mut ports) = (tempfile::tempdir()?, Ports::claim());
+        let (dir, backup) = (root.path().join("node"), root.path().join("backup"));
+        let addr = format!("127.0.0.1:{}", ports.next());
+        let members = vec![Member::voter(NodeId(1), &addr)];
+        import(500, &backup)?;
+        prepare(1, &dir, members.clone(), &backup)?;
+        assert_eq!(sell_alone(&dir, &addr)?, "ticket 501 for Ada");
+
+        let raffle_with = |max_version, winner: &str| -> Fallible<String> {
+            let builder = Node::builder(NodeId(1), &dir, members.clone());
+            let node = builder
+                .max_version(max_version)
+                .start(NewTickets::default())?;
+            node.wait_for_leader(Duration::from_secs(60))?;
+            let sale = raffle(&node, || winner.into())?;
+            node.snapshot()?.wait()?;
+            node.shutdown()?;
+            Ok(sale)
+        };
+        assert_eq!(raffle_with(0, "")?, "ticket 502 for ");
+        assert_eq!(sell_alone(&dir, &addr)?, "ticket 503 for Ada");
+        assert_eq!(raffle_with(1, "")?, "a ticket needs a name");
+        let refused = sell_alone(&dir, &addr).expect_err("there is no way back");
+        assert!(
+            refused.to_string().starts_with("program too old"),
+            "{refused}"
+        );
+        assert_eq!(raffle_with(1, "Bo")?, "ticket 504 for Bo");
         Ok(())
     }
 

@@ -70,6 +70,12 @@ pub(super) fn show(
                     line.id, line.addr
                 ))?;
             }
+            if let Some(member) = report.version_held_back_by {
+                out.line(format_args!(
+                    "group {group}: the commands stay at version {}: node {member} is not upgraded, not connected, or limited by max_version",
+                    report.version_in_force
+                ))?;
+            }
             if let count @ 1.. = report.lost_by_followers {
                 out.line(format_args!(
                     "node {node} group {group}: followers found without entries that they had acknowledged: {count}; its log names them"

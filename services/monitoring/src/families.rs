@@ -69,6 +69,8 @@ pub(crate) const FAMILIES: &[Family] = &[
         |status, out| out.value(status.format_level)),
     family("ringraft_common_format_level", Gauge, "The highest format level that all members have announced to the node",
         |status, out| out.value(status.common_format_level)),
+    family("ringraft_version_in_force", Gauge, "The version of the commands in the node's state",
+        |status, out| out.value(u32::from(status.version_in_force))),
 
     // Health.
     family("ringraft_fit", Gauge, "1 if the node can serve",

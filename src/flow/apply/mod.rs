@@ -16,6 +16,7 @@ pub(crate) mod settings;
 pub(crate) mod snapshot_trigger;
 mod snapshots;
 pub(crate) mod timers;
+mod version;
 mod waiting;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +29,7 @@ use storage::{Dir, Membership, Reader, Slice};
 
 use crate::entry::{
     KIND_CLAIM, KIND_COMMAND, KIND_MEMBERSHIP, KIND_QUERY, KIND_SKIPPED, KIND_SKIPPED_TIMER,
-    KIND_TERM_START, KIND_TIMER,
+    KIND_TERM_START, KIND_TIMER, KIND_VERSION,
 };
 use crate::error::{ChangeError, Fault, StateMachineError, StateMachineFailure};
 use crate::flow::apply::budget::ApplyBudget;
@@ -348,6 +349,7 @@ impl Apply {
             KIND_SKIPPED => {}
             KIND_SKIPPED_TIMER => _ = self.effects.timers.fire(header.token, time_us),
             KIND_MEMBERSHIP => self.apply_membership(header, payload)?,
+            KIND_VERSION => self.apply_version(index, payload)?,
             kind => return Err(Fault::UnknownEntry { index, kind }),
         }
         (self.applied, self.term, self.time_us) = (index, term, time_us);

@@ -15,6 +15,7 @@ use crate::flow::shared::slow_calls::MachineCall;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
+use crate::state_machine::preamble::Preamble;
 use crate::state_machine::{Checkpoint, CheckpointFlush, EntryStamp};
 use crate::types::Index;
 use crate::wire::level::Level;
@@ -73,6 +74,9 @@ impl Apply {
                 return Err(why.into());
             }
         };
+        self.shared
+            .versions
+            .set_in_force(machine.version_in_force());
         self.machine = Some(machine);
         let (index, term) = (state.index, state.term);
         tracing::info!(node, group, index, term, "snapshot restored");
@@ -189,13 +193,12 @@ impl Apply {
             membership: (*self.membership).clone(),
             machine: self.shared.machine,
         };
-        let timers = &self.effects.timers;
+        let preamble = || Preamble::new(self.shared.versions.in_force(), &self.effects.timers);
         self.shared.handoff.send(Job::Take(Box::new(Capture {
             meta,
             flush,
             notes: self.effects.feed.take_flush(),
-            timers: (state.is_some() && timers.len() > 0).then(|| timers.encode()),
-            state,
+            state: state.map(|state| (preamble(), state)),
             caller,
         })));
         Ok(())
@@ -218,7 +221,8 @@ impl Apply {
         };
         let (term, time_us) = (self.term, self.time_us);
         let stamp = EntryStamp { term, time_us };
-        let checkpoint = Checkpoint::new(self.applied, stamp, &self.effects.timers);
+        let version = self.shared.versions.in_force();
+        let checkpoint = Checkpoint::new(self.applied, stamp, version, &self.effects.timers);
         let saved = attempt(|| state.save_checkpoint(checkpoint));
         saved.map_err(|failure| machine_fault("save_checkpoint", self.applied, failure))
     }

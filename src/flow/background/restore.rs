@@ -3,15 +3,15 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use storage::{
-    Dir, SnapshotId, SnapshotMeta, SnapshotPayload, SnapshotReader, Snapshots, StorageError,
-};
+use storage::{Dir, SnapshotId, SnapshotMeta, SnapshotReader, Snapshots, StorageError};
 
 use crate::error::StateMachineError;
 use crate::flow::handoff::restore_error::RestoreError;
 use crate::flow::shared::exports::record_use_of_timers;
 use crate::state_machine::call::attempt;
+use crate::state_machine::preamble::Preamble;
 use crate::state_machine::timers::Timers;
+use crate::state_machine::version::check_in_force;
 use crate::state_machine::{Checkpoint, EntryStamp, StateMachine};
 use crate::types::Index;
 
@@ -31,7 +31,7 @@ pub(crate) fn open<D: Dir>(
     };
     let id = id.ok_or_else(missing).map_err(RestoreError::Storage)?;
     let reader = snapshots.open(id).map_err(RestoreError::Storage)?;
-    if reader.payload() == SnapshotPayload::TimersAndState {
+    if reader.payload().has_timers() {
         record_use_of_timers(snapshots, ids);
     }
     Ok((id, reader))
@@ -45,34 +45,34 @@ pub(crate) fn restore<D: Dir, R: Read>(
 ) -> Result<(SnapshotMeta, Timers), RestoreError> {
     let (meta, payload) = (reader.meta().clone(), reader.payload());
     let mut reader = wrap(reader);
+    let index = id.index;
+    let failed =
+        |call, failure| RestoreError::Machine(StateMachineError::new(call, index, failure));
     let mut call = "restore";
+    let preamble = attempt(|| Preamble::read(payload, &mut reader));
+    let (version, timers) = preamble.map_err(|failure| failed(call, failure))?;
+    if version > machine.newest_version() {
+        return Err(RestoreError::TooOld { index, version });
+    }
     let read = || {
-        let timers = match payload {
-            SnapshotPayload::State => Timers::default(),
-            SnapshotPayload::TimersAndState => Timers::read(&mut reader)?,
-            _ => return Err(io::Error::other("the snapshot has no state")),
-        };
         match meta.machine.version {
-            version if version < machine.service().version => {
+            earlier if earlier < machine.service().version => {
                 call = "migrate";
-                machine.migrate(version, &mut reader)?;
+                machine.migrate(earlier, &mut reader)?;
             }
             _ => machine.restore(&mut reader)?,
         }
+        check_in_force(machine, version)?;
         if let Some(state) = machine.durable() {
             call = "save_checkpoint";
             let (term, time_us) = (meta.term, meta.time_us);
-            let checkpoint = Checkpoint::new(meta.index, EntryStamp { term, time_us }, &timers);
+            let checkpoint = Checkpoint::new(index, EntryStamp { term, time_us }, version, &timers);
             state
                 .save_checkpoint(checkpoint)?
                 .map_or(Ok(()), |flush| flush())?;
         }
-        Ok(timers)
+        Ok(())
     };
-    match attempt(read) {
-        Ok(timers) => Ok((meta, timers)),
-        Err(failure) => Err(RestoreError::Machine(StateMachineError::new(
-            call, id.index, failure,
-        ))),
-    }
+    attempt(read).map_err(|failure| failed(call, failure))?;
+    Ok((meta, timers))
 }

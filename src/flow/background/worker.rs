@@ -279,7 +279,6 @@ impl<D: Dir> BackgroundWorker<D> {
             flush,
             notes,
             state,
-            timers,
             ..
         } = capture;
         if let Err(failure) = flush.map_or(Ok(()), attempt) {
@@ -291,10 +290,9 @@ impl<D: Dir> BackgroundWorker<D> {
         if let Some(Err(error)) = notes.map(FeedFlush::run) {
             self.shared.report_lost_notes(&error, 0);
         }
-        let payload = match (&state, &timers) {
-            (None, _) => SnapshotPayload::Checkpoint,
-            (Some(_), None) => SnapshotPayload::State,
-            (Some(_), Some(_)) => SnapshotPayload::TimersAndState,
+        let payload = match &state {
+            Some((preamble, _)) => preamble.payload,
+            None => SnapshotPayload::Checkpoint,
         };
         self.pruned.reclaim_all(); // Otherwise snapshots in quick succession would fill the disk.
         let file = self.snapshots.create_with(&meta, payload);
@@ -304,8 +302,8 @@ impl<D: Dir> BackgroundWorker<D> {
             shared: &self.shared,
             written: 0,
         };
-        if let Some(writer) = state {
-            out.write_all(&timers.unwrap_or_default())?;
+        if let Some((preamble, writer)) = state {
+            out.write_all(&preamble.bytes)?;
             catch_unwind(AssertUnwindSafe(|| writer(&mut out))).unwrap_or_else(|panic| {
                 let text = text(&*panic);
                 Err(io::Error::other(format!(

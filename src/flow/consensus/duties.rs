@@ -54,7 +54,7 @@ macro_rules! duties {
 
 duties! {
     always: LeadershipNotice, AckMetadata, HeldWrites, CoreTimers, LostForwards, BusyAnswers, TrimTimer, ReviewTimer, Pacing, Fitness;
-    with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, Pacing, BulkMessages, Proposals,
+    with_room: SmallMessages, CommitIndexQuery, Reads, DurableWrites, SnapshotEvents, Compaction, LoadReview, Pacing, Version, BulkMessages, Proposals,
         JointChange, Reset, MemberReview, LeadershipTransfer, ReadAhead, Trimming, Status;
 }
 
@@ -388,6 +388,24 @@ impl Duty for LoadReview {
             engine.review_load(now_us);
         }
         0
+    }
+}
+
+/// Raises the version of the commands. It precedes the proposals, so that a new group applies its
+/// first command under the version of its founders.
+struct Version;
+
+impl Duty for Version {
+    fn has_work(engine: &mut Engine, _: &Inputs) -> bool {
+        engine.can_raise_version()
+    }
+
+    fn poll(engine: &mut Engine, _: &mut Inputs, now_us: u64) -> usize {
+        let is_due = engine.can_raise_version();
+        if is_due {
+            engine.raise_version(now_us);
+        }
+        is_due.into()
     }
 }
 

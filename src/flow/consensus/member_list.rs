@@ -261,6 +261,10 @@ impl Engine {
                 group,
                 "changing the members, because {reason}: {target}"
             ),
+            Ok((Err(refused @ ChangeError::TooOld { .. }), _)) => {
+                self.list.due_us = u64::MAX;
+                self.report_list_problem(Some(Problem::Warning(refused.to_string())));
+            }
             // Most refusals pass: another change or a transfer is in progress.
             Ok((Err(refused), _)) => tracing::debug!(node, group, "members not changed: {refused}"),
             Err(error) => {

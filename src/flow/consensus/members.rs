@@ -145,6 +145,7 @@ impl Engine {
         };
         let planned = self.core.plan_change(now_us, &ids_of(target), expected);
         let next = planned.map_err(|refused| self.refusal(refused))?;
+        self.check_versions(target)?;
         // The log has to tell which directory votes.
         if let Some(&id) = next.voters.iter().find(|id| self.met.get(**id).is_none()) {
             let (_, current) = self.core.membership();

@@ -12,7 +12,7 @@
 //! `members.rs` changes the members, `seats.rs` and `member_list.rs` do so by themselves, `reset_members.rs` makes this node leave its group,
 //! `leadership.rs` lets another node lead, `log_clock.rs` keeps log time, `retention.rs` compacts the log, `publish.rs` shows the
 //! outcome to other stages and to the node's handles, `events.rs` records what has happened,
-//! `fitness.rs` finds out whether the node does its work.
+//! `fitness.rs` finds out whether the node does its work, `version.rs` raises the version of the commands.
 
 mod cold_reads;
 mod duties;
@@ -35,6 +35,7 @@ mod reset_members;
 mod retention;
 mod seats;
 mod start_core;
+mod version;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ use crate::flow::consensus::reads::Unconfirmed;
 use crate::flow::consensus::reset_members::Reset;
 use crate::flow::consensus::retention::Retention;
 use crate::flow::consensus::seats::Seats;
+use crate::flow::consensus::version::LeaderVersions;
 use crate::flow::context::{Context, StartState};
 use crate::flow::handoff::peer_files::UpdateRequest;
 use crate::flow::life_cycle::published::Standing;
@@ -127,6 +129,7 @@ struct Engine {
     met: MetNodes,
     list: MemberList,
     seats: Seats,
+    versions: LeaderVersions,
     /// As published, once [`Engine::publish_standing`] has run.
     standing: Standing,
     /// This node is about to go on alone, or to wait to join.
@@ -243,6 +246,7 @@ impl Consensus {
             met,
             list: MemberList::new(context, peer_files),
             seats: Seats::new(context),
+            versions: LeaderVersions::default(),
             standing: shared.life_cycle.standing(),
             reset: None,
             sizes: LogSizes::new(

@@ -54,15 +54,16 @@ impl Engine {
         self.core.is_leader() && !self.core.is_paused() && self.shared.stop() == Stop::No
     }
 
-    /// Decides whether to write runs and to expect reports, after the members or their connections have changed.
+    /// Decides whether to write runs, to expect reports and to raise the version, after the members or their connections have changed.
     pub(super) fn follow_levels(&mut self) {
         self.writes_runs = self.shared.check_level(Level::RUNS).is_ok();
         self.core
             .set_reporting(|id| self.shared.levels.of(id) >= Level::FITNESS);
+        self.follow_versions();
     }
 
     /// A writer for the next entries of this leader.
-    fn writer(&self, time_us: u64, origin: u64) -> EntryWriter {
+    pub(super) fn writer(&self, time_us: u64, origin: u64) -> EntryWriter {
         EntryWriter::new(
             self.core.last_index() + 1,
             self.core.term(),
@@ -292,7 +293,7 @@ impl Engine {
     }
 
     /// Decides on the batch that `writer` has encoded into `self.batch`, from entry `first` on, and hands it to the append stage.
-    fn append(&mut self, now_us: u64, first: u64, mut writer: EntryWriter) {
+    pub(super) fn append(&mut self, now_us: u64, first: u64, mut writer: EntryWriter) {
         let count = writer.next_index() - first;
         if count == 0 {
             return;

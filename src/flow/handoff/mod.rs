@@ -17,6 +17,7 @@ use storage::{SnapshotId, SnapshotMeta};
 
 use crate::flow::handoff::restore_error::RestoreError;
 use crate::request::token::Token;
+use crate::state_machine::preamble::Preamble;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{CapturedState, CheckpointFlush, StateMachine};
 use crate::types::Index;
@@ -47,9 +48,7 @@ pub(crate) struct Capture {
     /// Makes the notes of the entries durable, which a start will not apply again.
     pub(crate) notes: Option<FeedFlush>,
     /// `None`: the snapshot only marks a checkpoint.
-    pub(crate) state: Option<CapturedState>,
-    /// The encoded timers, if any is pending. They precede the state.
-    pub(crate) timers: Option<Vec<u8>>,
+    pub(crate) state: Option<(Preamble, CapturedState)>,
     /// The request to answer, if there is one.
     pub(crate) caller: Option<Token>,
 }

@@ -5,11 +5,13 @@ use std::fmt;
 use storage::StorageError;
 
 use crate::error::{Fault, StartError, StateMachineError};
+use crate::types::Index;
 
 /// Why a snapshot did not become the state.
 pub(crate) enum RestoreError {
     Storage(StorageError),
     Machine(StateMachineError),
+    TooOld { index: Index, version: u16 },
 }
 
 impl fmt::Display for RestoreError {
@@ -17,6 +19,7 @@ impl fmt::Display for RestoreError {
         match self {
             Self::Storage(error) => error.fmt(f),
             Self::Machine(error) => error.fmt(f),
+            &Self::TooOld { index, version } => Fault::TooOld { index, version }.fmt(f),
         }
     }
 }
@@ -26,6 +29,7 @@ impl From<RestoreError> for Fault {
         match error {
             RestoreError::Storage(error) => Self::Storage(error),
             RestoreError::Machine(error) => Self::StateMachine(error),
+            RestoreError::TooOld { index, version } => Self::TooOld { index, version },
         }
     }
 }
@@ -35,6 +39,7 @@ impl From<RestoreError> for StartError {
         match error {
             RestoreError::Storage(error) => Self::Storage(error),
             RestoreError::Machine(error) => Self::StateMachine(error),
+            RestoreError::TooOld { index, version } => Self::TooOld { index, version },
         }
     }
 }

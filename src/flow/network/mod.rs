@@ -111,6 +111,7 @@ impl Network {
                 has_joined: false,
                 replaces: false,
                 place: Place::default(),
+                command_version: shared.versions.announced,
             },
             rejoins: context.member.member_status.replaces_anywhere,
             election_timeout_us: micros(context.config.group.election_timeout),

@@ -43,6 +43,8 @@ pub(crate) enum GroupEvent {
         directory: Directory,
         /// The format level that the peer can read.
         level: Level,
+        /// The version of the commands that the peer has announced.
+        command_version: u16,
     },
     /// The tentative history of a peer that is up has got another number, or is settled.
     Amended {
@@ -481,6 +483,7 @@ impl Group {
                     place: theirs.place,
                 },
                 level: theirs.level,
+                command_version: theirs.command_version,
             },
             None => GroupEvent::Down { peer },
         };

@@ -15,6 +15,7 @@ pub(crate) mod role;
 pub(crate) mod slow_calls;
 pub(crate) mod status;
 pub(crate) mod subscribers;
+pub(crate) mod versions;
 pub(crate) mod watermarks;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering, fence};
@@ -42,10 +43,12 @@ use crate::flow::shared::report::Report;
 use crate::flow::shared::role::PublishedRole;
 use crate::flow::shared::slow_calls::MachineCall;
 use crate::flow::shared::subscribers::Subscribers;
+use crate::flow::shared::versions::Versions;
 use crate::flow::shared::watermarks::Watermarks;
 use crate::request::large::LargeCommands;
 use crate::request::latency::Hops;
 use crate::request::table::Table;
+use crate::state_machine::{StateMachine, format_of};
 use crate::status::{Repairs, Role};
 use crate::types::{Index, NodeId, Term};
 use crate::unfit::Unfit;
@@ -98,6 +101,7 @@ pub(crate) struct Shared {
     pub(crate) readiness: Readiness,
     pub(crate) published_fitness: PublishedFitness,
     pub(crate) levels: PeerLevels,
+    pub(crate) versions: Versions,
     /// On a leader: log time less the monotonic clock, wrapping. The consensus stage writes it, about once a second under load.
     pub(crate) log_offset_us: AtomicU64,
     /// The log time at which that was found.
@@ -140,7 +144,7 @@ impl Shared {
     pub(crate) fn new<D: Dir>(
         context: &Context<'_, D>,
         state: &StartState,
-        machine: MachineFormat,
+        machine: &dyn StateMachine,
         settings: Vec<u8>,
         table: Arc<Table>,
         readers: Readers,
@@ -164,7 +168,7 @@ impl Shared {
             generation: AtomicU16::new(0),
             intake: Intake::default(),
             group: config.group.id,
-            machine,
+            machine: format_of(machine),
             unproven_state: match &state.gap {
                 Some(gap) if gap.stamp.is_none() => gap.last,
                 _ => 0,
@@ -191,6 +195,7 @@ impl Shared {
             readiness: Readiness::default(),
             published_fitness: PublishedFitness::new(&context.config.group),
             levels: PeerLevels::default(),
+            versions: Versions::new(machine, context.options.max_version),
             log_offset_us: AtomicU64::new(0),
             log_reference_us: AtomicU64::new(0),
             life_cycle: LifeCycle::new(

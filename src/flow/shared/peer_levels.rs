@@ -1,5 +1,5 @@
-//! The format level that each peer has announced last (`wire/level.rs`). The network stage writes it, and any stage may ask before it
-//! uses a new kind of entry, message or snapshot. Readers do not wait for each other.
+//! The format level (`wire/level.rs`) and the version of the commands that each peer has announced last. The network stage writes them,
+//! and any stage may ask before it uses a new kind of entry, message or snapshot. Readers do not wait for each other.
 
 use std::fmt;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
@@ -27,17 +27,30 @@ impl fmt::Display for HeldBack {
     }
 }
 
+#[derive(Debug)]
+pub(crate) struct Announced {
+    peer: u64,
+    level: Level,
+    address: u32,
+    command_version: u16,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct PeerLevels(RwLock<Vec<(u64, Level, u32)>>);
+pub(crate) struct PeerLevels(RwLock<Vec<Announced>>);
 
 impl PeerLevels {
     /// `address`: `Place::address`.
-    pub(crate) fn set(&self, peer: u64, level: Level, address: u32) {
+    pub(crate) fn set(&self, peer: u64, level: Level, address: u32, command_version: u16) {
         let mut levels = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        levels.retain(|known| known.0 != peer);
+        levels.retain(|known| known.peer != peer);
         if levels.len() < MAX_PEERS {
             levels.reserve_exact(1); // There are few.
-            levels.push((peer, level, address));
+            levels.push(Announced {
+                peer,
+                level,
+                address,
+                command_version,
+            });
         }
     }
 
@@ -51,8 +64,15 @@ impl PeerLevels {
         let levels = self.read();
         levels
             .iter()
-            .find(|known| known.0 == peer)
-            .map_or(0, |known| known.2)
+            .find(|known| known.peer == peer)
+            .map_or(0, |known| known.address)
+    }
+
+    /// The version of the commands that the peer has announced last; 0 if it has announced none.
+    pub(crate) fn command_version_of(&self, peer: u64) -> u16 {
+        let levels = self.read();
+        let found = levels.iter().find(|known| known.peer == peer);
+        found.map_or(0, |known| known.command_version)
     }
 
     /// A member that may not read the kinds of `level`, if there is one. `own`: this node.
@@ -76,18 +96,18 @@ impl PeerLevels {
         let levels = self.read();
         let announced = levels
             .iter()
-            .filter(|(id, ..)| members.member(*id).is_some());
-        announced.fold(Level::OWN, |lowest, (_, level, _)| lowest.min(*level))
+            .filter(|known| members.member(known.peer).is_some());
+        announced.fold(Level::OWN, |lowest, known| lowest.min(known.level))
     }
 
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Vec<(u64, Level, u32)>> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Vec<Announced>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn announced(levels: &[(u64, Level, u32)], peer: u64) -> Option<Level> {
-    let found = levels.iter().find(|known| known.0 == peer);
-    found.map(|known| known.1)
+fn announced(levels: &[Announced], peer: u64) -> Option<Level> {
+    let found = levels.iter().find(|known| known.peer == peer);
+    found.map(|known| known.level)
 }
 
 /// The level assumed for a member that has not connected: a group has seats only if it was founded by this level, or all
@@ -107,14 +127,14 @@ mod tests {
         let members = (1..=3).map(|id| Member::voter(id, ""));
         let members = Membership::new(7, 0, members.collect()).expect("three members");
         let levels = PeerLevels::default();
-        levels.set(2, Level::from_bits(9), 0);
+        levels.set(2, Level::from_bits(9), 0, 0);
         assert_eq!(levels.common(&members, 1), Level::BASE, "3 is unknown");
         assert_eq!(levels.lowest(&members), Level::OWN);
-        levels.set(3, Level::BASE, 0);
+        levels.set(3, Level::BASE, 0, 0);
         assert_eq!(levels.lowest(&members), Level::BASE);
         assert_eq!(levels.common(&members, 1), Level::BASE);
-        levels.set(3, Level::from_bits(9), 0);
-        levels.set(4, Level::BASE, 0); // No member.
+        levels.set(3, Level::from_bits(9), 0, 0);
+        levels.set(4, Level::BASE, 0, 0); // No member.
         assert_eq!(levels.common(&members, 1), Level::OWN);
         assert_eq!(levels.lowest(&members), Level::OWN);
     }
@@ -125,12 +145,12 @@ mod tests {
         let members = Membership::new(7, 0, members.collect()).expect("three members");
         let (levels, later) = (PeerLevels::default(), Level::from_bits(9));
         let holds_back = || [Level::ASSUMED, later].map(|it| levels.holds_back(it, &members, 1));
-        levels.set(2, later, 0);
-        levels.set(4, Level::BASE, 0); // No member.
+        levels.set(2, later, 0, 0);
+        levels.set(4, Level::BASE, 0, 0); // No member.
         assert_eq!(holds_back(), [None, Some(3)]);
-        levels.set(3, Level::BASE, 0);
+        levels.set(3, Level::BASE, 0, 0);
         assert_eq!(holds_back(), [Some(3), Some(3)]);
-        levels.set(3, later, 0);
+        levels.set(3, later, 0, 0);
         assert_eq!(holds_back(), [None, None]);
     }
 }

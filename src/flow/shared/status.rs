@@ -103,6 +103,8 @@ impl Shared {
             format_level: Level::OWN.bits() as u32,
             common_format_level: self.common_level().bits() as u32,
             lowest_format_level: self.levels.lowest(&self.report.members.get()).bits() as u32,
+            version_in_force: self.versions.in_force(),
+            version_held_back_by: self.versions.held_back_by(),
             founding: self.report.members.get().founding,
             open_seats: open_seats(&self.report.members.get())
                 .map(|id| NodeId(id as u32))

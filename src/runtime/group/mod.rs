@@ -41,7 +41,7 @@ use crate::request::time_limits::Limits;
 use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::group::stages::{BackgroundStages, Stages};
-use crate::state_machine::{Kind, StateMachine, format_of};
+use crate::state_machine::{Kind, StateMachine};
 
 /// The stages of a group, and the handles on it.
 pub(crate) struct Group<D: Dir = SharedDisk> {
@@ -99,11 +99,11 @@ impl<D: Dir> Group<D> {
             events,
             rings: ends.gauges(replied.gauge()),
         };
-        let (format, settings) = (format_of(&*machine), settings::configured(&*machine));
+        let settings = settings::configured(&*machine);
         let shared = Arc::new(Shared::new(
             &context,
             &state,
-            format,
+            &*machine,
             settings,
             table.clone(),
             readers,

@@ -24,6 +24,7 @@ use crate::flow::background::restore::{open, restore};
 use crate::flow::context::StartState;
 use crate::flow::gap::Gap;
 use crate::state_machine::call::attempt;
+use crate::state_machine::version::check_in_force;
 use crate::state_machine::{Checkpoint, EntryStamp, Kind, StateMachine, format_of};
 use crate::types::Index;
 
@@ -64,6 +65,26 @@ fn open_machine(machine: &mut dyn StateMachine) -> Result<Opened, StartError> {
     })
 }
 
+/// Checks the version of the commands in the state that the machine has opened.
+fn check_version(
+    machine: &dyn StateMachine,
+    opened: &Opened,
+    recovered: &Recovered,
+) -> Result<(), StartError> {
+    let index = opened.last.0;
+    let saved = opened.checkpoint.as_ref().map(|it| it.version_in_force);
+    let version = match (index, recovered.last_index) {
+        (0, 0) => 0,
+        // The state may be ahead of its checkpoint.
+        _ => machine.version_in_force().max(saved.unwrap_or(0)),
+    };
+    if version > machine.newest_version() {
+        return Err(StartError::TooOld { index, version });
+    }
+    let failed = |failure| StartError::StateMachine(StateMachineError::new("open", index, failure));
+    attempt(|| check_in_force(machine, version)).map_err(failed)
+}
+
 /// Brings the machine to a state from which the log continues.
 pub(crate) fn restore_state<D: Dir>(
     machine: &mut dyn StateMachine,
@@ -73,6 +94,7 @@ pub(crate) fn restore_state<D: Dir>(
 ) -> Result<StartState, StartError> {
     settings::check_length(machine)?;
     let opened = open_machine(machine)?;
+    check_version(machine, &opened, recovered)?;
     let (own, stamp) = opened.resumes;
     let (first, last) = (recovered.first_index, recovered.last_index);
     let in_force = recovered.memberships().last();

@@ -8,7 +8,7 @@ use crate::error::StartError;
 use crate::state_machine::{Kind, StateMachine};
 
 /// Refuses a name that does not fit into a directory.
-pub(in crate::runtime) fn check_name(machine: &dyn StateMachine) -> Result<(), StartError> {
+pub(crate) fn check_name(machine: &dyn StateMachine) -> Result<(), StartError> {
     let name = machine.service().name;
     if ServiceName::new(name).is_none() {
         return Err(StartError::Config {

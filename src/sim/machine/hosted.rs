@@ -21,6 +21,7 @@ use crate::sim::machine::model::op_of;
 use crate::sim::machine::reference::{Effect, SharedReference};
 use crate::sim::rng::{digest, mix};
 use crate::state_machine::timers::Timers;
+use crate::state_machine::version::upgrade;
 use crate::state_machine::{
     Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, Entry, EntryStamp, Lend,
     StateMachine,
@@ -106,6 +107,16 @@ impl<M: StateMachine> HostedMachine<M> {
             );
         }
         Ok(())
+    }
+}
+
+/// Applies the first entry of a term. All nodes run the same code, so its newest version of the
+/// commands is in force before the first command, as in a new group.
+pub(crate) fn begin_term(machine: &mut dyn StateMachine, term: Term, at: Index, time_us: u64) {
+    machine.new_term(term, at, time_us);
+    if at == 1 {
+        let newest = machine.newest_version();
+        upgrade(machine, newest, at).expect("the state machine upgrades");
     }
 }
 
@@ -268,7 +279,7 @@ impl<M: StateMachine> StateMachine for HostedMachine<M> {
     }
 
     fn new_term(&mut self, term: Term, at: Index, time_us: u64) {
-        self.machine.new_term(term, at, time_us);
+        begin_term(&mut self.machine, term, at, time_us);
         self.check(format_args!("index {at}"));
     }
 

@@ -460,7 +460,7 @@ fn name(error: &ChangeError) -> &'static str {
         ChangeError::NotLeader { .. } => "change: not the leader",
         ChangeError::InProgress => "change: another one in progress",
         ChangeError::Outdated { .. } => "change: outdated",
-        ChangeError::Invalid(_) => "change: invalid",
+        ChangeError::Invalid(_) | ChangeError::TooOld { .. } => "change: invalid",
         ChangeError::NotCaughtUp { .. } => "change: node has not caught up",
         ChangeError::TakenBack => "change: taken back",
         ChangeError::Unknown | ChangeError::WouldDeadlock => "change: unknown",

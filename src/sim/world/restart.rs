@@ -398,6 +398,7 @@ impl World<'_> {
             Fault::DirectoryLost(_)
             | Fault::Diverged { .. }
             | Fault::ForeignState { .. }
+            | Fault::TooOld { .. }
             | Fault::UnknownEntry { .. }
             | Fault::Network(_)
             | Fault::Panic { .. } => false,

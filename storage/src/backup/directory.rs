@@ -5,18 +5,15 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::backup::part::{PartWriter, first_part};
+use crate::backup::part::{CHUNK_BYTES, PartWriter, first_part};
 use crate::error::StorageError;
 use crate::files::identity::Identity;
 use crate::inspect::{self, Dumped, JournalView, Outcome, Replayed};
 use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::record::{Header as RecordHeader, KIND_MEMBERSHIP};
-use crate::snapshot::format::{BASE_MAGIC, Header};
+use crate::snapshot::format::{BASE_MAGIC, Header, RECORDS_MAGIC};
 use crate::snapshot::{SnapshotId, SnapshotMeta};
-
-/// Payload bytes of a chunk with records.
-const CHUNK_BYTES: u32 = 64 << 10;
 
 /// The content of a directory: entries `first..=last`, and snapshots.
 struct Holdings {
@@ -184,13 +181,13 @@ fn write_records(
         },
         payload: Default::default(),
     };
-    let mut part = PartWriter::new(to, &header).map_err(not_written)?;
+    let mut part = PartWriter::new(to, &header, RECORDS_MAGIC).map_err(not_written)?;
     let (mut next, mut failed) = (first, None);
     inspect::dump(dir, first..=last, &mut |dumped| {
         let written = match dumped {
             Dumped::Record { record, .. } if record.header.index == next => {
                 next += 1;
-                part.write(record.bytes).map_err(not_written)
+                part.write_all(record.bytes).map_err(not_written)
             }
             _ => Err(missing(next)),
         };

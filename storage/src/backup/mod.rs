@@ -12,11 +12,13 @@
 //! - `intact.rs`: a backup that was read to its end.
 //! - `export.rs`: the newest snapshot of a log in use.
 //! - `directory.rs`: a backup of a directory that no node uses.
+//! - `import.rs`: a backup of a state that has not come from a log.
 //! - `found.rs`: the directory of a new group.
 
 mod directory;
 mod export;
 mod found;
+mod import;
 mod intact;
 mod part;
 mod records;
@@ -24,4 +26,5 @@ mod records;
 pub use directory::back_up;
 pub use export::SnapshotExport;
 pub use found::NewGroup;
+pub use import::back_up_state;
 pub use intact::Backup;

@@ -218,7 +218,10 @@ impl<R: Read> PartReader<R> {
     }
 }
 
-/// Writes a part with records.
+/// Payload bytes of a chunk that a [`PartWriter`] writes.
+pub(super) const CHUNK_BYTES: u32 = 64 << 10;
+
+/// Writes a part.
 pub(super) struct PartWriter<W> {
     to: W,
     crc: u32,
@@ -228,8 +231,8 @@ pub(super) struct PartWriter<W> {
 }
 
 impl<W: Write> PartWriter<W> {
-    pub(super) fn new(mut to: W, header: &Header) -> io::Result<Self> {
-        let bytes = header.encode_as(RECORDS_MAGIC);
+    pub(super) fn new(mut to: W, header: &Header, magic: u64) -> io::Result<Self> {
+        let bytes = header.encode_as(magic);
         to.write_all(&bytes)?;
         let crc = header_crc(&bytes);
         Ok(Self {
@@ -243,18 +246,6 @@ impl<W: Write> PartWriter<W> {
             chunk: Vec::new(),
             chunk_bytes: header.chunk_bytes as usize,
         })
-    }
-
-    pub(super) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let (now, later) = bytes.split_at(bytes.len().min(self.chunk_bytes - self.chunk.len()));
-            self.chunk.extend_from_slice(now);
-            bytes = later;
-            if self.chunk.len() == self.chunk_bytes {
-                self.write_chunk()?;
-            }
-        }
-        Ok(())
     }
 
     fn write_chunk(&mut self) -> io::Result<()> {
@@ -273,6 +264,22 @@ impl<W: Write> PartWriter<W> {
             self.write_chunk()?;
         }
         self.to.write_all(&self.sums.encode())
+    }
+}
+
+impl<W: Write> Write for PartWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.chunk.len() == self.chunk_bytes {
+            self.write_chunk()?;
+        }
+        let taken = bytes.len().min(self.chunk_bytes - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    /// Keeps the present chunk: only the last one may be short.
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
     }
 }
 

@@ -38,7 +38,10 @@ pub(crate) const CHUNK_SIZES: RangeInclusive<u32> = 256..=1 << 20;
 
 /// The version of a snapshot that has only the state. Earlier releases read no other.
 const PLAIN_VERSION: u16 = 1;
-const VERSION: u16 = 2;
+/// The version of a snapshot with timers, or of the mark of a checkpoint.
+const TIMERS_VERSION: u16 = 2;
+/// The version of a snapshot that names a version of the commands.
+const VERSION: u16 = 3;
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"rr snap\n");
 /// In a backup: a snapshot after which a part with records follows.
 pub(crate) const BASE_MAGIC: u64 = u64::from_le_bytes(*b"rr base\n");
@@ -96,7 +99,8 @@ impl Header {
         rest[..service.len()].copy_from_slice(service);
         let version = match self.payload {
             SnapshotPayload::State => PLAIN_VERSION,
-            _ => VERSION,
+            SnapshotPayload::TimersAndState | SnapshotPayload::Checkpoint => TIMERS_VERSION,
+            SnapshotPayload::VersionAndState | SnapshotPayload::VersionTimersAndState => VERSION,
         };
         small_file::write_header(&mut out, magic, version);
         out
@@ -128,7 +132,7 @@ impl Header {
         if crc32c::crc32c(&bytes[12..]) != header_crc(bytes) {
             return Ok(Err(NoHeader("the checksum of the header does not match")));
         }
-        if small_file::version(bytes) != PLAIN_VERSION {
+        if !matches!(small_file::version(bytes), PLAIN_VERSION | TIMERS_VERSION) {
             small_file::check_version(bytes, VERSION, path)?;
         }
         let Some(payload) = SnapshotPayload::from_number(u16_at(bytes, 62)) else {
@@ -248,7 +252,7 @@ mod tests {
                     group_id: 2,
                     chunk_bytes: 512,
                     meta,
-                    payload: SnapshotPayload::from_number(address_len as u16 % 3).expect("known"),
+                    payload: SnapshotPayload::from_number(address_len as u16 % 5).expect("known"),
                 };
                 let bytes = header.encode();
                 let len = Header::len(bytes.first_chunk().expect("long enough"));

@@ -43,17 +43,41 @@ pub enum SnapshotPayload {
     TimersAndState = 1,
     /// Nothing: the snapshot marks a checkpoint, which the state machine has made durable in its own files.
     Checkpoint = 2,
+    /// The version of the commands, and then the state.
+    #[doc(hidden)]
+    VersionAndState = 3,
+    /// The version of the commands, the pending timers, and then the state.
+    #[doc(hidden)]
+    VersionTimersAndState = 4,
 }
 
 impl SnapshotPayload {
     pub(crate) fn from_number(number: u16) -> Option<Self> {
-        let all = [Self::State, Self::TimersAndState, Self::Checkpoint];
+        let all = [
+            Self::State,
+            Self::TimersAndState,
+            Self::Checkpoint,
+            Self::VersionAndState,
+            Self::VersionTimersAndState,
+        ];
         all.into_iter().find(|one| *one as u16 == number)
     }
 
     /// Whether a state can be restored from it.
     pub fn has_state(self) -> bool {
         self != Self::Checkpoint
+    }
+
+    /// Whether it has pending timers.
+    #[doc(hidden)]
+    pub fn has_timers(self) -> bool {
+        matches!(self, Self::TimersAndState | Self::VersionTimersAndState)
+    }
+
+    /// Whether it begins with the version of the commands.
+    #[doc(hidden)]
+    pub fn has_version(self) -> bool {
+        matches!(self, Self::VersionAndState | Self::VersionTimersAndState)
     }
 }
 

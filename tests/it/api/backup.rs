@@ -11,7 +11,7 @@ use super::*;
 
 /// Keeps every command, and replies with the first of them.
 #[derive(Default)]
-struct Notes(Vec<u8>);
+pub(super) struct Notes(pub(super) Vec<u8>);
 
 impl StateMachine for Notes {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
@@ -69,7 +69,7 @@ fn start_all(planned: Vec<Planned>) -> Vec<Node> {
     planned.into_iter().map(Planned::start).collect()
 }
 
-fn notes(node: &Node) -> String {
+pub(super) fn notes(node: &Node) -> String {
     let read = until_some("a read is answered", || {
         node.read(b"", Consistency::Linearizable).ok()?.wait().ok()
     });

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringraft::{
-    ChangeError, Config, Member, Node, NodeId, Role, StartError, StateMachine, Threads,
+    Builder, ChangeError, Config, Member, Node, NodeId, Role, StartError, StateMachine, Threads,
 };
 use tempfile::TempDir;
 use test_support::ports::Ports;
@@ -190,6 +190,29 @@ impl Places {
 
     pub(super) fn start(&self, at: usize, machine: impl StateMachine) -> Node {
         Node::start(self.config(at), machine).expect("the node starts")
+    }
+
+    /// The builder of a founder with a short log.
+    pub(super) fn builder(&self, id: u32) -> Builder {
+        self.builder_with(id, self.members.clone())
+    }
+
+    /// The builder of the learner that this leader has added.
+    pub(super) fn learner(&self, leader: &Node) -> Builder {
+        let learner = leader.members().list.into_iter().find(|it| !it.votes);
+        let Member { id, addr, .. } = learner.expect("a learner was added");
+        self.builder_with(id.0, Vec::new()).addr(addr)
+    }
+
+    fn builder_with(&self, id: u32, members: Vec<Member>) -> Builder {
+        Node::builder(NodeId(id), self.path(id), members)
+            .cluster("places")
+            .connection_timeout(Duration::from_millis(900))
+            .max_pending(1024)
+            .propose_ring(1024)
+            .trailing_entries(0)
+            .max_entry_bytes(8 << 10)
+            .segment_bytes(64 << 10)
     }
 
     /// Removes the data directory.

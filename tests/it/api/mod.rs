@@ -18,6 +18,7 @@ mod harness;
 mod history;
 mod host_queue;
 mod hosts;
+mod import;
 mod life;
 mod life_cycle;
 mod limits;
@@ -44,6 +45,7 @@ mod stored_groups;
 mod subscriptions;
 mod timers;
 mod transfer;
+mod versions;
 mod watch;
 
 use std::io;

@@ -36,7 +36,8 @@ impl Inbound {
                 peer,
                 directory,
                 level,
-            } => self.on_up(peer, directory, level),
+                command_version,
+            } => self.on_up(peer, directory, level, command_version),
             GroupEvent::Amended { peer, history } => {
                 self.peers.amend(peer, history);
                 self.report_kept_number(peer);
@@ -58,10 +59,12 @@ impl Inbound {
         self.report_undecided();
     }
 
-    fn on_up(&mut self, peer: u64, directory: Directory, level: Level) {
+    fn on_up(&mut self, peer: u64, directory: Directory, level: Level, command_version: u16) {
         let ((node, group), incarnation) = (self.shared.ids(), directory.incarnation);
         tracing::debug!(node, group, peer, incarnation = %format_args!("{incarnation:#x}"), "peer up");
-        self.shared.levels.set(peer, level, directory.place.address);
+        self.shared
+            .levels
+            .set(peer, level, directory.place.address, command_version);
         self.peers.level = self.peers.level.min(level);
         let contact = self.statuses.meet(peer, ContactState::Up);
         (contact.is_earlier_version, contact.expects) = (level < Level::LIFE_CYCLE, None);

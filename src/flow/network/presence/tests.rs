@@ -10,6 +10,7 @@ const GROUPS: u32 = 4;
 fn member(group: u32, incarnation: u64) -> Announcement {
     Announcement {
         place: Default::default(),
+        command_version: 0,
         group,
         incarnation,
         history: History::default(),

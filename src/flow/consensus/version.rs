@@ -1,0 +1,109 @@
+//! Raises the version of the commands (`StateMachine::newest_version`): a leader appends the lowest
+//! version that the members have announced, if that is not in force yet.
+//!
+//! An announcement counts only while its connection lasts: a member that is away may return with an
+//! earlier program. A node that announces a version also reads its entry, so no format level is checked.
+//!
+//! These rules only keep members from being stopped. The states stay equal without them, because
+//! each node checks the entry itself (`apply/version.rs`). An entry that raises nothing is ignored,
+//! so a new leader need not wait until it has applied its log.
+
+use storage::{Member, Membership};
+
+use crate::entry::KIND_VERSION;
+use crate::error::ChangeError;
+use crate::flow::consensus::Engine;
+use crate::flow::members::seat_of;
+use crate::types::NodeId;
+
+/// A leader's versions. Both are 0 on other nodes.
+#[derive(Debug, Default)]
+pub(super) struct LeaderVersions {
+    /// The version that all members have announced.
+    common: u16,
+    /// The highest version that the log is known to have.
+    in_log: u16,
+}
+
+impl Engine {
+    /// Compares the announcements, after the role, the members or their connections have changed.
+    pub(super) fn follow_versions(&mut self) {
+        let own = &self.shared.versions;
+        if !self.core.is_leader() {
+            self.versions = LeaderVersions::default();
+            own.set_lacking(None);
+            return;
+        }
+        let members = self.membership();
+        let announced = members.members().iter().filter_map(|member| {
+            // A founder that has never run holds nothing back.
+            let assumed = seat_of(&members, member.id).counts().then_some(0);
+            Some((self.announced_version(member.id).or(assumed)?, member.id))
+        });
+        // A leader that has removed itself is not among the members.
+        let announced = announced.chain([(own.announced, self.own.id)]);
+        let (common, member) = announced.clone().min().expect("this node is among them");
+        let newest = announced
+            .map(|(version, _)| version)
+            .fold(own.newest, u16::max);
+        own.set_lacking((common < newest).then_some((NodeId(member as u32), newest)));
+        let in_log = self.version_in_log();
+        self.versions = LeaderVersions { common, in_log };
+    }
+
+    /// Whether this leader has to append a version, and can do so now.
+    #[inline]
+    pub(super) fn can_raise_version(&mut self) -> bool {
+        self.versions.in_log < self.versions.common
+            && self.may_pace()
+            && !self.standing.is_tentative
+            && !self.holds_proposals()
+            && self.has_bulk_room()
+    }
+
+    #[cold]
+    pub(super) fn raise_version(&mut self, now_us: u64) {
+        let version = self.versions.common;
+        self.versions.in_log = version;
+        if self.core.is_resting() {
+            self.wake(now_us);
+        }
+        let time_us = self.stamp(now_us);
+        let mut writer = self.writer(time_us, self.shared.origin);
+        let index = writer.next_index();
+        self.batch.clear();
+        writer.push(&mut self.batch, KIND_VERSION, 0, &version.to_le_bytes());
+        self.append(now_us, index, writer);
+    }
+
+    /// Refuses a new member or voter that is known to lack the version in the log: it would stop.
+    pub(super) fn check_versions(&self, target: &Membership) -> Result<(), ChangeError> {
+        let (before, version) = (self.membership(), self.version_in_log());
+        let is_refused = |member: &&Member| {
+            let known = before.member(member.id);
+            let gains_role = known.is_none_or(|known| member.voter && !known.voter);
+            gains_role
+                && self
+                    .announced_version(member.id)
+                    .is_some_and(|it| it < version)
+        };
+        let Some(refused) = target.members().iter().find(is_refused) else {
+            return Ok(());
+        };
+        let node = NodeId(refused.id as u32);
+        Err(ChangeError::TooOld { node, version })
+    }
+
+    fn version_in_log(&self) -> u16 {
+        self.versions.in_log.max(self.shared.versions.in_force())
+    }
+
+    /// `None`: the node is not connected.
+    fn announced_version(&self, id: u64) -> Option<u16> {
+        if id == self.own.id {
+            return Some(self.shared.versions.announced);
+        }
+        let is_connected = self.events.is_up(id);
+        is_connected.then(|| self.shared.levels.command_version_of(id))
+    }
+}
