@@ -51,7 +51,8 @@ impl<B: AsRef<[u8]>> Net<B> {
         if hello.note.is_empty() || !is_meant || !is_proven {
             return false;
         }
-        if self.foreign.len() < MAX_WAITING {
+        let is_search = dialed.is_some_and(|id| self.connected(id));
+        if !is_search && self.foreign.len() < MAX_WAITING {
             self.foreign.push_back(Foreign {
                 peer: hello.node,
                 cluster: hello.cluster,

@@ -45,7 +45,12 @@ impl<B: AsRef<[u8]>> Net<B> {
             conn.exchange = Some(Box::new(KeyExchange::dialing(keys.clone(), &hello)));
         }
         conn.guard = guard;
-        self.queue_hello(peer, &hello);
+        if self.connected(peer) {
+            // A search. The peer's queue belongs to its other connection.
+            conn.write_error = conn.send_at_once(HELLO, &hello).err();
+        } else {
+            self.queue_hello(peer, &hello);
+        }
     }
 
     fn queue_hello(&mut self, to: u64, hello: &[u8]) {

@@ -21,12 +21,15 @@ const SHRINK_AFTER: Duration = Duration::from_secs(10);
 /// connection and a restart on either side, while a change of the members that lists the peer is on
 /// its way. A node that needs the connection later dials by itself.
 const FORGET_UNLISTED_AFTER: Duration = Duration::from_secs(60);
+/// The pause before a search doubles with each one that has replaced a connection, so many times at
+/// most. Otherwise two processes that are both contested would take turns quickly.
+const MAX_FINDS: u32 = 7;
 /// How long a peer may take to start, or to start again, before its absence is a warning.
 const START_TIME: Duration = Duration::from_secs(10);
 
 impl<B: AsRef<[u8]>> Net<B> {
     /// The process that is connected as this peer may be a second one with its id. If the one that it has replaced still runs, that one
-    /// gets the connection back when it dials.
+    /// gets the connection back when it dials. So does one at the listed address, which is dialed.
     #[doc(hidden)]
     pub fn contest(&mut self, id: u64) {
         if let Some(peer) = find(&mut self.peers, id) {
@@ -49,6 +52,9 @@ impl<B: AsRef<[u8]>> Net<B> {
         let peer = &mut self.peers[at];
         let id = peer.id;
         peer.dial_at = None;
+        if peer.up && !peer.is_sought() {
+            return;
+        }
         peer.address.start_lookup(&self.config.resolver, waker, now);
         let Some(addr) = peer.address.next() else {
             if !peer.address.is_lookup_pending() {
@@ -58,7 +64,7 @@ impl<B: AsRef<[u8]>> Net<B> {
         };
         let Some(key) = self.conns.vacant() else {
             unreachable!(
-                "one connection per peer and at most 2^14 unidentified ones fit 2^16 indexes"
+                "two connections per peer and at most 2^14 unidentified ones fit 2^16 indexes"
             )
         };
         let connected = match socket::connect(addr, &self.config) {
@@ -80,7 +86,13 @@ impl<B: AsRef<[u8]>> Net<B> {
                     key,
                     Conn::new(stream, addr, State::Dialing { peer: id }, self.now),
                 );
-                self.peers[at].conn = Some(key);
+                let peer = &mut self.peers[at];
+                let slot = if peer.up {
+                    &mut peer.search
+                } else {
+                    &mut peer.conn
+                };
+                *slot = Some(key);
                 self.wake_by(self.now + self.config.hello_timeout);
             }
             Err(error) => self.schedule_redial(id, Reason::io("connect", &error)),
@@ -172,6 +184,12 @@ impl<B: AsRef<[u8]>> Net<B> {
             self.add_unlisted(hello);
         }
         let peer = find(&mut self.peers, id).expect("the peer was added");
+        if peer.search.take_if(|search| *search == key).is_some() {
+            peer.finds = MAX_FINDS.min(peer.finds + 1);
+        }
+        if conn.state != State::Unidentified {
+            peer.answered = Some(hello.nonce);
+        }
         if let Some(older) = peer.conn.filter(|older| *older != key) {
             self.close(older, Reason::Replaced);
         }
@@ -295,6 +313,9 @@ impl<B: AsRef<[u8]>> Net<B> {
     /// Detaches a closed connection or failed attempt from its peer.
     fn connection_lost(&mut self, key: Key, id: u64, conn: &Conn, reason: Reason) {
         let peer = find(&mut self.peers, id).expect("removing a peer closes its connection");
+        if peer.search.take_if(|search| *search == key).is_some() {
+            return self.schedule_redial(id, reason);
+        }
         assert_eq!(
             peer.conn,
             Some(key),
@@ -310,13 +331,31 @@ impl<B: AsRef<[u8]>> Net<B> {
                 peer.backoff.reset();
             }
         }
+        // A process with two addresses closes this connection because the search has reached it.
+        if peer.search.is_some() && !reason.is_expected() {
+            peer.conn = peer.search.take();
+            return;
+        }
+        self.end_search(id);
         self.schedule_redial(id, reason);
+    }
+
+    /// Gives up the second connection of a peer. Closing its socket removes it from the poll.
+    pub(crate) fn end_search(&mut self, id: u64) {
+        if let Some(key) = find(&mut self.peers, id).and_then(|peer| peer.search.take()) {
+            self.conns.remove(key);
+        }
     }
 
     /// Records why the peer is not connected, and schedules the next dial.
     fn schedule_redial(&mut self, id: u64, reason: Reason) {
         let (node, now, start) = (self.config.node_id, self.now, self.dial_delay(id));
         let peer = find(&mut self.peers, id).expect("removing a peer closes its connection");
+        if peer.up {
+            let addr = &peer.address;
+            tracing::debug!(target: LOG_TARGET, node, peer = id, %addr, %reason, "peer not found at its address");
+            return; // `tick_up` schedules the next search.
+        }
         peer.stats.drops += 1;
         peer.stats.last_reason = Some(reason);
         let refusal = match reason {
@@ -433,6 +472,10 @@ impl<B: AsRef<[u8]>> Net<B> {
         let peer = find(&mut self.peers, id).expect("a connection that is up has a peer");
         if conn.buffer.is_grown() && conn.last_large_frame + SHRINK_AFTER <= now {
             conn.buffer.shrink();
+        }
+        if peer.is_sought() && peer.search.is_none() {
+            peer.dial_at
+                .get_or_insert(now + self.config.backoff_max * (1 << peer.finds));
         }
         let mut next = now + self.config.keepalive;
         let due = conn.last_received + stall;

@@ -161,6 +161,11 @@ impl<B: AsRef<[u8]>> Net<B> {
         self.listener.local_addr()
     }
 
+    /// See [`Config::max_frame_bytes`].
+    pub fn max_frame_bytes(&self) -> usize {
+        self.config.max_frame_bytes
+    }
+
     /// Like [`Net::set_named_peers`], with addresses instead of host names.
     pub fn set_peers(&mut self, list: &[(u64, SocketAddr)]) {
         let list: Vec<_> = list
@@ -202,7 +207,10 @@ impl<B: AsRef<[u8]>> Net<B> {
                         continue;
                     }
                     peer.address = PeerAddress::new(name);
-                    if !peer.up {
+                    (peer.answered, peer.finds) = (None, 0);
+                    if peer.up {
+                        self.end_search(id);
+                    } else {
                         self.disconnect(id, Reason::Removed);
                         self.peers[at].backoff.reset();
                         self.peers[at].dial_at = Some(dial_at);

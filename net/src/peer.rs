@@ -38,9 +38,15 @@ pub(crate) struct Peer<B> {
     pub(crate) is_protected: bool,
     /// The peer's connection, in any state.
     pub(crate) conn: Option<Key>,
+    /// A second connection, to the listed address, until its handshake ends ([`Peer::is_sought`]).
+    pub(crate) search: Option<Key>,
+    /// The nonce of the process that has last answered at the address.
+    pub(crate) answered: Option<u64>,
+    /// How often a search at this address has replaced a connection.
+    pub(crate) finds: u32,
     /// The connection is established: frames may be queued.
     pub(crate) up: bool,
-    /// When to dial, if there is no connection. `None` while the dial waits for a lookup.
+    /// When to dial, if there is no connection or the peer is sought. `None` while the dial waits for a lookup.
     pub(crate) dial_at: Option<Instant>,
     pub(crate) backoff: Backoff,
     pub(crate) queue: SendQueue<B>,
@@ -64,6 +70,9 @@ impl<B: AsRef<[u8]>> Peer<B> {
             declared: String::new(),
             is_protected: false,
             conn: None,
+            search: None,
+            answered: None,
+            finds: 0,
             up: false,
             dial_at: Some(dial_at),
             backoff: Backoff::default(),
@@ -76,6 +85,13 @@ impl<B: AsRef<[u8]>> Peer<B> {
             log_limiter: LogLimiter::default(),
             connect_log_limiter: LogLimiter::default(),
         }
+    }
+
+    /// Whether the listed address is dialed although a process is connected: that one is contested,
+    /// and runs elsewhere. The listed node may not know whom to dial.
+    pub(crate) fn is_sought(&self) -> bool {
+        let is_there = || self.declared == self.address.name || self.answered == self.nonce;
+        self.up && self.listed && self.is_contested && !self.is_protected && !is_there()
     }
 
     /// Notes which process is connected.

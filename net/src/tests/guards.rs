@@ -18,7 +18,7 @@ use rustls::version::TLS12;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use test_support::authority::Authority;
 
-use super::harness::{Raw, World, assert_same, frame, hello, hello_frame};
+use super::harness::{Raw, World, assert_same, frame, hello, hello_frame, listener};
 use crate::hello::PROOF;
 use crate::{
     Client, Config, Guard, Lane, Reason, Refusal, TlsFiles, TlsMode, TlsProblem, TlsServer,
@@ -530,5 +530,35 @@ fn tls_is_turned_on_one_mode_at_a_time() {
             until_connected(&mut world);
             exchange(&mut world);
         }
+    }
+}
+
+/// A node that joins without a list dials nobody.
+#[test]
+fn the_listed_address_is_dialed_while_a_contested_process_elsewhere_is_connected() {
+    let (files, authority) = (Files::new(), Authority::new());
+    let shared = Guard::shared_key(files.write("key", &key('a'))).expect("a key");
+    let certified = ["node-1.test", "node-2.test"].map(|name| tls(&authority, &files, name));
+    for [one, two] in [Default::default(), [shared.clone(), shared], certified] {
+        let mut world = nodes(&one, &two);
+        world.until("they are connected", |w| w.node(1).ups(2) == 1);
+        let vacant = listener();
+        let list = [(2, vacant.local_addr().expect("it is bound"))];
+        world.node(1).net.set_peers(&list);
+        world.node(1).net.contest(2);
+        for _ in 0..2 {
+            drop(Raw::accept(&vacant, &mut world));
+        }
+        assert_eq!(
+            world.node(1).downs(2),
+            [],
+            "a search that fails costs nothing"
+        );
+        world.start(2, vacant, 201);
+        world.until("the listed one is connected", |w| {
+            w.node(1).net.peers[0].nonce == Some(201)
+        });
+        world.node(1).net.contest(2);
+        assert!(!world.node(1).net.peers[0].is_sought());
     }
 }

@@ -231,3 +231,14 @@ fn two_processes_with_one_id_do_not_take_turns() {
     let lines = world.node(1).net.peers[0].log_limiter.passed;
     assert!((1..=14).contains(&lines), "{lines} lines in a minute");
 }
+
+#[test]
+fn a_contested_process_with_two_addresses_is_sought_once() {
+    let mut world = World::connected(2, |config| config.address = "127.0.0.1:1".into());
+    for _ in 0..30 {
+        world.node(1).net.contest(2);
+        world.node(2).net.contest(1);
+        world.pass(Duration::from_secs(1));
+    }
+    assert_eq!(world.node(2).ups(1), 2);
+}

@@ -45,6 +45,14 @@ struct Peer {
     is_protected: bool,
 }
 
+impl Peer {
+    /// It has no connection, or only one with a contested process at another address.
+    fn is_dialed(&self) -> bool {
+        let is_doubted = self.is_listed && self.is_contested && !self.is_protected;
+        self.connection.is_none() || is_doubted && self.declared != self.address
+    }
+}
+
 /// A process that listens.
 #[derive(Debug, Default)]
 struct Endpoint {
@@ -121,8 +129,12 @@ impl State {
     }
 
     pub(crate) fn contest(&mut self, host: usize, id: u64) {
-        if let Some(peer) = self.peer(host, id) {
-            peer.is_contested = true;
+        let search_us = self.now_us + self.backoff_us();
+        if let Some(peer) = self.peer(host, id)
+            && !std::mem::replace(&mut peer.is_contested, true)
+            && peer.connection.is_some()
+        {
+            peer.dial_us = search_us;
         }
     }
 
@@ -187,10 +199,10 @@ impl State {
         first.map_or(u64::MAX, |first| first.0)
     }
 
-    /// The peers without a connection: the host that dials, the id, and when.
+    /// The peers that are dialed: the host that dials, the id, and when.
     fn waiting(&self) -> impl Iterator<Item = (usize, u64, u64)> {
         self.dialing.endpoints.iter().flat_map(|(host, endpoint)| {
-            let peers = endpoint.peers.iter().filter(|it| it.1.connection.is_none());
+            let peers = endpoint.peers.iter().filter(|it| it.1.is_dialed());
             peers.map(|(id, peer)| (*host, *id, peer.dial_us))
         })
     }
@@ -237,7 +249,8 @@ impl State {
             };
         };
         let refused = |by_peer| Rejection::Refused { by_peer, refusal };
-        let mut rejections = vec![(host, target, refused(true))];
+        let is_search = own.peers[&target].connection.is_some();
+        let mut rejections = Vec::from_iter((!is_search).then(|| (host, target, refused(true))));
         let known = other.peers.get(&own.id);
         let is_duplicate = matches!(refusal, Refusal::Duplicate { .. });
         if is_duplicate || known.is_some_and(|peer| peer.connection.is_none()) {
@@ -251,7 +264,7 @@ impl State {
                 note: of.note.clone(),
             };
             rejections.push((to, own.id, foreign(own, false)));
-            if !other.note.is_empty() {
+            if !other.note.is_empty() && !is_search {
                 rejections.push((host, target, foreign(other, true)));
                 self.dialing.introduced.insert((host, to));
             }
