@@ -6,8 +6,8 @@
 //! file, while the leader takes two snapshots (its log is compacted only after the second), and
 //! while the third node, restarted, installs the newer one. Two more plain files are written just
 //! before and just after that, because the speed of a disk may change within seconds. The third
-//! node then misses a part of the log, and catches up under a load of its own. Last, the leader takes a
-//! snapshot without any writes.
+//! node then misses a part of the log, and catches up under a load of its own. Last, snapshots are
+//! taken and installed without any writes, which must reach half the speed of the disk.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -199,6 +199,8 @@ fn write_plain_file(path: &Path, bytes: u64) -> io::Result<Duration> {
     let took = begin.elapsed();
     drop(file);
     std::fs::remove_file(path)?;
+    // Otherwise the file system frees its blocks seconds later, within another phase.
+    File::open(path.parent().expect("it is in a folder"))?.sync_all()?;
     Ok(took)
 }
 
@@ -261,7 +263,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     for _ in 0..args.common.rounds {
         bench.round()?;
         bench.catch_up(args.backlog, args.catch_up_rate)?;
-        bench.take_idle()?;
+        bench.round_without_writes()?;
         let term = bench.leader().status().term;
         bench
             .figures
@@ -317,6 +319,8 @@ impl Bench<'_> {
         std::thread::sleep(SETTLE);
         load.enter(Activity::Undisturbed as usize);
         std::thread::sleep(QUIET);
+        load.enter(Activity::Other as usize);
+        std::thread::sleep(SETTLE / 4);
         load.enter(Activity::PlainFile as usize);
         let during_writes = self.speed(self.write_plain_file()?);
         self.figures.note(
@@ -331,15 +335,15 @@ impl Bench<'_> {
             fill_log(&self.cluster, self.leader, 2 * SEGMENT_BYTES)?;
             std::thread::sleep(SETTLE);
             load.enter(Activity::Taking as usize);
-            self.take(&load, disk)?;
+            self.take(Some(&load), disk)?;
         }
-        self.install(&load, disk)?;
+        self.install(Some(&load), disk)?;
         report_writes(&load.end()?, &mut self.figures);
         Ok(())
     }
 
     /// Takes a snapshot on the leader.
-    fn take(&mut self, load: &ConstantRateLoad, disk: f64) -> Result<(), String> {
+    fn take(&mut self, load: Option<&ConstantRateLoad>, disk: f64) -> Result<(), String> {
         let begin = Instant::now();
         let pending = self
             .leader()
@@ -356,9 +360,13 @@ impl Bench<'_> {
         assert!(reply.index > 0, "a snapshot covers at least one entry");
         let stamps = &self.stamps[self.leader];
         let written = stamps.at(&stamps.written_us);
-        load.enter(Activity::Other as usize);
+        enter(load, Activity::Other);
 
         let (write, take) = (self.speed(written - begin), self.speed(taken - begin));
+        if load.is_none() {
+            self.compare_with_disk("take", take, disk);
+            return Ok(());
+        }
         let verify = self.speed(verified - taken);
         self.figures
             .note("take: the state written, not all flushed", "MiB/s", write);
@@ -371,7 +379,7 @@ impl Bench<'_> {
     }
 
     /// Starts the third node, which installs the leader's snapshot, and stops it again.
-    fn install(&mut self, load: &ConstantRateLoad, disk: f64) -> Result<(), String> {
+    fn install(&mut self, load: Option<&ConstantRateLoad>, disk: f64) -> Result<(), String> {
         let before = self.write_plain_file()?;
         let index = self.leader().status().snapshot.index.unwrap_or(0);
         until("compaction of the leader's log", || {
@@ -384,14 +392,14 @@ impl Bench<'_> {
             follower.status().snapshot.receiving.is_some()
         })?;
         let (begin, cpu) = (Instant::now(), cpu_seconds());
-        load.enter(Activity::Installing as usize);
+        enter(load, Activity::Installing);
         let memory = MemoryWatch::begin();
         until("snapshot that is installed", || {
             follower.status().snapshot.restored > 0
         })?;
         let (end, cpu) = (Instant::now(), cpu_seconds() - cpu);
         let memory_growth = memory.growth_mib();
-        load.enter(Activity::Other as usize);
+        enter(load, Activity::Other);
         until("follower that has caught up", || {
             follower.status().applied >= index
         })?;
@@ -400,6 +408,14 @@ impl Bench<'_> {
 
         let (transfer, restore) = (self.speed(restoring - begin), self.speed(end - restoring));
         let install = self.speed(end - begin);
+        self.follower_last = follower.status().last;
+        drop(follower);
+        self.cluster.stop(2)?;
+        if load.is_none() {
+            self.compare_with_disk("transfer", transfer, disk);
+            self.compare_with_disk("install", install, disk);
+            return Ok(());
+        }
         let figures = &mut self.figures;
         figures.note("install: transfer", "MiB/s", transfer);
         figures.note("install: restore", "MiB/s", restore);
@@ -415,9 +431,7 @@ impl Bench<'_> {
         figures.note_ratio("install / disk just before and after", install, disk_around);
         figures.note("install: CPU, with the writes", "s", cpu);
         figures.note("install: memory growth", "MiB", memory_growth);
-        self.follower_last = follower.status().last;
-        drop(follower);
-        self.cluster.stop(2)
+        Ok(())
     }
 
     /// Starts the third node after it has missed `backlog` bytes, and stops it when it has them.
@@ -455,19 +469,25 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Takes a snapshot on an idle log.
-    fn take_idle(&mut self) -> Result<(), String> {
-        std::thread::sleep(SETTLE / 2);
-        let begin = Instant::now();
-        let taken = self.leader().snapshot().and_then(|pending| pending.wait());
-        taken.map_err(|error| format!("no snapshot: {error}"))?;
-        self.figures.note(
-            "duration, taking without writes",
-            "s",
-            begin.elapsed().as_secs_f64(),
-        );
-        std::thread::sleep(SETTLE / 2);
-        Ok(())
+    fn round_without_writes(&mut self) -> Result<(), String> {
+        let disk = self.speed(self.write_plain_file()?);
+        for _ in 0..2 {
+            fill_log(&self.cluster, self.leader, 2 * SEGMENT_BYTES)?;
+            std::thread::sleep(SETTLE / 2);
+            self.take(None, disk)?;
+        }
+        self.install(None, disk)
+    }
+
+    fn compare_with_disk(&mut self, job: &str, speed: f64, disk: f64) {
+        let name = format!("{job} without writes / disk");
+        self.figures.ratio(&name, speed, disk, Goal::AtLeast(0.5));
+    }
+}
+
+fn enter(load: Option<&ConstantRateLoad>, activity: Activity) {
+    if let Some(load) = load {
+        load.enter(activity as usize);
     }
 }
 

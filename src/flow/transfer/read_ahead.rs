@@ -16,8 +16,8 @@ use crate::types::Index;
 /// The bytes that are read at a time without pauses.
 const LONG_PIECE_BYTES: u64 = 2 << 20;
 /// A piece from the page cache still has to be sent, and written by the follower. With its pause,
-/// this time allows the 125 MB/s of a gigabit link.
-const MIN_PIECE_US: u64 = 500;
+/// this time allows 87 MB/s.
+const MIN_PIECE_US: u64 = 1_000;
 /// The headroom of a catch-up is at most this part of the bytes that the follower lacks.
 const PART_OF_BACKLOG: u64 = 4;
 

@@ -1,7 +1,7 @@
 //! The budget of a host for bulk I/O: reads and writes for which no command waits.
 //!
 //! A flush waits for the requests before it at the disk. So while logs flush, a bulk job works in
-//! short pieces, and all jobs together take a quarter of the disk's time.
+//! short pieces, and all jobs together take a third of the disk's time.
 //!
 //! Each job has a *headroom*: the bytes by which the host's logs may grow until the job runs at full
 //! speed. Its pauses shrink as the logs use that up. So pauses add less than the headroom to a log
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 pub const PIECE_BYTES: usize = 256 << 10;
 
 /// A pause is so many times as long as the piece before it took.
-const PAUSE_FACTOR: u64 = 3;
+const PAUSE_FACTOR: u64 = 2;
 /// A piece counts with at most this time. A longer one has met a stall, which needs no pause.
 const MAX_PIECE_US: u64 = 10_000;
 /// The logs count as idle this long after the start of their last flush.
@@ -211,11 +211,11 @@ mod tests {
     }
 
     #[test]
-    fn all_jobs_together_take_a_quarter_of_the_disk() {
+    fn all_jobs_together_take_a_third_of_the_disk() {
         for jobs in [1, 2, 64] {
             let busy_us = jobs as u64 * PIECES * 500;
             let percent = 100 * busy_us / end_us(jobs, 500, u64::MAX, u64::MAX);
-            assert_eq!(percent, 25, "{jobs} jobs");
+            assert_eq!(percent, 33, "{jobs} jobs");
         }
     }
 
