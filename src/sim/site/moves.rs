@@ -481,8 +481,10 @@ impl Site<'_> {
     pub(super) fn administer(&mut self, history: Option<usize>, change: &MemberChange) -> IsProper {
         trace!(self, "administrator: {change:?}");
         let (until_us, mut has_begun) = (self.now_us + 20 * ELECTION_US, false);
+        let is_beside = history.is_some_and(|it| self.histories[it].is_beside);
+        let asked = if is_beside { self.servers.len() } else { OWN };
         while self.now_us < until_us {
-            let leaders = (0..OWN).filter_map(|at| {
+            let leaders = (0..asked).filter_map(|at| {
                 let own = self.servers[at].dir.history?;
                 let status = self.status(at).filter(|it| it.role == Role::Leader)?;
                 history

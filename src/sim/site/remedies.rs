@@ -16,6 +16,7 @@
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 //! | a wrong address has stopped the cluster beside, and is corrected | empties its nodes that have joined the site's group, and resumes the others |
+//! | a node beside stays out of its group, where an empty node of the site has taken its open seat | removes it, lets it join, and adds it |
 //! | after a rollback, some members serve and others do not | empties the directories of the others |
 //! | there is no leader, and the only members left have missed later changes of the members | resets the members on one of them |
 
@@ -57,6 +58,7 @@ impl Site<'_> {
                 || self.rejoin()?
                 || self.set_members()?
                 || self.empty_stuck_leader()?
+                || attempt >= MAX_ATTEMPTS / 2 && self.rejoin_beside()?
                 || self.resume_beside()?
                 || self.empty_outsiders()?
                 || self.correct_leaving_lists()?
@@ -170,6 +172,26 @@ impl Site<'_> {
         }
         self.resume_all(&excluded)?;
         Ok(self.remedy("remedy: cluster beside resumed", &excluded))
+    }
+
+    /// With the same name and ids, only addresses tell two clusters apart, and an open seat counts at any.
+    fn rejoin_beside(&mut self) -> Applied {
+        let beside = OWN..self.servers.len();
+        let Some(serving) = beside.clone().find(|at| self.served[*at].is_some()) else {
+            return Ok(false);
+        };
+        let (history, members) = (self.served[serving], &self.servers[serving].dir.members);
+        let is_lost = |at: &usize| self.servers[*at].is_on() && !self.holds_seat(*at, members);
+        let lost = Vec::from_iter(beside.filter(is_lost));
+        let cluster = self.status(serving).map(|it| (it.cluster, true));
+        for &at in &lost {
+            self.administer(history, &MemberChange::Remove(self.servers[at].id))?;
+            self.empty_directory(at)?;
+            self.servers[at].dir.host = cluster;
+            self.restart_all(&[at], &[])?;
+            self.administer(history, &MemberChange::Add(self.servers[at].line()))?;
+        }
+        Ok(self.remedy("remedy: node beside removed and added again", &lost))
     }
 
     pub(super) fn empty_all(&mut self, servers: &[usize]) -> CheckResult {

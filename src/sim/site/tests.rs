@@ -89,3 +89,9 @@ fn a_copy_of_a_restored_directory_that_has_never_run_is_an_earlier_copy() -> Che
     assert_eq!(site.counts.of("exempt: history rolled back"), 1);
     serve(&mut site)
 }
+
+#[test]
+fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() {
+    let remedy = "remedy: node beside removed and added again";
+    assert!(passes(449_236_800).counts.of(remedy) > 0);
+}
