@@ -50,8 +50,12 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
     Some(Reread { kind, head, text })
 }
 
-/// Decodes a head about open groups, or a member status, and encodes it again; `None` if it is invalid.
+/// Decodes a head about open groups, a member status or a piece, and encodes it again; `None` if it is invalid.
 pub fn reread_presence(kind: u8, head: &[u8]) -> Option<Vec<u8>> {
+    if kind == wire::piece::PIECE {
+        let piece = wire::piece::decode(head).ok()?;
+        return Some(wire::piece::encode(piece).as_ref().to_vec());
+    }
     if kind == MEMBER_STATUS {
         return MemberStatus::decode(head)
             .ok()

@@ -77,36 +77,13 @@ impl Core {
     /// arriving bytes stand for them, but confirm no read and no lease.
     pub(crate) fn peer_sending(&mut self, now_us: u64, id: u64, frame: u64) {
         self.now_us = now_us;
-        if self.is_resting() || self.excluded {
-            return;
-        }
-        if self.role == Role::Leader {
-            self.commit_by_probe(id);
-        }
-        if !self.excuses_silence(id, frame) {
+        if self.is_resting() || self.excluded || !self.excuses_silence(id, frame) {
             return;
         }
         if self.role == Role::Leader {
             self.accept_reply(id, self.term, 0);
         } else if self.leader == Some(id) && self.accept_leader(id, self.term) {
             self.reply_to_heartbeat(id, 0);
-        }
-    }
-
-    /// A heartbeat commits only what the peer has acknowledged, and its acknowledgements wait behind the commands that it forwards.
-    /// A probe shows by itself that the logs match, so the peer can answer its callers meanwhile.
-    fn commit_by_probe(&mut self, id: u64) {
-        let Some(at) = self.peers.iter().position(|peer| peer.id == id) else {
-            return;
-        };
-        let peer = &mut self.peers[at];
-        let commit = self.commit.min(peer.next - 1);
-        if peer.mode == Mode::Replicate
-            && peer.connected
-            && peer.matched.max(peer.sent_commit) < commit
-        {
-            peer.sent_commit = commit;
-            self.send_probe(at);
         }
     }
 

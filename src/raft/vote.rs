@@ -41,7 +41,8 @@ impl Core {
         let has_live_leader = match (self.role, ended) {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
             (_, Some(_)) => false,
-            (_, None) => self.has_live_leader(),
+            // A leader that campaigns has stepped down, although its last appends may still arrive.
+            (_, None) => self.has_live_leader() && self.leader != Some(from),
         };
         has_live_leader || self.vote_blocked_until(ended).is_some()
     }

@@ -61,10 +61,10 @@ impl Connections {
         flushes: Option<Env>,
     ) -> Self {
         Self {
+            multiplexer: Multiplexer::new(node, net.max_frame_bytes()),
             net,
             on_client,
             flushes,
-            multiplexer: Multiplexer::new(node),
             consensus: None,
             members: BTreeMap::new(),
         }

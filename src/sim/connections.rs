@@ -111,7 +111,7 @@ impl SimConnections {
         Self {
             me,
             network,
-            multiplexer: Multiplexer::new(me as u32),
+            multiplexer: Multiplexer::new(me as u32, usize::MAX),
         }
     }
 

@@ -10,6 +10,7 @@ use crate::wire::delays::{self, DELAYS};
 use crate::wire::digest::{self, DIGEST, DigestMessage};
 use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
+use crate::wire::piece::{self, PIECE, Piece};
 use crate::wire::presence::{self, Announcement, GroupRefusal, Opening};
 use crate::wire::ready::{self, READY, ReadyMessage};
 use crate::wire::tests::every_message;
@@ -93,7 +94,7 @@ fn lines() -> String {
     );
     add(
         HOST_HEARTBEAT,
-        host_heartbeat::encode(200_000).as_ref(),
+        host_heartbeat::encode(200_000, false).as_ref(),
         &"host heartbeat, the next in 200 ms",
     );
     let (version, value) = (2, 0xD16E57);
@@ -153,6 +154,19 @@ fn lines() -> String {
         &head,
         &"the opening with a place, and version 3 of the commands",
     );
+    let head = host_heartbeat::encode(200_000, true);
+    add(
+        HOST_HEARTBEAT,
+        head.as_ref(),
+        &"host heartbeat that asks for pieces",
+    );
+    let part = Piece {
+        kind: 9,
+        offset: 1,
+        total: 2,
+        head: &[7],
+    };
+    add(PIECE, piece::encode(part).as_ref(), &part);
     lines
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod forward;
 pub(crate) mod host_heartbeat;
 pub(crate) mod level;
 pub(crate) mod member_status;
+pub(crate) mod piece;
 pub(crate) mod presence;
 pub(crate) mod ready;
 pub(crate) mod time;

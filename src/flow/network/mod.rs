@@ -1,6 +1,6 @@
 //! The network stage: messages leave for the peers (`send.rs`, rings 4, 5 and 11) and arrive from them (`receive.rs`, rings 6, 7
 //! and 12). `presence.rs` knows which groups the peers have open, `multiplexer.rs` shares the connections of a host among its groups, and
-//! `link.rs` is what passes between the two. `outbox.rs` lets the groups take turns on a full link.
+//! `link.rs` is what passes between the two. `outbox.rs` lets the groups take turns on a full link, and `pieces.rs` splits long frames.
 //! `host_heartbeats.rs` notices a host that does not run its groups any more.
 //! `admission/` decides who takes part in the group, and `comparison/` compares state and log with those of the peers.
 
@@ -12,6 +12,7 @@ pub(crate) mod host_heartbeats;
 pub(crate) mod link;
 pub(crate) mod multiplexer;
 pub(crate) mod outbox;
+mod pieces;
 pub(crate) mod presence;
 pub(crate) mod receive;
 mod send;

@@ -11,9 +11,11 @@ use crate::flow::network::Network;
 use crate::flow::network::host_heartbeats::HostHeartbeats;
 use crate::flow::network::link::{Lanes, LinkEvent, Outgoing};
 use crate::flow::network::outbox::{LANE_BYTES, Outbox};
+use crate::flow::network::pieces::Assembler;
 use crate::flow::network::presence::{GroupEvent, Presence};
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT};
 use crate::wire::member_status::MEMBER_STATUS;
+use crate::wire::piece::PIECE;
 use crate::wire::presence::{Announcement, is_presence};
 
 /// The groups of a host, as the connections see them.
@@ -34,15 +36,20 @@ pub(crate) struct Multiplexer {
     statuses: BTreeMap<(u64, u32), Vec<u8>>,
     /// By peer, once its link has been full.
     outboxes: BTreeMap<u64, Outbox>,
+    /// By peer, while its frames are slow.
+    assemblers: BTreeMap<u64, Assembler>,
+    max_frame_bytes: usize,
 }
 
 impl Multiplexer {
-    pub(crate) fn new(node: u32) -> Self {
+    pub(crate) fn new(node: u32, max_frame_bytes: usize) -> Self {
         Self {
             presence: Presence::new(node),
             heartbeats: HostHeartbeats::default(),
             statuses: BTreeMap::new(),
             outboxes: BTreeMap::new(),
+            assemblers: BTreeMap::new(),
+            max_frame_bytes,
         }
     }
 
@@ -96,11 +103,17 @@ impl Multiplexer {
         if !self.passes(to, frame.group, frame.kind) {
             return Err(SendError::Down);
         }
-        let is_first = || self.outboxes.get(&to).is_none_or(Outbox::is_empty);
+        let is_first = || self.outboxes.get(&to).is_none_or(|it| it.lets_pass(&frame));
         if frame.lane == Lane::Small || lanes.bulk_bytes(to) < LANE_BYTES && is_first() {
             lanes.push(frame)
         } else {
-            self.outboxes.entry(to).or_default().push(frame)
+            let outbox = self.outboxes.entry(to).or_default();
+            let is_next = !outbox.has_frames();
+            outbox.push(frame)?;
+            if is_next {
+                outbox.release(to, lanes); // The lane may have room for its first pieces.
+            }
+            Ok(())
         }
     }
 
@@ -110,7 +123,7 @@ impl Multiplexer {
         if self.outboxes.is_empty() {
             return 0;
         }
-        let waiting = self.outboxes.iter_mut().filter(|(_, it)| !it.is_empty());
+        let waiting = self.outboxes.iter_mut().filter(|(_, it)| it.has_frames());
         waiting.map(|(to, outbox)| outbox.release(*to, lanes)).sum()
     }
 
@@ -162,6 +175,7 @@ impl Multiplexer {
                 }
                 self.heartbeats.disconnected(peer);
                 self.outboxes.remove(&peer);
+                self.assemblers.remove(&peer);
                 self.statuses.retain(|&(to, _), _| to != peer);
             }
             Event::Refused {
@@ -192,12 +206,14 @@ impl Multiplexer {
                 kind: HOST_HEARTBEAT,
                 head,
                 ..
-            } => {
-                // Without a valid one, the peer is silent in the end.
-                if let Ok(interval_us) = host_heartbeat::decode(head) {
-                    self.heartbeats.received(peer, interval_us);
-                }
-            }
+            } => self.take_heartbeat(peer, head),
+            Event::Frame {
+                peer,
+                group,
+                kind: PIECE,
+                head,
+                body,
+            } => self.take_piece((peer, group), head, body, groups),
             Event::Frame {
                 peer, kind, head, ..
             } if is_presence(kind) => {
@@ -214,29 +230,76 @@ impl Multiplexer {
                 kind,
                 head,
                 body,
-            } => {
-                if self.passes(peer, group, kind) {
-                    let frame = LinkEvent::Frame {
-                        peer,
-                        kind,
-                        head,
-                        body,
-                    };
-                    deliver(groups, group, frame);
-                } else {
-                    // Sent before the peer knew that the group is closed here.
-                    let node = self.presence.node();
-                    tracing::debug!(
-                        node,
-                        group,
-                        peer,
-                        kind,
-                        "frame dropped: its group is not up"
-                    );
-                }
-            }
+            } => self.pass_on((peer, group, kind), head, body, groups),
         }
         self.deliver_events(groups);
+    }
+
+    /// Passes a frame to its group.
+    #[inline]
+    fn pass_on(
+        &self,
+        (peer, group, kind): (u64, u32, u8),
+        head: &[u8],
+        body: &[u8],
+        groups: &mut impl OpenGroups,
+    ) {
+        if self.passes(peer, group, kind) {
+            let frame = LinkEvent::Frame {
+                peer,
+                kind,
+                head,
+                body,
+            };
+            deliver(groups, group, frame);
+        } else {
+            // Sent before the peer knew that the group is closed here.
+            let node = self.presence.node();
+            tracing::debug!(
+                node,
+                group,
+                peer,
+                kind,
+                "frame dropped: its group is not up"
+            );
+        }
+    }
+
+    fn take_piece(
+        &mut self,
+        (peer, group): (u64, u32),
+        head: &[u8],
+        body: &[u8],
+        groups: &mut impl OpenGroups,
+    ) {
+        let assembler = self.assemblers.entry(peer).or_default();
+        match assembler.add(head, body, self.max_frame_bytes) {
+            Ok(Some(last)) => {
+                let body = self.assemblers[&peer].body();
+                self.pass_on((peer, group, last.kind), last.head, body, groups);
+            }
+            Err(error) if self.presence.may_warn(peer) => {
+                let (node, max_frame_bytes) = (self.presence.node(), self.max_frame_bytes);
+                tracing::warn!(
+                    node,
+                    group,
+                    peer,
+                    max_frame_bytes,
+                    "frame in pieces dropped: {error}; give all nodes the same max_message_bytes"
+                );
+            }
+            Ok(None) | Err(_) => {}
+        }
+    }
+
+    fn take_heartbeat(&mut self, peer: u64, head: &[u8]) {
+        // Without a valid one, the peer is silent in the end.
+        if let Ok((interval_us, asks_for_pieces)) = host_heartbeat::decode(head) {
+            self.heartbeats.received(peer, interval_us);
+            if asks_for_pieces || self.outboxes.contains_key(&peer) {
+                self.outboxes.entry(peer).or_default().splitter.is_asked = asks_for_pieces;
+            }
+        }
     }
 
     /// Sends the queued member statuses, and tells the peers which groups were opened, closed or refused. `send` gets the peer, the group, the
@@ -268,9 +331,11 @@ impl Multiplexer {
         let Some(interval_us) = self.heartbeats.next(now_us) else {
             return false;
         };
+        self.assemblers.retain(|_, assembler| assembler.review());
         if is_running() {
-            let head = host_heartbeat::encode(interval_us);
             for to in self.heartbeats.peers() {
+                let asks_for_pieces = self.assemblers.get(&to).is_some_and(Assembler::asks);
+                let head = host_heartbeat::encode(interval_us, asks_for_pieces);
                 // Without room, the peer does not even take small messages.
                 let _ = lanes.push(Outgoing {
                     to,
@@ -284,7 +349,13 @@ impl Multiplexer {
         }
         self.review_outboxes(now_us, groups);
         for peer in self.heartbeats.sending(|peer| lanes.received(peer)) {
-            let (frame, _) = lanes.received(peer);
+            let assembler = self.assemblers.entry(peer).or_default();
+            assembler.note_slow_frame();
+            // A heartbeat waits behind several pieces, so those count as one frame.
+            let frame = lanes
+                .received(peer)
+                .0
+                .saturating_sub(assembler.piece_count());
             for group in self.presence.groups_up(peer) {
                 deliver(groups, group, LinkEvent::Sending { peer, frame });
             }
@@ -363,7 +434,7 @@ mod tests {
     /// A leader that misses the member status of a new directory never gives it a seat.
     #[test]
     fn the_latest_member_status_waits_for_room_in_its_lane() {
-        let (mut multiplexer, mut sent) = (Multiplexer::new(1), Vec::new());
+        let (mut multiplexer, mut sent) = (Multiplexer::new(1, 0), Vec::new());
         for head in [b"old", b"new"] {
             multiplexer.queue_member_status(2, 7, head);
             multiplexer.announce(|_, _, _, _| false);

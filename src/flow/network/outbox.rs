@@ -17,6 +17,7 @@ use net::{Lane, SendError};
 
 use crate::flow::network::body::Body;
 use crate::flow::network::link::{Lanes, Outgoing};
+use crate::flow::network::pieces::Splitter;
 use crate::raft::Message;
 use crate::wire::{self, Head};
 
@@ -111,11 +112,25 @@ pub(super) struct Outbox {
     copied_bytes: usize,
     /// Frames have waited without a break since the last review.
     is_congested: bool,
+    pub(super) splitter: Splitter,
 }
 
 impl Outbox {
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.turns.by_start.is_empty()
+    }
+
+    pub(super) fn has_frames(&self) -> bool {
+        !self.is_empty() || self.splitter.is_busy()
+    }
+
+    /// Whether a bulk frame may go straight to the lane.
+    pub(super) fn lets_pass(&self, frame: &Outgoing<'_>) -> bool {
+        !self.has_frames()
+            && !frame
+                .body
+                .as_ref()
+                .is_some_and(|it| self.splitter.splits(it))
     }
 
     /// Keeps a frame until its turn.
@@ -151,9 +166,18 @@ impl Outbox {
     /// Moves frames to the lane as far as it has room. Returns how many.
     pub(super) fn release(&mut self, to: u64, lanes: &mut impl Lanes) -> usize {
         let mut count = 0;
-        while lanes.bulk_bytes(to) < LANE_BYTES
-            && let Some((group, frame)) = self.pop()
-        {
+        while lanes.bulk_bytes(to) < LANE_BYTES {
+            if self.splitter.send_piece(to, lanes) {
+                count += 1;
+                continue;
+            }
+            let Some((group, mut frame)) = self.pop() else {
+                break;
+            };
+            if let Some(body) = frame.body.take_if(|it| self.splitter.splits(it)) {
+                self.splitter.begin(group, frame.kind, frame.head, body);
+                continue;
+            }
             // The lane has room for any frame. If the connection has ended, the group hears of that.
             let _ = lanes.push(Outgoing {
                 to,

@@ -14,13 +14,16 @@ impl Testbed<'_> {
     /// with a working disk must not stay unfit while it serves.
     pub(super) fn check_fitness(&mut self) -> CheckResult {
         // The first request after a recovery waits for a running flush, the vote, the entry that
-        // begins the term, and itself.
+        // begins the term, and itself. If it is forwarded, its bytes cross two links.
         let flush_us = self
             .servers
             .iter()
             .map(|it| it.disk.flush_us)
             .fold(0, u64::max);
-        let first_request_us = 4 * (flush_us + self.plan.link.round_trip_us) + 2 * ELECTION_US;
+        let link = self.plan.link;
+        let first_request_us = 4 * (flush_us + link.round_trip_us)
+            + 2 * link.time_us(self.plan.command_bytes)
+            + 2 * ELECTION_US;
         for &(at, loaded_us) in &self.clients.loaded {
             let server = &mut self.servers[at.host];
             let Some(running) = &mut server.running else {

@@ -123,7 +123,7 @@ impl Testbed<'_> {
     }
 
     /// Clients keep the links full. Five election timeouts after a stall or a cut of up to 10 s,
-    /// 0.9 times the earlier rate must succeed.
+    /// 0.9 times the earlier rate must succeed, as far as the links allow that under another leader.
     pub(super) fn recovery(&mut self) -> CheckResult {
         let (link, bytes) = (self.plan.link, self.plan.command_bytes);
         self.slow_links(&self.plan.all_hosts());
@@ -155,7 +155,22 @@ impl Testbed<'_> {
         let facts = format!(
             "{before} bytes/s before {fault:?} of {time_ms} ms on hosts {hosts:?}, {after} after it"
         );
-        self.require(RECOVERS, after * 10 >= before * 9, facts)
+        let possible = before.min(self.most_rate_of(clients));
+        self.require(RECOVERS, after * 10 >= possible * 9, facts)
+    }
+
+    /// The rate that the links allow so many clients of each group on the first leader's server
+    /// (Little's law). If that server forwards, a command crosses two links in turn. Its
+    /// acknowledgement and its commit follow through the queues of those links.
+    fn most_rate_of(&self, clients: u64) -> u64 {
+        let (link, bytes) = (self.plan.link, self.plan.command_bytes);
+        let nodes = self.plan.nodes_of(&[LEADER]);
+        if nodes.iter().all(|at| self.leads(*at)) {
+            return u64::MAX;
+        }
+        let queueing_us = self.network.state().pipe(1, LEADER).queueing_us();
+        let command_us = 2 * (link.time_us(bytes) + link.round_trip_us + queueing_us);
+        clients * nodes.len() as u64 * bytes * SECOND_US / command_us
     }
 
     fn check_fills_link(&mut self, rate: u64) -> CheckResult {
@@ -176,11 +191,16 @@ impl Testbed<'_> {
         // Without a bound, the wait would reach the timeout of a proposal after 20 s. Long commands
         // make the backlog vary by a half, so only means show whether it grows.
         self.run_for(self.measure_us())?;
-        let earlier = self.measure_backlog(self.measure_us())?;
+        let mut earlier = self.measure_backlog(self.measure_us())?;
         let since_us = self.now_us;
-        let later = self.measure_backlog(self.measure_us())?;
+        let mut later = self.measure_backlog(self.measure_us())?;
         let count = self.clients.successes_since(since_us).len() as u64;
         self.check_fills_link(count * bytes * SECOND_US / self.measure_us())?;
+        // The queue of a follower whose own link is just full takes long to reach its bound. A steady
+        // growth still adds two fifths in the next period.
+        if later * 10 > earlier * 12 {
+            (earlier, later) = (later, self.measure_backlog(self.measure_us())?);
+        }
         self.check_no_election()?;
         let unknown = self.clients.counts.of(UNKNOWN);
         let facts = format!("{unknown} commands on hosts {hosts:?} have an unknown outcome");

@@ -128,9 +128,13 @@ impl Pipe {
         if self.queued_bytes() == 0 || self.cut_since_us.is_some() {
             return u64::MAX;
         }
-        let ahead_bytes = self.unsent_bytes + self.speed.queue_bytes;
-        self.drained_us
-            .saturating_sub(self.speed.time_us(ahead_bytes))
+        self.drained_us.saturating_sub(self.queueing_us())
+    }
+
+    /// The time that every byte spends in the kernel and the queue of a full link.
+    pub(crate) fn queueing_us(&self) -> u64 {
+        self.speed
+            .time_us(self.unsent_bytes + self.speed.queue_bytes)
     }
 
     fn arrival_us(&self) -> u64 {

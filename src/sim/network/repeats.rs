@@ -12,6 +12,7 @@ use storage::SnapshotId;
 use crate::raft::{Message, Outcome};
 use crate::sim::network::Frame;
 use crate::wire;
+use crate::wire::piece::{self, PIECE, Piece};
 use crate::wire::transfer::TransferMessage;
 
 /// Data that a group sends in order.
@@ -33,10 +34,11 @@ pub(super) struct Span {
 
 impl Span {
     fn of(frame: &Frame) -> Option<Self> {
-        if frame.body.is_empty() {
+        let whole = whole_of(frame);
+        if whole.total == 0 {
             return None;
         }
-        let (source, positions) = match wire::decode(frame.kind, &frame.head).ok()? {
+        let (source, positions) = match wire::decode(whole.kind, whole.head).ok()? {
             wire::Frame::Message {
                 message: Message::Append(append),
                 ..
@@ -44,10 +46,9 @@ impl Span {
                 let term = append.term;
                 (Source::Log { term }, append.prev_index + 1..append.last + 1)
             }
-            wire::Frame::Transfer(TransferMessage::Chunk { id, offset }) => (
-                Source::Snapshot(id),
-                offset..offset + frame.body.len() as u64,
-            ),
+            wire::Frame::Transfer(TransferMessage::Chunk { id, offset }) => {
+                (Source::Snapshot(id), offset..offset + whole.total)
+            }
             _ => return None,
         };
         Some(Self {
@@ -55,6 +56,19 @@ impl Span {
             source,
             positions,
         })
+    }
+}
+
+/// The frame of which this one is a piece, or else this frame as its only piece.
+fn whole_of(frame: &Frame) -> Piece<'_> {
+    match frame.kind {
+        PIECE => piece::decode(&frame.head).expect("a node has encoded it"),
+        kind => Piece {
+            kind,
+            offset: 0,
+            total: frame.body.len() as u64,
+            head: &frame.head,
+        },
     }
 }
 
@@ -112,7 +126,8 @@ pub(super) struct Repeats(BTreeMap<(u32, Source), Stream>);
 impl Repeats {
     /// A lane has accepted a frame.
     pub(super) fn note_sent(&mut self, frame: &Frame) -> Option<Repeat> {
-        let span = Span::of(frame)?;
+        let whole = whole_of(frame);
+        let span = Span::of(frame).filter(|_| whole.offset == 0)?;
         let stream = self.0.entry((span.group, span.source)).or_default();
         let Range { start, end } = span.positions;
         let is_lacked = stream.lacked.take_if(|lacked| start <= *lacked).is_some();
@@ -122,13 +137,15 @@ impl Repeats {
         let known = stream.insert(&span.positions);
         (known > 0).then(|| Repeat {
             span,
-            bytes: frame.body.len() as u64 * known / (end - start),
+            bytes: whole.total * known / (end - start),
             was_requested: is_lacked || continues,
         })
     }
 
     pub(super) fn note_arrival(&mut self, frame: &Frame) {
-        if let Some(span) = Span::of(frame)
+        let whole = whole_of(frame);
+        if whole.offset + frame.body.len() as u64 == whole.total
+            && let Some(span) = Span::of(frame)
             && let Some(stream) = self.0.get_mut(&(span.group, span.source))
         {
             stream.in_flight.pop_front();
