@@ -22,6 +22,8 @@ const REPORTS_PER_TIMEOUT: u64 = 4;
 /// A delay below this fraction of an election timeout counts as none: the flushes of a leadership
 /// transfer then fit into one timeout.
 const NOTABLE_FRACTION: u64 = 8;
+/// After so many stalls in a row, a disk is doubted for about three hours by default.
+const MAX_STALLED_WRITES: u8 = 11;
 
 /// How long work waits on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -133,9 +135,11 @@ pub(super) struct Fitness {
     /// `None` on a quiescent node, and until the next wait begins.
     waits: Option<Box<Waits>>,
     applied: u64,
-    /// The commit index in the leader's last append, which may be beyond this node's log.
-    pub(super) leader_commit: Option<u64>,
+    /// The sender of the last append and its commit index, which may be beyond this node's log.
+    pub(super) leader_commit: Option<(u64, u64)>,
     has_caught_up: bool,
+    /// The last writes that have all stalled, up to [`MAX_STALLED_WRITES`].
+    stalled_writes: u8,
     /// The time of the last sample, unless the node was quiescent then.
     sampled_us: Option<u64>,
     /// The commit index at the last sample; `None` before the first.
@@ -196,6 +200,8 @@ impl Core {
             .commit_stall
             .observe(now_us, is_uncommitted && is_same_commit);
         let leaderless_us = waits.leaderless.observe(now_us, !has_leader);
+        // The others may have gone on meanwhile.
+        own.has_caught_up &= leaderless_us < self.config.election_timeout_us;
         own.set_waits(waits);
 
         let (delays, limit_us) = (self.own_delays(), self.fitness_limit_us());
@@ -243,16 +249,16 @@ impl Core {
         let before_us = std::mem::replace(&mut self.fitness.sampled_us, sampled_us);
         let was_suspended =
             before_us.is_some_and(|at_us| at_us + self.fitness_limit_us() <= self.now_us);
-        let own = &mut self.fitness;
         if self.role == Role::Leader {
-            own.leader_commit = Some(self.commit);
+            self.fitness.leader_commit = Some((self.id(), self.commit));
         }
-        if sample.awaits_snapshot || was_suspended || own.verdict == Some(Unfit::CutOff) {
+        let own = &mut self.fitness;
+        if sample.awaits_snapshot || was_suspended {
             own.has_caught_up = false;
         }
         let is_known = has_leader && !sample.awaits_snapshot && (is_current || own.has_caught_up);
         match own.leader_commit.filter(|_| is_known) {
-            Some(commit) => {
+            Some((_, commit)) => {
                 let goal = commit.max(self.commit);
                 own.has_caught_up |= waits.behind.observe(self.now_us, sample.applied, goal);
             }
@@ -271,9 +277,34 @@ impl Core {
         let apply_us = |waits: &Waits| waits.apply.delay_us().max(waits.reads.delay_us());
         Delays {
             disk_us: notable(self.writes.stalled_us(self.now_us)),
-            write_us: notable(self.writes.last_took_us().min(self.fitness_limit_us())),
+            write_us: notable(self.expected_write_us()),
             apply_us: notable(own.waits.as_deref().map_or(0, apply_us)),
             applied: own.applied,
+        }
+    }
+
+    /// The disk has finished a write.
+    pub(super) fn count_stalled_writes(&mut self) {
+        let has_stalled = self.writes.last_took_us() >= self.config.disk_stall_us;
+        let count = &mut self.fitness.stalled_writes;
+        *count = if has_stalled {
+            MAX_STALLED_WRITES.min(*count + 1)
+        } else {
+            0
+        };
+    }
+
+    /// An idle disk cannot show that its stall is over. So after a while it counts as only slow. That time
+    /// doubles with each stall in a row, so that a bad disk seldom gets the leadership back.
+    fn expected_write_us(&self) -> u64 {
+        let limit_us = self.fitness_limit_us();
+        let took_us = self.writes.last_took_us().min(limit_us);
+        if self.writes.idle_us(self.now_us)
+            < limit_us << self.fitness.stalled_writes.saturating_sub(1)
+        {
+            took_us
+        } else {
+            took_us.min(self.config.disk_stall_us - 1)
         }
     }
 

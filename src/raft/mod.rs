@@ -523,6 +523,7 @@ impl Core {
         self.now_us = now_us;
         let was_voting = self.is_voting();
         let own = self.writes.mark_durable(upto, self.term, now_us);
+        self.count_stalled_writes();
         if was_voting && !self.is_voting() {
             self.await_outcome();
         }
@@ -568,6 +569,8 @@ impl Core {
         }
         self.note_connection(id, u64::MAX);
         self.lost_peer = Some(id);
+        // A leader begins each connection with an append, which has its commit index of then.
+        self.fitness.leader_commit.take_if(|(from, _)| *from == id);
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.connected = false;
             peer.assume_lost();

@@ -89,10 +89,11 @@ impl Core {
         report.map_or_else(Delays::default, |report| report.delays)
     }
 
-    /// Whether work waits on a peer, so that the group must not quiesce.
+    /// Whether work waits on a peer, or its disk has just stalled, so that the group must not quiesce.
     pub(super) fn has_delayed_peer(&self) -> bool {
-        let mut reports = self.comparison.reports.iter();
-        reports.any(|report| self.delays_of(report.from).waiting_us() > 0)
+        let reports = self.comparison.reports.iter();
+        let mut delays = reports.map(|report| self.delays_of(report.from));
+        delays.any(|it| it.waiting_us() > 0 || self.is_stall(it.write_us, 0))
     }
 
     /// The duration of a write on the slowest disk, as last known; a hang counts only in part.

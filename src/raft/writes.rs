@@ -192,6 +192,11 @@ impl Writes {
         self.last_took_us
     }
 
+    /// How long the disk has had nothing to do; 0 with writes outstanding.
+    pub(crate) fn idle_us(&self, now_us: u64) -> u64 {
+        now_us.saturating_sub(self.progress_us) - self.stalled_us(now_us)
+    }
+
     /// How long the disk has finished nothing with writes outstanding; 0 when it is idle.
     pub(crate) fn stalled_us(&self, now_us: u64) -> u64 {
         if self.last_issued == self.last_durable {

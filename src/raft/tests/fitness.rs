@@ -324,8 +324,8 @@ fn a_near_voter_with_a_slow_disk_is_not_the_successor() {
 }
 
 #[test]
-fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead() {
-    let mut group = Group::new(&[]);
+fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead_for_a_while() {
+    let mut group = Group::new(&[(2, 9)]);
     group.set(&[2], |it| it.flush_us = 5 * TIMEOUT_US);
     group.run(6);
     group.has_load = false;
@@ -335,6 +335,15 @@ fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead() {
     group.run(1);
     let core = group.cluster.node(1).core();
     assert!(!core.is_fit_to_lead(2) && core.is_fit_to_lead(3));
+    group.set(&[2], |it| it.flush_us = 0);
+    group.run(25);
+    assert_eq!(
+        group.leadership(),
+        Some((1, 1)),
+        "several writes have stalled"
+    );
+    group.run(30);
+    assert_eq!(group.leadership(), Some((2, 2)), "also in an idle group");
 }
 
 #[test]

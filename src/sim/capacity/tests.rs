@@ -51,7 +51,12 @@ fn the_rate_returns_after_a_stall_on_full_links() {
 
 #[test]
 fn the_rate_returns_when_long_commands_have_to_be_forwarded_after_a_cut() {
-    passes(478_014_672, &["1048576", "n2 is leader in term 3"]);
+    passes(5_872, &["1048576", "clients: 2", "n2 is leader in term 3"]);
+}
+
+#[test]
+fn the_last_appends_of_a_leader_that_has_stepped_down_do_not_delay_its_election() {
+    passes(596_172_372, &["1048576", "n1 is leader in term 3"]);
 }
 
 #[test]
@@ -105,5 +110,13 @@ fn no_node_is_fit_while_the_disks_of_a_majority_hang() {
     passes(
         28,
         &["hosts: 3", "n1 begins fault: disk", "n2 begins fault: disk"],
+    );
+}
+
+#[test]
+fn a_node_that_returns_after_a_cut_is_unfit_until_it_has_caught_up() {
+    passes(
+        479_196_719,
+        &["n2 ends fault: cut off", "n1 begins fault: crash"],
     );
 }
