@@ -1,9 +1,9 @@
-//! Fuzzes message heads, the runs of commands in an append, and the preamble of a snapshot.
+//! Fuzzes message heads, forwarded proposals, the runs of commands in an append, and the preamble of a snapshot.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and a decoded head that is
 //! encoded again decodes to the same message.
 
-use ringraft::fuzzing::{message_heads, reread, reread_presence};
+use ringraft::fuzzing::{message_heads, reread, reread_forwarded, reread_presence};
 
 pub(super) fn check(data: &[u8]) {
     let Some((&kind, head)) = data.split_first() else {
@@ -14,6 +14,7 @@ pub(super) fn check(data: &[u8]) {
     if let Some(first) = reread_presence(kind, head) {
         assert_eq!(reread_presence(kind, &first), Some(first));
     }
+    assert!(reread_forwarded(head).is_none_or(|again| again == head));
     let Some(first) = reread(kind, head) else {
         return;
     };

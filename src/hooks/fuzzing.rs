@@ -24,6 +24,15 @@ pub struct Reread {
     pub text: String,
 }
 
+/// Decodes a body of forwarded proposals and encodes it again; `None` if it is invalid.
+pub fn reread_forwarded(body: &[u8]) -> Option<Vec<u8>> {
+    let mut again = Vec::new();
+    for (token, what, bytes) in wire::forward::commands(body) {
+        wire::forward::push(&mut again, token, what, bytes);
+    }
+    wire::forward::well_formed(body, usize::MAX).then_some(again)
+}
+
 /// Decodes a head and encodes it again; `None` if it is invalid.
 pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
     let frame = wire::decode(kind, head).ok()?;
