@@ -36,6 +36,7 @@ enum Fault {
     Transfer,
     LostBetweenPeers,
     LostAtPorts,
+    LostForward,
 }
 
 #[test]
@@ -59,6 +60,7 @@ fn run(seed: u64) {
         Transfer,
         LostBetweenPeers,
         LostAtPorts,
+        LostForward,
     ];
     rng.shuffle(&mut faults);
     for fault in faults {
@@ -115,6 +117,24 @@ fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
             until_served(users);
             site.restart(at);
         }
+        Fault::LostForward => {
+            lead(&site.nodes, (at as u32 + 1) % 3 + 1);
+            let user = &mut users[at];
+            user.client
+                .set_addresses([site.ports[at].addr])
+                .expect("valid");
+            until("the client is at the follower", || {
+                user.client.node() == Some(at as u32 + 1)
+            });
+            until_served(users);
+            let user = &mut users[at];
+            user.drain();
+            user.pending
+                .push_back(site.lose(at, &user.client, &user.next_command()));
+            until_served(users);
+            let all = site.ports.iter().map(|it| it.addr);
+            users[at].client.set_addresses(all).expect("valid");
+        }
         Fault::Transfer => lead(&site.nodes, at as u32 + 1),
         Fault::LostBetweenPeers | Fault::LostAtPorts => {
             let relays = if matches!(fault, Fault::LostAtPorts) {
@@ -125,7 +145,7 @@ fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
             for _ in 0..3 {
                 relays
                     .iter()
-                    .for_each(|it| it.state().loses = Some(PADDING));
+                    .for_each(|it| it.state().loses = Some(PADDING.into()));
                 until_served(users);
             }
             relays.iter().for_each(|it| it.state().loses = None);
@@ -157,11 +177,7 @@ fn until_served(users: &mut [User]) {
 
 fn check(site: &Site, mut users: Vec<User>) {
     for user in &mut users {
-        let results = user
-            .pending
-            .drain(..)
-            .map(|it| outcome(Ok(it)).map(count_in));
-        user.results.extend(results);
+        user.drain();
         // After that, no command with an unknown outcome is applied.
         if !user.is_patient {
             until("a last command succeeds", || {
@@ -275,6 +291,14 @@ impl User {
         [&[self.id], &self.proposed().to_le_bytes()[..], PADDING].concat()
     }
 
+    fn drain(&mut self) {
+        let results = self
+            .pending
+            .drain(..)
+            .map(|it| outcome(Ok(it)).map(count_in));
+        self.results.extend(results);
+    }
+
     fn step(&mut self) {
         while let Some(oldest) = self.pending.pop_front() {
             match oldest.wait_timeout(Duration::ZERO) {
@@ -341,7 +365,7 @@ impl StateMachine for Gated {
 pub(super) struct Site {
     servers: Vec<Server>,
     pub(super) nodes: Vec<Node>,
-    pub(super) peers: Vec<Relay>,
+    peers: Vec<Relay>,
     pub(super) ports: Vec<Relay>,
     gates: Vec<Arc<Mutex<()>>>,
     configs: Vec<Config>,
@@ -402,6 +426,23 @@ impl Site {
             volumes,
             _places: places,
         }
+    }
+
+    /// Proposes a command that gets lost between the peers. Waits until the node `at` reaches its
+    /// leader again, so that the next command could overtake this one.
+    pub(super) fn lose(&self, at: usize, client: &Client, command: &[u8]) -> Pending {
+        let states = || self.peers.iter().map(Relay::state);
+        states().for_each(|mut it| it.loses = Some(command.into()));
+        let pending = client.propose(command).expect("room");
+        until("it is lost", || states().any(|it| it.loses.is_none()));
+        states().for_each(|mut it| it.loses = None);
+        let mut patience = Duration::ZERO;
+        until("the node is connected again", || {
+            patience += Duration::from_millis(20);
+            let read = self.nodes[at].until_caught_up().expect("room");
+            matches!(read.wait_timeout(patience), Ok(Ok(_)))
+        });
+        pending
     }
 
     pub(super) fn restart(&mut self, at: usize) {

@@ -11,7 +11,6 @@ use super::faults::Site;
 use super::raw::{Raw, frame, hello};
 use super::{Service, count, outcome};
 use crate::api::{lead, listen};
-use crate::until;
 
 #[test]
 fn no_command_overtakes_one_that_was_lost_on_its_way_to_the_leader() {
@@ -19,18 +18,7 @@ fn no_command_overtakes_one_that_was_lost_on_its_way_to_the_leader() {
     lead(&site.nodes, 1);
     let client = Client::new([site.ports[1].addr], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(b"open")), 1);
-    site.peers
-        .iter()
-        .for_each(|it| it.state().loses = Some(b"deposit"));
-    let deposit = client.propose(b"deposit");
-    until("it is lost", || {
-        site.peers.iter().any(|it| it.state().loses.is_none())
-    });
-    site.peers.iter().for_each(|it| it.state().loses = None);
-    until("the follower is connected again", || {
-        let read = site.nodes[1].until_caught_up().expect("room");
-        matches!(read.wait_timeout(Duration::from_millis(100)), Ok(Ok(_)))
-    });
+    let deposit = Ok(site.lose(1, &client, b"deposit"));
     let withdrawal = client.propose(b"withdraw");
     assert_eq!([count(deposit), count(withdrawal)], [2, 3]);
 }

@@ -19,7 +19,7 @@ pub(super) struct State {
     /// The time for each read.
     pub(super) delay: Duration,
     /// The next bytes that contain these are lost, and their connection ends.
-    pub(super) loses: Option<&'static [u8]>,
+    pub(super) loses: Option<Vec<u8>>,
     /// The hellos are changed, so that both sides speak version 1.
     pub(super) is_old: bool,
     sockets: Vec<TcpStream>,
