@@ -226,6 +226,19 @@ impl<T> Calls<T> {
         }
     }
 
+    /// Drops the call whose tag `matches`, if there is one. Returns false, and keeps the call, if
+    /// it is in flight.
+    pub(crate) fn withdraw(&mut self, matches: impl Fn(&T) -> bool) -> bool {
+        if let Some((&number, slot)) = self.slots.iter().find(|(_, slot)| matches(&slot.tag)) {
+            if slot.is_sent {
+                return false;
+            }
+            self.remove(number);
+            self.waiting.retain(|(_, other)| *other != number);
+        }
+        true
+    }
+
     pub(crate) fn has_read_in_flight(&self) -> bool {
         let mut slots = self.slots.values();
         slots.any(|slot| slot.is_sent && matches!(slot.kind, Kind::Read { .. }))

@@ -89,6 +89,7 @@ impl Client {
 
     /// Replaces the addresses, also for clones and feeds. Requests and the session go on. If the
     /// connected node is no longer listed, the client moves as soon as a listed one can serve.
+    /// The same addresses, in any order, change nothing.
     ///
     /// # Errors
     /// `InvalidInput` if there is no address, or one is invalid. The client then keeps its addresses.

@@ -89,9 +89,10 @@ impl<T> Engine<T> {
     }
 
     pub(crate) fn set_addresses(&mut self, addresses: Vec<String>) {
-        self.successor = None;
-        self.finder
-            .set_addresses(addresses, self.link.as_deref_mut());
+        let successor = self.successor.as_mut().map(|(link, _)| link);
+        let links = self.link.iter_mut().chain(successor);
+        self.finder.set_addresses(addresses, links);
+        self.successor.take_if(|(link, _)| link.address.is_none());
     }
 
     pub(crate) fn waker(&self) -> net::Waker {
@@ -345,6 +346,13 @@ impl<T> Engine<T> {
     fn tend_session(&mut self, done: &mut impl Done<T>) {
         let (now_us, timeout_us) = (self.sent_us, micros(self.options.timeout));
         self.keeper.update(&mut self.commands.session);
+        let node = self.link.as_ref().and_then(|link| link.status);
+        if node.is_some_and(|node| self.keeper.is_claim_premature(&node))
+            && self.calls.withdraw(Option::is_none)
+        {
+            self.keeper.withdraw_claim(now_us);
+            self.finder.needs_claims = false;
+        }
         if let Some(tag) = self.closing.take_if(|_| self.commands.len() == 0) {
             return match self.commands.session.take() {
                 Some(session) => {
@@ -354,7 +362,6 @@ impl<T> Engine<T> {
                 None => done(tag, Ok((0, &[]))),
             };
         }
-        let node = self.link.as_ref().and_then(|link| link.status);
         if let Some(call) = self.keeper.next_call(&self.commands, node, now_us) {
             self.finder.needs_claims = self.keeper.has_claimed;
             self.calls.push(None, call, now_us, timeout_us);

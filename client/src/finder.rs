@@ -2,6 +2,7 @@
 //!
 //! Nodes do not know each other's ports for clients, so there are no redirects. That also works behind a load balancer.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::{self, Receiver};
 use std::{io, mem, thread};
@@ -94,16 +95,32 @@ impl Finder {
         Some(&self.addresses.get(place)?.0)
     }
 
-    /// Replaces the addresses, and begins a new round.
-    pub(crate) fn set_addresses(&mut self, addresses: Vec<String>, connected: Option<&mut Link>) {
-        if let Some(link) = connected {
-            let name = link.address.and_then(|place| self.address(place));
-            link.address = addresses.iter().position(|it| Some(it.as_str()) == name);
+    /// Replaces the addresses, and renumbers those of the `links`. An attempt at an address that is
+    /// still listed goes on, so that frequent calls cannot keep the search at a hung node.
+    pub(crate) fn set_addresses<'a>(
+        &mut self,
+        addresses: Vec<String>,
+        links: impl Iterator<Item = &'a mut Box<Link>>,
+    ) {
+        let present = BTreeSet::from_iter(self.addresses.iter().map(|(name, _)| name));
+        if present == BTreeSet::from_iter(&addresses) {
+            return;
         }
+        let new_place = |old: usize| addresses.iter().position(|it| *it == self.addresses[old].0);
+        for link in links {
+            link.address = link.address.and_then(new_place);
+        }
+        let at = new_place(self.at);
+        match (&mut self.step, at) {
+            (Step::Handshake(link), Some(_)) => link.address = at,
+            (Step::Lookup { .. }, Some(_)) => {}
+            _ => self.step = Step::Pause { until_us: 0 },
+        }
+        if at.is_none() {
+            self.resolved.clear();
+        }
+        self.at = at.unwrap_or(0);
         self.addresses = addresses.into_iter().map(|it| (it, None)).collect();
-        self.at = 0;
-        self.resolved.clear();
-        self.step = Step::Pause { until_us: 0 };
         self.pause_us = FIRST_PAUSE_US;
     }
 

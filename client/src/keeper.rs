@@ -3,8 +3,11 @@
 //! A claim shows the client's key. Until all members read claims, the session has no owner and the
 //! group does not enforce its order. It is claimed as soon as they do.
 //!
-//! Invariant: once a claim may have been applied, commands are sent only on a connection on which
-//! a claim has succeeded, unless the session has ended.
+//! Invariant: after a claim, commands are sent only on a connection on which a claim has succeeded,
+//! unless the session has ended or the claim was withdrawn.
+//!
+//! The first claim is withdrawn if a fit node takes no claims, and so has applied none. Should an
+//! attempt without an answer be applied after all, the group refuses unclaimed commands as expired.
 
 use ringraft_session::wire::{Call, Claim, Role, Status};
 
@@ -22,6 +25,8 @@ pub(crate) struct Keeper {
     answer: Option<Answer>,
     /// A claim was made for the present session, or for the one that is being opened.
     pub(crate) has_claimed: bool,
+    /// A claim of the session has succeeded on any connection.
+    is_confirmed: bool,
     /// A claim of the session has succeeded on the present connection.
     is_owner: bool,
 }
@@ -41,6 +46,7 @@ impl Keeper {
             calling: None,
             answer: None,
             has_claimed: false,
+            is_confirmed: false,
             is_owner: false,
         }
     }
@@ -55,6 +61,7 @@ impl Keeper {
                 let window = u32::from_le_bytes([a, b, c, d]);
                 self.answer = Some(Answer::Open { id, window });
                 self.is_owner = self.has_claimed;
+                self.is_confirmed = self.has_claimed;
             }
             (None, Err(Error::Expired { .. })) => self.answer = Some(Answer::Ended),
             (None, _) => self.answer = Some(Answer::Other),
@@ -83,6 +90,18 @@ impl Keeper {
         }
     }
 
+    /// Whether the first claim cannot succeed, because an older member has turned up since.
+    pub(crate) fn is_claim_premature(&self, node: &Status) -> bool {
+        self.has_claimed && !self.is_confirmed && node.role >= Role::Follower && !node.takes_claims
+    }
+
+    /// Goes on without an owner. The caller has dropped the call, which also served as a keep-alive.
+    pub(crate) fn withdraw_claim(&mut self, now_us: u64) {
+        self.has_claimed = false;
+        self.calling = None;
+        self.due_us = now_us;
+    }
+
     /// Whether commands have to wait for a claim at this node.
     pub(crate) fn owes_claim(&self, session: Option<Session>, node: &Status) -> bool {
         !self.is_owner
@@ -109,6 +128,7 @@ impl Keeper {
         let session = match commands.session {
             None => {
                 self.has_claimed = node.filter(|_| has_commands)?.takes_claims;
+                self.is_confirmed = false;
                 self.is_owner = false;
                 0
             }

@@ -52,7 +52,8 @@ pub struct AsyncSession(Client<Await>);
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The session no longer exists, so this attempt was not applied. Open a new session.
+    /// The session no longer exists, or a remote client has claimed it, so this attempt was not
+    /// applied. Open a new session.
     Expired {
         /// An earlier attempt had no known outcome: the command may have been applied, at most once.
         in_doubt: bool,
@@ -387,7 +388,7 @@ impl<W: Wait> Client<W> {
                 Ok(bytes)
             }
             Answer::NotKept => Err(SessionError::NotKept),
-            Answer::Expired => Err(SessionError::Expired { in_doubt }),
+            Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt }),
             other => {
                 let session = self.tracker.session();
                 let request = format!("command {sequence} of session {session}");
@@ -405,7 +406,7 @@ impl<W: Wait> Client<W> {
         };
         match Answer::decode(&self.request(keep).await?.bytes) {
             Answer::Done => Ok(()),
-            Answer::Expired => Err(SessionError::Expired { in_doubt: false }),
+            Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt: false }),
             other => Err(unexpected(other, &format!("keeping session {session}"))),
         }
     }
@@ -414,7 +415,7 @@ impl<W: Wait> Client<W> {
         let session = self.tracker.session();
         match Answer::decode(&self.request(Request::Close { session }).await?.bytes) {
             // `Expired`: an earlier attempt may have closed it.
-            Answer::Done | Answer::Expired => Ok(()),
+            Answer::Done | Answer::Expired | Answer::NotOwner => Ok(()),
             other => Err(unexpected(other, &format!("closing session {session}"))),
         }
     }

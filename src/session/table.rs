@@ -270,7 +270,11 @@ impl Table {
         reply: &mut Vec<u8>,
     ) -> Result<Option<AnswerSlot>, Answer<'static>> {
         let (id, is_from_owner) = (session & !FROM_OWNER, session & FROM_OWNER != 0);
-        let place = self.touch(entry, id, |key| (key != 0) == is_from_owner)?;
+        let place = match self.touch(entry, id, |key| (key != 0) == is_from_owner) {
+            // For 0.1.1 the mark is part of an unknown id, and its logs replay with the same answer.
+            Err(_) if is_from_owner => return Err(Answer::Expired),
+            place => place?,
+        };
         let session = &self.places[place as usize];
         if sequence < session.low {
             return Err(Answer::TooOld);

@@ -43,6 +43,10 @@ pub const KIND_TIMER: u8 = 6;
 #[doc(hidden)]
 pub const KIND_SKIPPED_TIMER: u8 = 7;
 
+/// The kind of a request of a session's owner. It may end sessions, and is skipped like a command.
+#[doc(hidden)]
+pub const KIND_CLAIM: u8 = 9;
+
 /// The longest payload that the format allows, in bytes (1 GiB).
 pub const MAX_PAYLOAD: usize = 1 << 30;
 

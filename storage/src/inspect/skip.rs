@@ -8,7 +8,7 @@ use crate::error::StorageError;
 use crate::inspect::dump::{Dumped, dump_as_stored};
 use crate::inspect::{Inspection, Outcome};
 use crate::medium::Dir;
-use crate::record::{KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER};
+use crate::record::{KIND_CLAIM, KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER};
 use crate::recovery::segments::seq_of;
 use crate::recovery::skip_command::{SkipCommand, SkippedRecord, founding_after};
 use crate::snapshot::id::{FOLDER, SnapshotId, WHOLE};
@@ -148,7 +148,7 @@ pub fn skippable<D: Dir>(
             && let Some((header, payload)) = EntryReader::new(record.bytes, index, index).next()
         {
             found = match (header.kind, seq_of(file.trim_start_matches("log/"))) {
-                (KIND_COMMAND | KIND_TIMER, Some(seq)) => {
+                (KIND_COMMAND | KIND_CLAIM | KIND_TIMER, Some(seq)) => {
                     order.record = Some(SkippedRecord::new(seq, offset, &record, index));
                     Ok(Some((header.term, payload.to_vec())))
                 }

@@ -4,7 +4,10 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use ringraft::{Batch, Consistency, Fault, NodeId, ProposeError, StateMachine};
+use ringraft::session::{SessionLimits, Sessions};
+use ringraft::{Batch, Consistency, Fault, NodeId, ProposeError, ServeOptions, StateMachine};
+use ringraft_client::{Client, Options};
+use storage::inspect::{Skippable, inspect, skippable};
 use test_support::programs::ringraft;
 
 use crate::api::Nodes;
@@ -158,5 +161,55 @@ fn a_timer_that_stops_the_node_can_be_skipped_and_does_not_fire_again() {
     assert_eq!(timers, [8]);
     // The leader proposes the timers that are due before it answers a later read.
     read(&node, Consistency::Log);
+    node.shutdown().expect("it has not failed again");
+}
+
+/// Fails when a session ends.
+struct Locks;
+
+impl StateMachine for Locks {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while batch.next().is_some() {}
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn session_ended(&mut self, _: u64, _: u64, _: u64) {
+        panic!("a bug in the code for the end of a session");
+    }
+}
+
+#[test]
+fn a_claim_that_stops_the_node_can_be_skipped() {
+    let places = Places::new();
+    let machine = || Sessions::new(Locks, SessionLimits::default());
+    let node = start_single(&places, machine()).expect("it starts");
+    let server = node
+        .serve("127.0.0.1:0", &ServeOptions::new())
+        .expect("a free port");
+    let options = Options::new().timeout(crate::DEADLINE);
+    let client = Client::new([server.local_addr()], &options).expect("a client");
+    client
+        .propose(b"lock")
+        .and_then(|it| it.wait())
+        .expect("applied");
+    let _closing = client.close().expect("it is open");
+    let Fault::StateMachine(error) = until_some("it fails", || node.status().error) else {
+        panic!("{}", node.status());
+    };
+    drop(server);
+    node.shutdown().expect_err("it has failed");
+
+    let path = places.config(0).host.data_dir.join("group-0");
+    let dir = storage::Disk::new(&path);
+    match skippable(&dir, &inspect(&path).expect("read"), error.index) {
+        Ok(Skippable::Command { order, .. }) => order.order(&dir).expect("written"),
+        other => panic!("{other:?}"),
+    }
+    let node = start_single(&places, machine()).expect("it starts");
+    until("it has passed the claim", || {
+        node.status().applied > error.index
+    });
     node.shutdown().expect("it has not failed again");
 }

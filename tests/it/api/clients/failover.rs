@@ -9,6 +9,7 @@ use ringraft::ServeOptions;
 use ringraft_client::{Client, Consistency, Error, Options, Position};
 
 use super::{Service, count, echo, outcome};
+use crate::api::listen;
 use crate::{DEADLINE, until};
 
 /// Two nodes with one command, of which the leader has failed.
@@ -122,4 +123,22 @@ fn a_running_client_takes_new_addresses() {
         (count(client.propose(b"+")), client.session()),
         (502, session)
     );
+}
+
+#[test]
+fn frequent_new_addresses_do_not_keep_the_search_at_a_hung_node() {
+    let service = Service::one(&ServeOptions::new());
+    let (live, [(_first, hung), (_second, other)]) =
+        (service.addresses[0].to_string(), [listen(), listen()]);
+    let options = Options::new().connection_timeout(Duration::from_millis(500));
+    let addresses = [hung, live, other];
+    for lengths in [[2, 2], [2, 3]] {
+        let client = Client::new(&addresses[..2], &options).expect("a client");
+        until("it has passed the hung node", || {
+            for len in lengths {
+                client.set_addresses(&addresses[..len]).expect("valid");
+            }
+            client.node().is_some()
+        });
+    }
 }

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use net::fuzzing::decode_all;
 use ringraft::ServeOptions;
 use ringraft_client::{Client, Error, Options};
 use ringraft_session::wire::{self, Commands, Outcome, Response, Role, Status};
 
 use super::faults::Site;
-use super::raw::{Raw, frame, hello};
+use super::raw::{Raw, frame};
 use super::{Service, count, outcome};
 use crate::api::{lead, listen};
 
@@ -40,10 +39,7 @@ fn without_sessions_a_command_that_was_overtaken_is_not_repeated() {
     let options = Options::new().connection_timeout(Duration::MAX);
     let client = Client::new([addr], &options).expect("a client");
     let [first, second, third] = [(); 3].map(|()| client.propose(b"+"));
-    let mut node = Raw(listener.accept().expect("it connects").0);
-    let mut greeting = decode_all(&hello(1, 1), usize::MAX).0.remove(0);
-    greeting.head[24] = 1; // The node's id.
-    node.send(&greeting.encode(false));
+    let mut node = Raw::accept(&listener, 1);
     let status = Status {
         cluster: 1,
         group: 0,

@@ -4,16 +4,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ringraft::ServeOptions;
-use ringraft::session::{SessionLimits, Sessions};
+use ringraft::session::{Session, SessionError, SessionLimits, Sessions};
 use ringraft_client::{Client, Consistency, Error, Options};
-use ringraft_session::wire::{self, Call, Claim, Commands, Outcome, Response};
+use ringraft_session::wire::{self, Call, Claim, Commands, Outcome, Response, Role, Status};
+use ringraft_session::{Answer, Request};
 
 use super::bad_input::outcomes;
 use super::faults::Site;
 use super::raw::{Raw, frame};
 use super::relay::Relay;
 use super::{Echo, Service, count, outcome};
-use crate::api::{Journal, Machine};
+use crate::api::{Journal, Machine, commit, listen};
 use crate::until;
 
 const OFTEN: Duration = Duration::from_millis(100);
@@ -181,4 +182,95 @@ fn the_node_keeps_a_session_while_a_long_request_arrives() {
         raw.send(&[request.next().expect("it is long")]);
         last + 3 <= service.nodes[0].status().last
     });
+}
+
+#[test]
+fn a_client_goes_on_without_an_owner_if_its_first_claim_is_refused() {
+    let (listener, addr) = listen();
+    let options = Options::new()
+        .connection_timeout(Duration::MAX)
+        .timeout(crate::DEADLINE);
+    let client = Client::new([addr], &options).expect("a client");
+    let pending = client.propose(b"+");
+    let mut node = Raw::accept(&listener, 2);
+    let status = |takes_claims| {
+        let status = Status {
+            cluster: 1,
+            group: 0,
+            node: 1,
+            max_in_flight: 9,
+            max_request_bytes: 99,
+            role: Role::Leader,
+            has_sessions: true,
+            takes_claims,
+            generation: Some(0),
+        };
+        frame(wire::STATUS, |out| status.encode(2, out))
+    };
+    node.send(&status(true));
+    let mut claimed = Vec::new();
+    loop {
+        let request = node.next().expect("it stays open");
+        let is_call = request.kind == wire::CALL;
+        let (id, outcome) = match (request.kind, Call::decode(&request.body)) {
+            (wire::COMMANDS, _) => (1, Outcome::Done),
+            (wire::CALL, Some((id, Call::Claim(claim)))) => {
+                assert!(!claimed.contains(&claim.session), "the claim is repeated");
+                claimed.push(claim.session);
+                node.send(&status(false));
+                (id, Outcome::Unavailable)
+            }
+            (wire::CALL, Some((id, Call::Open))) => {
+                node.send(&status(true));
+                (id, Outcome::Done)
+            }
+            _ => continue,
+        };
+        let response = Response {
+            is_call,
+            id,
+            outcome,
+            value: 5,
+            bytes: &[9, 0, 0, 0],
+        };
+        node.send(&frame(wire::ANSWERS, |out| response.encode(out)));
+        if !is_call {
+            break;
+        }
+    }
+    outcome(pending).expect("applied");
+    assert_eq!((claimed, client.session()), (vec![0, 5], Some(5)));
+}
+
+#[test]
+fn an_embedded_session_that_a_client_has_claimed_counts_as_expired() {
+    let service = Service::one(&ServeOptions::new());
+    let mut embedded = Session::open(service.nodes.clone(), crate::DEADLINE).expect("opened");
+    let (mut raw, session) = (Raw::greeted(service.addresses[0]), embedded.id());
+    raw.send(&call(Call::Claim(Claim { session, ..CLAIM })));
+    assert_eq!(outcomes(&mut raw, 1), [Outcome::Done]);
+    let expired = SessionError::Expired { in_doubt: false };
+    assert_eq!(embedded.keep_alive(), Err(expired));
+    let refused = embedded.propose(b"+");
+    assert!(
+        matches!(refused, Err(SessionError::Expired { .. })),
+        "{refused:?}"
+    );
+    assert_eq!(embedded.close(), Ok(()));
+}
+
+#[test]
+fn the_mark_of_an_owner_on_a_session_without_a_key_names_no_session() {
+    let service = Service::one(&ServeOptions::new());
+    let mut embedded = Session::open(service.nodes.clone(), crate::DEADLINE).expect("opened");
+    let mut marked = Vec::new();
+    Request::Numbered {
+        session: embedded.id() | 1 << 63,
+        sequence: 9,
+        acked_below: Some(9),
+    }
+    .encode(&mut marked);
+    let reply = commit(&service.nodes[0], &marked);
+    assert_eq!(Answer::decode(&reply.bytes), Answer::Expired);
+    assert_eq!(embedded.propose(b"+"), Ok(1_u64.to_le_bytes().to_vec()));
 }

@@ -1,7 +1,7 @@
 //! A client of single frames, and the example of `docs/wire_format.md`.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use net::fuzzing::{OwnedFrame, decode_all};
 use ringraft::ServeOptions;
@@ -53,6 +53,16 @@ impl Raw {
             [0xF7, wire::STATUS]
         );
         raw
+    }
+
+    /// Greets the next client as node 1.
+    pub(super) fn accept(listener: &TcpListener, version: u8) -> Self {
+        let mut node = Self(listener.accept().expect("it connects").0);
+        node.0.set_read_timeout(Some(DEADLINE)).expect("a socket");
+        let mut greeting = decode_all(&hello(version, 1), usize::MAX).0.remove(0);
+        greeting.head[24] = 1; // The node's id.
+        node.send(&greeting.encode(false));
+        node
     }
 
     pub(super) fn send(&mut self, bytes: &[u8]) {
