@@ -218,8 +218,8 @@ pub(crate) fn as_json(inspection: &Inspection) -> Value {
     };
     json!({
         "path": inspection.path,
-        "sound": inspection.damage().is_empty(),
-        "damage": inspection.damage(),
+        "sound": verify::damage(inspection).is_empty(),
+        "damage": verify::damage(inspection),
         "journal_entries": inspection.journal_entries,
         "identity": inspection.identity.value().map(|file| json!({
             "cluster": out::hex(file.identity.cluster_id),

@@ -23,7 +23,7 @@ pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Verdict, CliErr
         let inspection = inspect_with(&dir, &journal)?;
         overall = overall.and(verdict(&inspection));
         if args.json {
-            let damage = inspection.damage();
+            let damage = damage(&inspection);
             all.push(json!({
                 "path": inspection.path,
                 "sound": damage.is_empty(),
@@ -42,8 +42,13 @@ pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Verdict, CliErr
     Ok(overall)
 }
 
+/// The damage of the log, the snapshots and the feed, one line each.
+pub(crate) fn damage(inspection: &Inspection) -> Vec<String> {
+    [inspection.damage(), inspection.lost_notes.clone()].concat()
+}
+
 pub(crate) fn verdict(inspection: &Inspection) -> Verdict {
-    match inspection.damage().is_empty() {
+    match damage(inspection).is_empty() {
         true => Verdict::Sound,
         false => Verdict::Damaged,
     }
@@ -54,7 +59,7 @@ pub(crate) fn conclusion(inspection: &Inspection, out: &mut Output) -> Result<()
     for line in inspection.notes() {
         out.line(format_args!("  note: {line}"))?;
     }
-    let damage = inspection.damage();
+    let damage = damage(inspection);
     if damage.is_empty() {
         return match &inspection.alone {
             Outcome::Opens { first, last, .. } => {

@@ -1,10 +1,10 @@
 //! Fuzzes the positions of a feed, its files of notes, and the file of the holds.
 //!
 //! Checked: arbitrary bytes are decoded or refused without a panic, and what was decoded is encoded as the same bytes. A reader of a
-//! file that the bytes have overwritten gets notes of the requested entries, or a gap.
+//! file that the bytes have overwritten gets notes of the requested entries, or a gap that the scrub finds too.
 
 use ringraft::Position;
-use storage::feed::{Cursor, FeedStart, FeedWriter, Note, Notes, NotesError};
+use storage::feed::{Cursor, FeedStart, FeedWriter, Note, Notes, NotesCheck, NotesError};
 use storage::{HoldsFile, Memory, StoredHold};
 
 const LAST: u64 = 8;
@@ -44,6 +44,10 @@ fn check_file_of_notes(data: &[u8]) {
     let name = format!("feed/{:020}.notes", 1);
     let damaged = dir.damage(&name, |bytes| overwrite(&mut bytes[at.into()..], data));
     damaged.expect("it exists");
+    let mut check = NotesCheck::begin(writer.files()).expect("it has a file");
+    let steps = (0..LAST).filter_map(|_| check.step(writer.files(), 1).expect("readable").lost);
+    let has_losses = steps.count() > 0;
+    assert!(check.is_finished());
     let mut cursor = Cursor::default();
     for first in 1..=LAST {
         match writer.files().read(&mut cursor, first, LAST) {
@@ -51,7 +55,9 @@ fn check_file_of_notes(data: &[u8]) {
             Ok(batch) => {
                 assert!(Notes(&batch.bytes).all(|it| (first..=batch.last).contains(&it.0)))
             }
-            Err(error) => assert!(matches!(error, NotesError::Gap { next } if next > first)),
+            Err(error) => {
+                assert!(has_losses && matches!(error, NotesError::Gap { next } if next > first))
+            }
         }
     }
 }

@@ -34,6 +34,7 @@ use crate::entry::{
 use crate::error::{ChangeError, Fault, StateMachineError, StateMachineFailure};
 use crate::flow::apply::budget::ApplyBudget;
 use crate::flow::apply::digests::DigestTrigger;
+use crate::flow::apply::notes::NotesWait;
 use crate::flow::apply::settings::{Founding, OwnSettings};
 use crate::flow::apply::snapshot_trigger::SnapshotTrigger;
 use crate::flow::apply::timers::TimerProposer;
@@ -81,6 +82,8 @@ pub(crate) struct Apply {
     /// The machine's own files have the entries up to here, which are applied again. No snapshot or digest is taken before.
     replays_to: Index,
     effects: Effects,
+    /// Set while the stage waits for its notes (`notes.rs`).
+    notes_wait: Option<Box<NotesWait>>,
     timer_proposer: TimerProposer,
     /// Publishes `applied`, but never beyond what is committed and written here.
     watermarks: ApplyWatermarks,
@@ -97,7 +100,7 @@ pub(crate) struct Apply {
     leading: Option<Term>,
     reply: Vec<u8>,
     query: Vec<u8>,
-    /// For the log lines about queries that panic, and notes that are lost.
+    /// For the log lines about queries that panic, and notes that are not written.
     log_limiter: LogLimiter,
     /// `Table::expired` as last seen.
     expired: u64,
@@ -108,7 +111,7 @@ impl Apply {
         context: &Context<'_, D>,
         shared: Arc<Shared>,
         machine: Box<dyn StateMachine>,
-        start: StartState,
+        mut start: StartState,
         events: Receiver<ApplyEvent>,
         propose: &ManySender<Proposal>,
         mut watermarks: ApplyWatermarks,
@@ -138,6 +141,9 @@ impl Apply {
             None => Arc::new(state.membership),
         };
         let settings = OwnSettings::open(&shared, log.settings(), propose, config);
+        if let Some(what) = start.feed.take_loss() {
+            shared.report_lost_notes(what);
+        }
         watermarks.set_applied(state.index.min(reader.written()));
         Self {
             gap: start.gap,
@@ -147,6 +153,7 @@ impl Apply {
                 feed: start.feed,
                 timer_entries: 0,
             },
+            notes_wait: None,
             timer_proposer: TimerProposer::new(propose.clone(), start.has_lost_timers),
             machine: Some(machine),
             _lock: log.hold_lock(),
@@ -204,6 +211,10 @@ impl Apply {
         let due_us = self.snapshot_due_us().min(self.settings.deadline_us());
         match self.machine {
             Some(_) => {
+                let due_us = self
+                    .notes_wait
+                    .as_ref()
+                    .map_or(due_us, |it| it.retry_us.min(due_us));
                 (due_us.min(self.digests.deadline_us())).min(self.timer_proposer.deadline_us())
             }
             None => due_us,
@@ -237,7 +248,7 @@ impl Apply {
         }
         // A read whose index is not applied yet needs no look: the commit that makes it due wakes this stage.
         is_asked
-            || self.shared.watermarks.applied.get() < self.target()
+            || self.shared.watermarks.applied.get() < self.target() && self.notes_wait.is_none()
             || !self.events.is_empty()
             || self.has_due_reads()
             || self.next_leadership().is_some()
@@ -248,6 +259,9 @@ impl Apply {
         let target = self.target();
         if self.next_restore().is_some() {
             return Ok(0); // The log may hold other entries than those that are committed.
+        }
+        if self.notes_wait.is_some() && !self.write_notes_or_wait(now_us)? {
+            return Ok(0);
         }
         self.close_gap(target)?;
         if self.applied >= target {
@@ -281,8 +295,8 @@ impl Apply {
             let (bytes, had_commands) = self.apply_entries(&slice, now_us)?;
             self.trigger.applied(bytes);
             assert_eq!(self.applied, slice.last(), "the log is damaged in memory");
-            if self.effects.feed.has_notes() {
-                self.write_notes()?;
+            if self.effects.feed.has_notes() && !self.write_notes_or_wait(now_us)? {
+                break;
             }
             self.watermarks.set_applied(self.applied);
             self.shared.hops.pass(Stamp::Applied, self.applied);
@@ -577,9 +591,9 @@ impl Apply {
         // A state on disk without checkpoints continues from here, so the next start needs the notes up to here.
         if self.shared.fault().is_none()
             && self.shared.machine.kind == Kind::Plain as u16
-            && let Err(fault) = self.write_notes()
+            && let Err(error) = self.write_notes()
         {
-            self.shared.fail(fault);
+            self.shared.fail(Fault::Storage(error));
         }
         // A machine that has panicked or returned an error is not called again.
         let failed = matches!(self.shared.fault(), Some(Fault::StateMachine(_)));
@@ -610,9 +624,9 @@ impl Apply {
         self.waiting.len()
     }
 
-    /// Whether everything committed is applied. A node that stops does not finish a restore.
+    /// Whether everything committed is applied. A node that stops does not finish a restore, or wait for its notes.
     pub(crate) fn caught_up(&self) -> bool {
-        match self.machine.is_none() || self.next_restore().is_some() {
+        match self.machine.is_none() || self.next_restore().is_some() || self.notes_wait.is_some() {
             true => self.shared.stop() != Stop::No,
             false => self.applied >= self.shared.watermarks.committed.get(),
         }

@@ -1,43 +1,89 @@
 //! Writes notes for the subscribers: facts about applied entries that the log lacks, such as outputs (`storage/src/feed`).
 //!
 //! Invariants: an entry's notes are written before it is published as applied, and durable before a snapshot or checkpoint that contains it.
+//! So the stage *waits for its notes* while the disk refuses them: it applies nothing further, and captures no snapshot. If the process
+//! ends meanwhile, the next one applies these entries again.
 
 use storage::StorageError;
-use storage::feed::FeedFlush;
 
 use crate::error::Fault;
 use crate::flow::apply::Apply;
 use crate::flow::apply::history::stamp_in;
 use crate::state_machine::EntryStamp;
 
+/// The pause after a failed write. Well below the time after which a node counts as stalled.
+const RETRY_US: u64 = 50_000;
+/// After so many failures, five seconds, a full disk is not expected to get room by itself.
+const FAILURES_UNTIL_COMPACTION: u64 = 100;
+
+/// The wait for notes that the disk has refused.
+#[derive(Default)]
+pub(super) struct NotesWait {
+    pub(super) retry_us: u64,
+    failures: u64,
+}
+
 impl Apply {
-    /// Writes the notes up to the last applied entry. A failure costs subscribers these entries on this node, and the group goes on: on a
-    /// full disk it has to reach its next snapshot.
+    /// Writes the notes up to the last applied entry. Returns false if the stage has to wait for them.
     #[inline(never)]
-    pub(super) fn write_notes(&mut self) -> Result<(), Fault> {
+    pub(super) fn write_notes_or_wait(&mut self, now_us: u64) -> Result<bool, Fault> {
+        self.effects.feed.check().map_err(Fault::Storage)?;
+        if self
+            .notes_wait
+            .as_ref()
+            .is_some_and(|it| now_us < it.retry_us)
+        {
+            return Ok(false);
+        }
+        match self.write_notes() {
+            Ok(()) => self.notes_wait = None,
+            Err(error) => self.wait_for_notes(&error, now_us),
+        }
+        Ok(self.notes_wait.is_none())
+    }
+
+    #[cold]
+    fn wait_for_notes(&mut self, error: &StorageError, now_us: u64) {
+        let wait = self.notes_wait.get_or_insert_default();
+        wait.retry_us = now_us + RETRY_US;
+        wait.failures += 1;
+        // That compaction overrides the holds, and would lose other outputs in place of these.
+        if wait.failures.is_multiple_of(FAILURES_UNTIL_COMPACTION)
+            && error.is_disk_full()
+            && self.shared.subscribers.first_held(|_| 0).is_none()
+        {
+            self.shared.handoff.report_full_disk();
+        }
+        if let Some(suppressed) = self.log_limiter.allow(now_us, 0) {
+            let (node, group) = self.shared.ids();
+            tracing::warn!(
+                node,
+                group,
+                suppressed,
+                "feed not saved, so the node applies no further entry until it is: {error}"
+            );
+        }
+    }
+
+    /// Covers the applied entries with blocks of notes.
+    pub(super) fn write_notes(&mut self) -> Result<(), StorageError> {
         let (term, time_us) = (self.term, self.time_us);
         let stamp_of = |index| match index == self.applied {
             true => EntryStamp { term, time_us }.hash(),
             false => stamp_in(&self.reader, index).unwrap_or_default().hash(),
         };
-        self.effects.feed.check().map_err(Fault::Storage)?;
-        if let Err(error) = self.effects.feed.write(self.applied, stamp_of) {
-            self.report_lost_notes(&error);
+        self.effects.feed.check()?;
+        self.effects.feed.write(self.applied, stamp_of)
+    }
+
+    /// Writes the notes for a snapshot. With `flushes` they become durable on this thread: a state machine may make a checkpoint durable
+    /// as soon as it gets one.
+    pub(super) fn save_notes(&mut self, flushes: bool) -> Result<(), StorageError> {
+        self.write_notes()?;
+        if flushes {
+            self.shared.flush_notes(self.effects.feed.take_flush())?;
         }
         Ok(())
-    }
-
-    /// Makes the written notes durable on this thread. A state machine may make a checkpoint durable as soon as it gets one.
-    pub(super) fn flush_notes(&mut self) {
-        if let Some(Err(error)) = self.effects.feed.take_flush().map(FeedFlush::run) {
-            self.report_lost_notes(&error);
-        }
-    }
-
-    fn report_lost_notes(&mut self, error: &StorageError) {
-        if let Some(suppressed) = self.log_limiter.allow(self.shared.clock.now_us(), 0) {
-            self.shared.report_lost_notes(error, suppressed);
-        }
     }
 
     pub(crate) fn release_memory(&mut self) {

@@ -37,6 +37,7 @@ impl Apply {
             && !self.membership.members().is_empty()
             && !is_own_list
             && self.applied >= self.replays_to
+            && self.notes_wait.is_none()
     }
 
     /// Hands the machine to the background worker when a snapshot replaces its state, and takes it back.
@@ -85,6 +86,7 @@ impl Apply {
         (self.gap, self.replays_to) = (None, 0);
         self.effects.timers = timers;
         self.effects.feed.skip_through(index);
+        self.notes_wait = None;
         self.trigger.captured(index, now_us);
         self.trigger.stagger(&self.membership, node.into());
         if self.is_durable() {
@@ -129,6 +131,9 @@ impl Apply {
             Err(Failure::SnapshotRunning)
         } else if !self.can_capture() {
             let error = io::Error::other(match self.membership.members().is_empty() {
+                _ if self.notes_wait.is_some() => {
+                    "the disk refuses the notes of the feed: make room, and try again".to_owned()
+                }
                 true => "no leader has added this node to the group yet: try again".to_owned(),
                 false => format!(
                     "the log has not reached index {} yet, which the state machine has applied: try again",
@@ -160,9 +165,12 @@ impl Apply {
         let is_needed =
             call.is_some_and(|call| call.needs_state) || self.shared.handoff.wants_state();
         let (mut caller, begin_us) = (call.map(|call| call.caller), self.shared.clock.now_us());
-        self.write_notes()?;
-        if is_durable {
-            self.flush_notes();
+        if let Err(error) = self.save_notes(is_durable) {
+            let ((node, group), index) = (self.shared.ids(), self.applied);
+            tracing::warn!(node, group, index, "snapshot failed: {error}");
+            self.trigger.captured(index, now_us);
+            self.give_up_snapshot(caller, io::Error::other(error));
+            return Ok(());
         }
         let flush = self.save_checkpoint()?;
         let mut captured = Ok(None);
@@ -252,6 +260,12 @@ impl Apply {
         } else {
             self.trigger.captured(self.applied, now_us);
         }
+        self.give_up_snapshot(caller, error);
+    }
+
+    /// Reports a failed capture to the status and to those who have asked for it.
+    fn give_up_snapshot(&self, caller: Option<Token>, error: io::Error) {
+        let shared = &self.shared;
         if caller.is_none() && shared.report.snapshots().damage.is_some() {
             let (node, group) = shared.ids();
             tracing::warn!(

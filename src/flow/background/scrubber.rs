@@ -1,4 +1,4 @@
-//! The scrubber: reads log and snapshots from the disk again, slowly, to find damage before the data is needed.
+//! The scrubber: reads log, snapshots and notes from the disk again, slowly, to find damage before the data is needed.
 //!
 //! A damaged record of the log was mostly applied long ago, and applied records are the same on every node. So the scrubber
 //! fetches the record from a peer and rewrites it in place (`storage/src/scrub/record_repair.rs`), then continues with the same
@@ -6,12 +6,13 @@
 //! supersedes it: the background worker requests one and then compacts the log. Without snapshots the next pass asks the peers
 //! again, and a restarted node heals.
 //!
-//! A damaged snapshot is set aside and replaced by a new one.
+//! A damaged snapshot is set aside and replaced by a new one. Damaged notes of the feed are only reported: subscribers get them from another node.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use storage::feed::NotesCheck;
 use storage::medium::budget::PIECE_BYTES;
 use storage::scrub::Scrub;
 use storage::scrub::record_repair::{RecordRepair, RepairError, RepairedRecords};
@@ -68,6 +69,8 @@ pub(super) struct Scrubber<D: Dir> {
     snapshots: Snapshots<D>,
     /// Snapshots that this pass has still to read; `None` while it reads the log.
     unread: Option<Vec<SnapshotId>>,
+    /// The check of the notes, which follows the snapshots.
+    notes: Option<Box<NotesCheck>>,
     every_us: u64,
     step_bytes: u64,
     due_us: u64,
@@ -91,6 +94,7 @@ impl<D: Dir> Scrubber<D> {
             last_repair: None,
             snapshots,
             unread: None,
+            notes: None,
             every_us,
             step_bytes: (config.host.scrub_bytes_per_second / (1_000_000 / STEP_US))
                 .clamp(1, PIECE_BYTES as u64),
@@ -238,10 +242,40 @@ impl<D: Dir> Scrubber<D> {
         ScrubEvent::Repaired(format!("{}; {how}", repair.damage.what))
     }
 
+    /// Reads a piece of the notes. The pass ends with their last one.
+    fn read_notes(&mut self, now_us: u64, shared: &Shared) {
+        let (files, mut bytes) = (&shared.subscribers.notes, 0);
+        let mut check = self
+            .notes
+            .take()
+            .or_else(|| NotesCheck::begin(files).map(Box::new));
+        while let Some(notes) = check.as_mut().filter(|it| !it.is_finished()) {
+            if bytes >= PIECE_BYTES as u64 {
+                self.notes = check;
+                self.due_us = now_us.saturating_add(shared.budgets.scrubbing.spend(now_us, bytes));
+                return;
+            }
+            match notes.step(files, shared.watermarks.first.get()) {
+                Ok(step) => {
+                    bytes += step.bytes;
+                    if let Some(what) = step.lost {
+                        shared.report_lost_notes(what);
+                    }
+                }
+                Err(error) => {
+                    let (node, group) = shared.ids();
+                    tracing::warn!(node, group, "feed not checked: {error}");
+                    break;
+                }
+            }
+        }
+        self.unread = None;
+        self.due_us = now_us.saturating_add(self.every_us);
+    }
+
     fn read_snapshot(&mut self, now_us: u64, shared: &Shared) -> Option<Damage> {
         let Some(id) = self.unread.as_mut().and_then(Vec::pop) else {
-            self.unread = None;
-            self.due_us = now_us.saturating_add(self.every_us);
+            self.read_notes(now_us, shared);
             return None;
         };
         let error = verify(&self.snapshots, id, shared, |_| ()).err()?;

@@ -16,7 +16,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use ringbuf::Waker;
-use storage::feed::FeedFlush;
 use storage::record::encoded_len;
 use storage::{
     Dir, Extent, Reclaim, SnapshotFile, SnapshotId, SnapshotPayload, Snapshots, StorageError,
@@ -287,9 +286,7 @@ impl<D: Dir> BackgroundWorker<D> {
             self.shared.fail(Fault::StateMachine(error.clone()));
             return Err(io::Error::other(error));
         }
-        if let Some(Err(error)) = notes.map(FeedFlush::run) {
-            self.shared.report_lost_notes(&error, 0);
-        }
+        self.shared.flush_notes(notes).map_err(io::Error::other)?;
         let payload = match &state {
             Some((preamble, _)) => preamble.payload,
             None => SnapshotPayload::Checkpoint,
@@ -470,6 +467,22 @@ impl<D: Dir> BackgroundWorker<D> {
     fn compact_now(&mut self, index: Index) {
         let known = &self.shared.watermarks;
         if index > known.must_compact.get() {
+            let earliest = |bytes| self.extent.back_from(index, bytes);
+            if let Some(held) = self
+                .shared
+                .subscribers
+                .first_held(earliest)
+                .filter(|held| *held < index)
+            {
+                let (node, group) = self.shared.ids();
+                tracing::warn!(
+                    node,
+                    group,
+                    held,
+                    index,
+                    "hold overridden: the disk is full or damaged, so log that a subscriber may need is dropped"
+                );
+            }
             self.watermarks.set_compact(index.max(known.compact.get()));
             self.watermarks.set_must_compact(index);
             self.consensus.wake();

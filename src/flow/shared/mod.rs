@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use ringbuf::{Gauge, Waker};
+use storage::feed::FeedFlush;
 use storage::{Dir, MachineFormat, Reader, StorageError};
 
 use crate::error::Fault;
@@ -245,15 +246,31 @@ impl Shared {
         self.report.slow_calls.took(call, index, times, self.ids());
     }
 
-    /// Logs that notes of applied entries could not be written or flushed.
-    pub(crate) fn report_lost_notes(&self, error: &StorageError, suppressed: u64) {
+    /// Makes notes durable. If the disk fails, the group stops: a second flush may succeed although the system has dropped the data,
+    /// and the next start writes them again.
+    pub(crate) fn flush_notes(&self, notes: Option<FeedFlush>) -> Result<(), StorageError> {
+        // The stages may take a further turn after such a failure.
+        if let Some(Fault::Storage(error)) = self.fault().filter(|_| notes.is_some()) {
+            return Err(error.clone());
+        }
+        notes.map_or(Ok(()), FeedFlush::run).inspect_err(|error| {
+            if !error.is_exhausted() {
+                self.fail(Fault::Storage(error.clone()));
+            }
+        })
+    }
+
+    /// Reports notes that are damaged or missing on the disk.
+    pub(crate) fn report_lost_notes(&self, what: String) {
         let (node, group) = self.ids();
-        tracing::warn!(
+        tracing::error!(
             node,
             group,
-            suppressed,
-            "feed not saved, so subscribers may have to read these entries on another node: {error}"
+            "feed damaged, so subscribers have to read these entries on another node: {what}"
         );
+        let mut repairs = self.report.repairs();
+        repairs.found += 1;
+        repairs.last = Some(what);
     }
 
     /// Whether the node exchanges no heartbeats, because the group has nothing to do.

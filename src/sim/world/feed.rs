@@ -107,8 +107,11 @@ impl World<'_> {
                     .max(process.shared.watermarks.restore.get() + 1);
                 let lacks_log = next < in_log + u64::from(subscriber.has_items);
                 *subscriber = MovingSubscriber::at(first);
+                // No fault costs a process the notes of the entries that it has applied itself.
+                let lacks_notes =
+                    node.may_lack_notes && next <= process.shared.subscribers.first_applied;
                 // A state without checkpoints does not apply the entries again whose notes a crash has lost.
-                lacks_log || node.may_lack_notes || has_no_power || group.workload.own_disk
+                lacks_log || lacks_notes || has_no_power || group.workload.own_disk
             }
             SubscribeError::Future { .. } => next > process.reader.written(),
             SubscribeError::Damaged { .. } => is_damaged || node.reads_fail || has_no_power,

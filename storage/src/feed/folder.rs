@@ -16,9 +16,19 @@ pub(super) const FOLDER: &str = "feed";
 pub(super) const NOTES: &str = ".notes";
 /// The extension of an empty file which says that another directory has applied the entries before its index.
 pub(super) const BEGIN: &str = ".begin";
+/// An empty file beside the folder: the group has had an output, so the folder has a file of notes.
+pub(super) const OUTPUTS: &str = "outputs";
 
 pub(super) fn name(first: u64, extension: &str) -> String {
     format!("{FOLDER}/{first:020}{extension}")
+}
+
+/// The indexes in the names with this extension.
+pub(super) fn indexes(names: &[String], extension: &str) -> impl Iterator<Item = u64> {
+    names.iter().filter_map(move |file| {
+        let first = file.strip_suffix(extension)?.parse().ok()?;
+        (name(first, extension) == format!("{FOLDER}/{file}")).then_some(first)
+    })
 }
 
 /// The notes of a group, for any thread. They stay readable after the [`FeedWriter`](super::FeedWriter) is dropped.
@@ -41,6 +51,8 @@ pub(super) struct Written {
     pub(super) files: Vec<u64>,
     /// Where the last batches began and ended, so that a subscriber that subscribes anew for each batch needs no search either.
     pub(super) recent: Vec<Cursor>,
+    /// The files of a flush that has failed, for the next one.
+    pub(super) unflushed: Vec<u64>,
 }
 
 /// The place in a file at which a reader's last batch ended, so that the next one needs no search.
@@ -60,6 +72,19 @@ impl fmt::Debug for FeedFiles {
 }
 
 impl FeedFiles {
+    pub(super) fn new(folder: Arc<dyn Folder>, files: Vec<u64>, unwritten: u64) -> Self {
+        let written = (!files.is_empty()).then(|| {
+            Box::new(Written {
+                files,
+                ..Written::default()
+            })
+        });
+        Self {
+            state: Mutex::new(State { folder, written }),
+            unwritten: unwritten.into(),
+        }
+    }
+
     /// Never held during I/O.
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -75,6 +100,23 @@ impl FeedFiles {
 
     pub(super) fn folder(&self) -> Arc<dyn Folder> {
         self.state().folder.clone()
+    }
+
+    /// The first entry of the oldest file.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        self.state().written.as_ref()?.files.first().copied()
+    }
+
+    /// Makes these files durable with their names, unless the log has dropped their entries.
+    pub(super) fn flush(&self, files: &[u64]) -> Result<(), StorageError> {
+        let folder = self.folder();
+        for file in files {
+            let flushed = folder.flush_file(&name(*file, NOTES));
+            if self.oldest() <= Some(*file) {
+                flushed?;
+            }
+        }
+        folder.flush_names()
     }
 
     /// Removes the files that end before `first`, where the log begins. The caller holds the lock of the directory.
@@ -101,8 +143,12 @@ pub(super) trait Folder: Send + Sync {
     fn open(&self, name: &str) -> io::Result<Box<dyn NoteFile>>;
     fn remove(&self, name: &str) -> Result<(), StorageError>;
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError>;
-    /// Makes these files durable with their names, unless they were removed.
-    fn flush(&self, names: &[String]) -> Result<(), StorageError>;
+    fn list(&self) -> Result<Vec<String>, StorageError>;
+    fn flush_file(&self, name: &str) -> Result<(), StorageError>;
+    /// Makes the names in the folder durable, and those beside it.
+    fn flush_names(&self) -> Result<(), StorageError>;
+    /// Creates the file [`OUTPUTS`].
+    fn record_outputs(&self) -> Result<(), StorageError>;
     /// Returns this folder without the journal and the threads of its host; `None` for a medium in memory.
     fn detached(&self) -> Option<Arc<dyn Folder>>;
 }
@@ -139,20 +185,34 @@ impl<D: Dir> Folder for FolderOn<D> {
         self.dir.remove(name).doing("remove", &self.path(name))
     }
 
-    fn flush(&self, names: &[String]) -> Result<(), StorageError> {
+    fn list(&self) -> Result<Vec<String>, StorageError> {
+        self.dir.list(FOLDER).doing("list", &self.path(FOLDER))
+    }
+
+    fn flush_file(&self, name: &str) -> Result<(), StorageError> {
         if !self.sync {
             return Ok(());
         }
-        for name in names {
-            match self.dir.open(name).and_then(|file| file.sync()) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                flushed => flushed.doing("flush", &self.path(name))?,
-            }
+        let flushed = self.dir.open(name).and_then(|file| file.sync());
+        flushed.doing("flush", &self.path(name))
+    }
+
+    fn flush_names(&self) -> Result<(), StorageError> {
+        if !self.sync {
+            return Ok(());
         }
         [FOLDER, ""].into_iter().try_for_each(|folder| {
             let flushed = self.dir.sync_dir(folder);
             flushed.doing("flush the directory", &self.path(folder))
         })
+    }
+
+    fn record_outputs(&self) -> Result<(), StorageError> {
+        // A folder in memory cannot disappear.
+        if D::BACKGROUND && self.open(OUTPUTS).is_err() {
+            self.create(OUTPUTS)?;
+        }
+        Ok(())
     }
 
     fn detached(&self) -> Option<Arc<dyn Folder>> {
@@ -166,11 +226,16 @@ impl<D: Dir> Folder for FolderOn<D> {
 /// A [`File`] as a trait object.
 pub(super) trait NoteFile: Send {
     fn size(&self) -> io::Result<u64>;
+    fn evict(&self);
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
     fn write(&self, offset: u64, parts: [&[u8]; 2]) -> Result<(), StorageError>;
 }
 
 impl<F: File> NoteFile for F {
+    fn evict(&self) {
+        self.drop_cache();
+    }
+
     fn size(&self) -> io::Result<u64> {
         self.length()
     }

@@ -2,14 +2,16 @@
 //! command, and that a command was a retry.
 //!
 //! Each block of a file has all notes of a range of entries (`format.rs`). An entry that no intact block covers is in a *gap*, and its
-//! reader gets an error. That one rule covers damage, a failed write, an installed snapshot, and a release that wrote no notes. So the
+//! reader gets an error. That one rule covers damage, an installed snapshot, and a release that wrote no notes. So the
 //! files need no recovery, and no flush before a snapshot lets a start skip their entries.
 //!
 //! Invariants:
 //! - A file is named after its first entry, and counts up to the entry before the next file. One process writes it.
-//! - The applied entries from `State::unwritten` on have no notes.
+//! - The applied entries from `FeedFiles::unwritten` on have no notes, or are not published until those are written.
 //! - A directory without such files has never had an output: the first one creates a file durably, and compaction keeps the last file.
+//!   The empty file `outputs` beside the folder shows if they were removed.
 
+mod check;
 mod folder;
 mod format;
 mod read;
@@ -17,6 +19,8 @@ mod read;
 mod tests;
 mod write;
 
+pub(crate) use check::lost_notes;
+pub use check::{CheckStep, NotesCheck};
 pub use folder::{Cursor, FeedFiles};
 pub use format::{Note, Notes};
 pub use read::{NoteBatch, NotesError};

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::folder::{NOTES, name};
+use super::folder::{BEGIN, NOTES, name};
 use super::*;
 use crate::medium::memory::{Fault, Loss, Memory};
 use crate::medium::{Dir, File};
@@ -118,14 +118,14 @@ fn a_start_without_the_state_leaves_a_sign_of_the_outputs() {
 }
 
 #[test]
-fn a_failed_write_costs_one_block() {
+fn a_failed_write_is_made_up_by_the_next_one() {
     for step in 0..12 {
         let dir = Memory::new(1);
         let mut writer = open(&dir, 0);
         apply(&mut writer, 1..=2);
         dir.fail_at(dir.steps() + step, Fault::Full);
         apply(&mut writer, 3..=40);
-        assert_eq!(gaps(&writer, 40).len(), 2, "step {step}");
+        assert_eq!(gaps(&writer, 40), [0; 0], "step {step}");
     }
 }
 
@@ -147,6 +147,15 @@ fn a_damaged_byte_costs_one_block() {
         let flip = || dir.damage(&name, |bytes| bytes[at as usize] ^= 1);
         flip().expect("damaged");
         assert_eq!(gaps(&writer, 8).len(), 2, "byte {at}");
+        let (lost, first) = (
+            lost_notes(dir.clone(), 1, 8).expect("read"),
+            gaps(&writer, 8)[0],
+        );
+        let entries = format!("entries {first} to {} ", first + 1);
+        assert!(
+            lost.len() == 1 && lost[0].contains(&entries),
+            "byte {at}: {lost:?}"
+        );
         flip().expect("repaired");
     }
 }
@@ -183,4 +192,53 @@ fn a_crash_around_the_first_note_leaves_no_gap_before_a_snapshot() {
         let batch = writer.files().read(&mut Cursor::default(), 1, 8);
         assert_eq!(batch.expect("no gap").last, 8);
     }
+}
+
+#[test]
+fn a_gap_is_a_loss_unless_a_snapshot_of_a_peer_explains_it_or_the_log_lacks_it() {
+    let dir = Memory::new(1);
+    let mut writer = open(&dir, 0);
+    apply(&mut writer, 1..=40);
+    writer.skip_through(50);
+    apply(&mut writer, 51..=90);
+    let losses = |first, snapshot| {
+        lost_notes(dir.clone(), first, snapshot)
+            .expect("read")
+            .len()
+    };
+    assert_eq!(
+        [losses(1, 40), losses(1, 90), losses(51, 90), losses(1, 99)],
+        [0, 1, 0, 2]
+    );
+    dir.create_empty(&name(51, BEGIN)).expect("created");
+    assert_eq!([losses(1, 50), losses(1, 90)], [0, 0]);
+}
+
+#[test]
+fn the_files_of_a_flush_that_could_not_open_them_are_in_the_next_one() {
+    let dir = Memory::new(1);
+    let mut writer = open(&dir, 0);
+    apply(&mut writer, 1..=40);
+    dir.rename(&name(1, NOTES), "feed/away").expect("renamed");
+    writer
+        .take_flush()
+        .expect("due")
+        .run()
+        .expect_err("a file is missing");
+    dir.rename("feed/away", &name(1, NOTES)).expect("renamed");
+    writer.take_flush().expect("due").run().expect("flushed");
+    assert_eq!(gaps(&open(&dir.power_cut(Loss::All), 40), 40), [0; 0]);
+}
+
+#[test]
+fn an_entry_with_long_notes_has_its_own_block() {
+    let mut writer = open(&Memory::new(1), 0);
+    writer.note(2, Note::Output(b"short"));
+    writer.note(5, Note::Output(&vec![0; 1 << 17]));
+    writer.write(9, |_| 1).expect("written");
+    let end_of_block = |index| {
+        let batch = writer.files().read(&mut Cursor::default(), index, index);
+        batch.expect("no gap").proof.expect("it has a stamp").0
+    };
+    assert_eq!([1, 5, 6].map(end_of_block), [4, 5, 9]);
 }

@@ -1,18 +1,19 @@
 //! Collects the notes of a batch, and appends them to the newest file without a flush.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use crate::error::{Doing, StorageError};
+use crate::feed::check::lost_folder;
 use crate::feed::folder::{
-    BEGIN, FOLDER, FeedFiles, Folder, FolderOn, NOTES, NoteFile, State, Written, name,
+    BEGIN, FOLDER, FeedFiles, Folder, FolderOn, NOTES, NoteFile, indexes, name,
 };
 use crate::feed::format::{Block, HEADER_BYTES, Note, Notes};
 use crate::medium::Dir;
 use crate::snapshot::Snapshots;
 use crate::warnings::{OrWarn, Survived};
 
-/// A block ends with the entry that takes it beyond this length.
+/// A block ends with the entry that takes it beyond this length. An entry with more has its own block.
 const BLOCK_BYTES: usize = 64 << 10;
 /// No further block is added to a file of this length. A new subscriber searches one file.
 const MAX_FILE_BYTES: u64 = 8 << 20;
@@ -46,27 +47,37 @@ pub struct FeedWriter {
 struct Active {
     /// The notes that are not written yet.
     notes: Vec<u8>,
-    /// The name of the file that this process appends to, and its length.
-    newest: Option<String>,
+    /// The file that this process appends to, by its first entry, and its length.
+    newest: Option<u64>,
     len: u64,
     /// The open file that `newest` names, unless the group is idle.
     file: Option<Box<dyn NoteFile>>,
     /// The files that were written since the last flush.
-    unflushed: Vec<String>,
+    unflushed: Vec<u64>,
     /// Whether the first output of this process has made a file durable; `None` before it.
     first_output: Option<Result<(), StorageError>>,
+    /// See [`FeedWriter::take_loss`].
+    loss: Option<String>,
 }
 
 /// Makes the written notes durable, on any thread.
-pub struct FeedFlush(Arc<dyn Folder>, Vec<String>);
+pub struct FeedFlush(Arc<FeedFiles>, Vec<u64>);
 
 impl FeedFlush {
     /// Waits for the disk.
     ///
     /// # Errors
-    /// The disk failed, so the notes may have a gap after a restart.
+    /// The notes are not durable, so no snapshot may contain their entries. The next flush includes
+    /// these files, which helps only after a lack of descriptors.
     pub fn run(self) -> Result<(), StorageError> {
-        self.0.flush(&self.1)
+        self.0.flush(&self.1).inspect_err(|_| {
+            let mut state = self.0.state();
+            state
+                .written
+                .get_or_insert_default()
+                .unflushed
+                .extend(&self.1);
+        })
     }
 }
 
@@ -117,7 +128,8 @@ impl FeedWriter {
         let (folder, next) = (Arc::new(FolderOn { dir, sync }), start.applied + 1);
         let mut files: Vec<u64> = indexes(&names, NOTES).collect();
         files.sort_unstable();
-        let needs_blocks = start.has_sessions || !files.is_empty();
+        let loss = lost_folder(&*folder, &names);
+        let needs_blocks = start.has_sessions || !files.is_empty() || loss.is_some();
         while let Some(file) = files.pop_if(|file| *file >= next) {
             // The next block replaces the file `next`. Until then that may be the only sign that the group has outputs.
             if file > next {
@@ -137,21 +149,23 @@ impl FeedWriter {
                 .filter(|mark| *mark <= next)
                 .fold(1, u64::max),
         };
-        let recent = Vec::new();
-        let state = State {
-            folder,
-            written: (!files.is_empty()).then(|| Box::new(Written { files, recent })),
-        };
         Ok(Self {
-            files: Arc::new(FeedFiles {
-                state: Mutex::new(state),
-                unwritten: unwritten.into(),
-            }),
+            files: Arc::new(FeedFiles::new(folder, files, unwritten)),
             file_bytes: start.segment_bytes.min(MAX_FILE_BYTES) as u32,
             needs_blocks,
             has_bare_entries: unwritten < next,
-            active: None,
+            active: loss.is_some().then(|| {
+                Box::new(Active {
+                    loss,
+                    ..Active::default()
+                })
+            }),
         })
+    }
+
+    /// Describes the loss of all files, if the start has found one.
+    pub fn take_loss(&mut self) -> Option<String> {
+        self.active.as_mut()?.loss.take()
     }
 
     /// The side of the readers.
@@ -172,8 +186,10 @@ impl FeedWriter {
         note.encode(index, &mut active.notes);
         if active.first_output.is_none() && note.output().is_some() {
             let created = active.open(&self.files).map(drop);
-            let flush = |()| self.files.folder().flush(&active.unflushed);
-            active.first_output = Some(created.and_then(flush));
+            let flush = |()| self.files.flush(&active.unflushed);
+            // The flush before the next snapshot makes it durable.
+            let record = |()| self.files.folder().record_outputs();
+            active.first_output = Some(created.and_then(flush).and_then(record));
         }
     }
 
@@ -197,9 +213,10 @@ impl FeedWriter {
         folder
             .create(&temporary)?
             .write(0, [&block.encode(0), &[]])?;
-        folder.flush(std::slice::from_ref(&temporary))?;
+        folder.flush_file(&temporary)?;
+        folder.flush_names()?;
         folder.rename(&temporary, &name(first, NOTES))?;
-        folder.flush(&[])?;
+        folder.flush_names()?;
         let mut state = self.files.state();
         state.written.get_or_insert_default().files.push(first);
         self.files.set_unwritten(next);
@@ -224,7 +241,7 @@ impl FeedWriter {
     /// Covers the entries up to `last` with blocks, unless the group has never had a note. `stamp_of` identifies an entry's history.
     ///
     /// # Errors
-    /// The disk failed or is full. The entries are in a gap, and the writer can go on.
+    /// The disk failed or is full. The notes that are not written are kept for the next call.
     pub fn write(&mut self, last: u64, stamp_of: impl Fn(u64) -> u64) -> Result<(), StorageError> {
         if !self.needs_blocks {
             self.has_bare_entries = true;
@@ -235,7 +252,7 @@ impl FeedWriter {
         let (mut rest, mut first) = (&notes[..], self.files.unwritten());
         let mut outcome = Ok(());
         while first <= last {
-            let (bytes, last) = split_block(&mut rest, last);
+            let (bytes, last) = next_block(rest, first, last);
             let block = Block {
                 first,
                 last,
@@ -243,20 +260,28 @@ impl FeedWriter {
                 len: bytes.len() as u64,
                 checksum: crc32c::crc32c(bytes),
             };
-            outcome = outcome.and(active.append(&self.files, &block, bytes));
+            outcome = active.append(&self.files, &block, bytes);
+            if outcome.is_err() {
+                break;
+            }
+            rest = &rest[bytes.len()..];
             if active.len >= self.file_bytes.into() {
                 (active.newest, active.file, active.len) = (None, None, 0);
             }
             first = last + 1;
             self.files.set_unwritten(first);
         }
-        notes.clear();
+        let kept = if outcome.is_ok() { 0 } else { rest.len() };
+        notes.drain(..notes.len() - kept);
         active.notes = notes;
         outcome
     }
 
     /// A snapshot up to `last` has replaced the state, so its entries are in a gap.
     pub fn skip_through(&mut self, last: u64) {
+        if let Some(active) = &mut self.active {
+            active.notes.clear();
+        }
         self.files.set_unwritten(last + 1);
     }
 
@@ -264,8 +289,13 @@ impl FeedWriter {
     pub fn take_flush(&mut self) -> Option<FeedFlush> {
         let active = self.active.as_mut()?;
         active.file = None;
-        let names = std::mem::take(&mut active.unflushed);
-        (!names.is_empty()).then(|| FeedFlush(self.files.folder(), names))
+        let mut files = std::mem::take(&mut active.unflushed);
+        if let Some(written) = &mut self.files.state().written {
+            files.append(&mut written.unflushed);
+        }
+        files.sort_unstable();
+        files.dedup();
+        (!files.is_empty()).then(|| FeedFlush(self.files.clone(), files))
     }
 
     /// Frees the buffer and the descriptor of an idle group.
@@ -298,53 +328,53 @@ impl Active {
 
     /// Opens or creates the file for the next block.
     fn open(&mut self, files: &FeedFiles) -> Result<&dyn NoteFile, StorageError> {
-        let file = match (self.file.take(), &self.newest) {
+        let file = match (self.file.take(), self.newest) {
             (Some(file), _) => file,
-            (None, Some(name)) => {
-                let folder = files.folder();
-                let opened = folder.open(name).doing("open", &folder.path(name));
+            (None, Some(newest)) => {
+                let (folder, name) = (files.folder(), name(newest, NOTES));
+                let opened = folder.open(&name).doing("open", &folder.path(&name));
                 opened.inspect_err(|_| (self.newest, self.len) = (None, 0))?
             }
             (None, None) => {
                 let first = files.unwritten();
                 let file = files.folder().create(&name(first, NOTES))?;
                 let mut state = files.state();
-                state.written.get_or_insert_default().files.push(first);
-                self.newest = Some(name(first, NOTES));
+                let listed = &mut state.written.get_or_insert_default().files;
+                if listed.last() != Some(&first) {
+                    listed.push(first);
+                }
+                self.newest = Some(first);
                 file
             }
         };
         if self.unflushed.last() != self.newest.as_ref() {
-            self.unflushed.extend(self.newest.clone());
+            self.unflushed.extend(self.newest);
         }
         Ok(&**self.file.insert(file))
     }
 }
 
-/// The indexes in the names with this extension.
-fn indexes(names: &[String], extension: &str) -> impl Iterator<Item = u64> {
-    names.iter().filter_map(move |file| {
-        let first = file.strip_suffix(extension)?.parse().ok()?;
-        (name(first, extension) == format!("{FOLDER}/{file}")).then_some(first)
-    })
-}
-
 fn mark_begin(folder: &dyn Folder, first: u64) -> Result<(), StorageError> {
     folder.create(&name(first, BEGIN))?;
-    folder.flush(&[name(first, BEGIN)])
+    folder.flush_file(&name(first, BEGIN))?;
+    folder.flush_names()
 }
 
-/// Splits the notes of one block off those of the entries up to `last`. Returns them and the block's last entry.
-fn split_block<'a>(rest: &mut &'a [u8], last: u64) -> (&'a [u8], u64) {
-    let (all, mut notes) = (*rest, Notes(rest));
+/// The first block of the notes of the entries `first ..= last`: its notes, and its last entry.
+fn next_block(all: &[u8], first: u64, last: u64) -> (&[u8], u64) {
+    let (mut notes, mut len) = (Notes(all), 0);
     while all.len() > BLOCK_BYTES
-        && let Some((index, _)) = notes.next()
+        && let Some((index, _)) = notes.clone().next()
     {
-        if all.len() - notes.0.len() > BLOCK_BYTES {
-            notes.split_through(index);
-            *rest = notes.0;
-            return (&all[..all.len() - rest.len()], index);
+        let of_entry = notes.split_through(index).0.len();
+        // Otherwise each reader of an earlier entry would read these notes too.
+        if of_entry > BLOCK_BYTES && index > first {
+            return (&all[..len], index - 1);
+        }
+        len += of_entry;
+        if len > BLOCK_BYTES {
+            return (&all[..len], index);
         }
     }
-    (std::mem::take(rest), last)
+    (all, last)
 }

@@ -27,6 +27,7 @@ pub use small::{MetaReport, SlotReport, SmallFile};
 use crate::damage::DataLoss;
 use crate::decision::{Action, Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
+use crate::feed;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::host::{HOST_NAME, HostIdentity, group_name, groups_in, missing};
 use crate::files::identity::{Identity, IdentityFile, has_changed_cluster};
@@ -73,6 +74,9 @@ pub struct Inspection {
     pub alone: Outcome,
     /// The outcome of opening the log on a node that can heal from its peers.
     pub with_peers: Outcome,
+    /// The notes of the feed that are lost, one line each. The log and the state do not depend on them.
+    #[doc(hidden)]
+    pub lost_notes: Vec<String>,
 }
 
 /// The outcome of a start with a directory.
@@ -369,9 +373,19 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
         };
         outcome(dir, ids, &meta, folder, heal, healing)
     };
+    let (alone, with_peers) = (outcome(false)?, outcome(true)?);
+    let (snapshot, _) = folder
+        .as_ref()
+        .and_then(FolderScan::covered)
+        .unwrap_or_default();
+    let lost_notes = match with_peers {
+        Outcome::Opens { first, .. } => feed::lost_notes(dir.clone(), first, snapshot)?,
+        _ => Vec::new(),
+    };
     Ok(Inspection {
-        alone: outcome(false)?,
-        with_peers: outcome(true)?,
+        alone,
+        with_peers,
+        lost_notes,
         path: root,
         last_opened_by: readonly::last_pid(dir),
         journal_entries: 0,

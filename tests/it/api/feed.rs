@@ -19,7 +19,7 @@ use super::{DEADLINE, Places, Three, answer, commit, lead, until, until_some};
 
 /// Emits each word of a command. `wait` sets a timer of a minute for its session, `now` one that is due at once.
 #[derive(Default)]
-struct Words {
+pub(super) struct Words {
     /// The last entry, where the state is on disk.
     stored: Arc<AtomicU64>,
 }
@@ -119,7 +119,7 @@ fn catch_up(node: &Node) {
 }
 
 /// All committed items after a position that was stored.
-fn after(node: &Node, position: Position) -> Result<Vec<String>, SubscribeError> {
+pub(super) fn after(node: &Node, position: Position) -> Result<Vec<String>, SubscribeError> {
     catch_up(node);
     let position = Position::from_bytes(&position.to_bytes()).expect("intact");
     Ok(drain(&mut node.subscribe_at(position)?)?.0)
@@ -137,13 +137,13 @@ pub(super) fn commit_and_position(node: &Node, command: &[u8]) -> Position {
         .position()
 }
 
-fn snapshot_and_crash(node: &Node) {
+pub(super) fn snapshot_and_crash(node: &Node) {
     catch_up(node);
     node.snapshot().and_then(answer).expect("taken");
     node.abort();
 }
 
-fn folder(places: &Places) -> PathBuf {
+pub(super) fn folder(places: &Places) -> PathBuf {
     places.config(0).host.data_dir.join("group-0/feed")
 }
 

@@ -27,6 +27,7 @@ mod many;
 mod members;
 mod messages;
 mod on_disk;
+mod outputs;
 mod panics;
 mod reads;
 mod renumber;

@@ -1,0 +1,129 @@
+//! Outputs outlast a full disk, and their loss or a difference between nodes is reported.
+
+use std::fs;
+use std::io::{self, Read};
+use std::time::Duration;
+
+use ringraft::{Builder, Node, Position, SubscribeError};
+
+use super::feed::{Words, after, folder, snapshot_and_crash};
+use super::on_disk::start_single;
+use super::snapshots::Volume;
+use super::{Places, answer, commit, until};
+
+fn single(places: &Places) -> Node {
+    start_single(places, Words::default()).expect("it starts")
+}
+
+/// The findings of `log verify` about the notes.
+fn lost_notes(places: &Places) -> String {
+    let inspection = storage::inspect::inspect(folder(places).parent().expect("the group"));
+    inspection.expect("readable").lost_notes.concat()
+}
+
+#[test]
+fn a_full_disk_costs_no_output_whether_the_node_waits_or_restarts() {
+    for restarts in [false, true] {
+        let Some(volume) = Volume::of("64m") else {
+            return;
+        };
+        let (places, filler) = (Places::new(), volume.0.path().join("filler"));
+        let mut config = places.config(0);
+        config.group.members.truncate(1);
+        config.host.data_dir = volume.0.path().join("node");
+        let start = || Node::start(config.clone(), Words::default()).expect("it starts");
+        let (mut node, mut commands) = (start(), vec!["first".to_owned()]);
+        commit(&node, b"first");
+        let mut file = fs::File::create(&filler).expect("created");
+        // A file that the node fails to allocate meanwhile leaves room again.
+        until("the disk refuses an output", || {
+            io::copy(&mut io::repeat(1).take(65 << 20), &mut file).expect_err("the disk is full");
+            commands.push("x".repeat(5000));
+            let index = commit(&node, commands[1].as_bytes()).index;
+            node.snapshot().and_then(answer).is_err() && node.status().applied < index
+        });
+        if restarts {
+            node.abort();
+        }
+        file.set_len(0).expect("emptied");
+        if restarts {
+            node = start();
+        }
+        commands.push("last".into());
+        commit(&node, b"last");
+        snapshot_and_crash(&node);
+        let items = commands
+            .iter()
+            .flat_map(|it| [it.clone(), format!(">{it}")]);
+        assert!(items.eq(after(&start(), Position::at(1)).expect("no gap")));
+    }
+}
+
+#[test]
+fn the_scrub_and_the_tool_name_damaged_outputs() {
+    let places = Places::new();
+    let node = single(&places);
+    // More than a step of the scrub reads.
+    node.hold_log("all", Position::at(1), u64::MAX)
+        .expect("held");
+    (0..40).for_each(|_| _ = commit(&node, "a ".repeat(4000).as_bytes()));
+    let index = commit(&node, b"damaged").index;
+    snapshot_and_crash(&node);
+    assert_eq!(lost_notes(&places), "");
+    for file in fs::read_dir(folder(&places)).expect("listed") {
+        let path = file.expect("listed").path();
+        let mut bytes = fs::read(&path).expect("read");
+        if bytes.ends_with(b"damaged") {
+            *bytes.last_mut().expect("not empty") ^= 1;
+            fs::write(path, bytes).expect("written");
+        }
+    }
+    let finding = lost_notes(&places);
+    assert!(
+        finding.contains(&format!("entries {index} to {index} ")),
+        "{finding}"
+    );
+    let mut config = places.config(0);
+    config.group.members.truncate(1);
+    let builder = Builder::from(config)
+        .scrub_every(Duration::from_millis(10))
+        .scrub_bytes_per_second(1 << 30);
+    let node = builder.start(Words::default()).expect("it starts");
+    until("the scrub finds it", || {
+        node.status().repairs.last.as_ref() == Some(&finding)
+    });
+}
+
+#[test]
+fn a_missing_folder_is_not_taken_for_a_feed_without_outputs() {
+    let places = Places::new();
+    let node = single(&places);
+    let first = commit(&node, b"paid").index + 1;
+    snapshot_and_crash(&node);
+    fs::remove_dir_all(folder(&places)).expect("removed");
+    assert!(lost_notes(&places).contains("the folder is missing"));
+    let node = single(&places);
+    assert_eq!(node.status().repairs.found, 1);
+    assert_eq!(
+        after(&node, Position::at(1)),
+        Err(SubscribeError::Compacted { first })
+    );
+}
+
+#[test]
+fn no_snapshot_covers_outputs_that_cannot_be_flushed() {
+    let places = Places::new();
+    let node = single(&places);
+    commit(&node, b"paid");
+    assert!(after(&node, Position::at(1)).is_ok());
+    fs::remove_dir_all(folder(&places)).expect("removed");
+    node.snapshot()
+        .and_then(answer)
+        .expect_err("the outputs are gone");
+    let fault = node.shutdown().expect_err("it has stopped").to_string();
+    assert!(fault.contains(".notes"), "{fault}");
+    assert_eq!(
+        after(&single(&places), Position::at(1)).expect("no gap"),
+        ["paid", ">paid"]
+    );
+}
