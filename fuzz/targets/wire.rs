@@ -33,10 +33,11 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     ];
     let run = (3, vec![4, 7, 10, 0x81, 1, 8, 9, 1]);
     let versioned = (0xE0, words(&[6, 1 << 32 | 7, 100, 200, 6 << 34 | 2, 9, 3]));
+    let outputs = (47, words(&[9, 4, 0x50, 1, 1, 2, 0xD1]));
     let heads = message_heads()
         .into_iter()
         .chain(presence)
-        .chain([run, versioned]);
+        .chain([run, versioned, outputs]);
     heads
         .map(|(kind, head)| [&[kind][..], &head].concat())
         .chain(super::preamble::seeds())

@@ -83,7 +83,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Node {{ $labels.node }} and a peer have different states in group {{ $labels.group }}"
-          description: The log line "states differ" names the peer. A node that differs from the majority stops (docs/operating.md, "The states differ").
+          description: The log line "states differ" or "outputs differ" names the peer. A node whose state differs from the majority stops (docs/operating.md, "The states differ").
 
       - alert: RingraftExcluded
         expr: ringraft_excluded == 1

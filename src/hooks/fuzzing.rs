@@ -54,6 +54,10 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
         Frame::Ready(message) => (kind, wire::ready::encode(message).as_ref().to_vec()),
         Frame::Time(message) => (kind, wire::time::encode(message).as_ref().to_vec()),
         Frame::Digest(message) => (kind, wire::digest::encode(message).as_ref().to_vec()),
+        Frame::Outputs(message) => (
+            kind,
+            wire::digest::encode_outputs(message).as_ref().to_vec(),
+        ),
         Frame::Refused { limit } => (kind, wire::forward(0, limit).as_ref().to_vec()),
     };
     Some(Reread { kind, head, text })

@@ -77,7 +77,7 @@ pub struct Status {
     /// The last entry after which a majority of the voters had the same state as this node
     /// ([`StateMachine::digest`](crate::StateMachine::digest)); 0 before the first comparison since its start.
     pub verified: Index,
-    /// How often a peer had another state than this node after the same entry.
+    /// How often a peer had another state than this node after the same entry, or other outputs.
     pub state_mismatches: u64,
     /// The durations of the flushes of the log, in microseconds.
     pub flush_times: Histogram,

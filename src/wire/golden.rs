@@ -167,6 +167,20 @@ fn lines() -> String {
         head: &[7],
     };
     add(PIECE, piece::encode(part).as_ref(), &part);
+    let message = digest::OutputsMessage {
+        index: 9,
+        outputs: digest::OutputDigest {
+            after: 4,
+            sum: 0x50,
+        },
+        state: Some(StateDigest { version, value }),
+        asks: true,
+    };
+    add(
+        digest::OUTPUTS,
+        digest::encode_outputs(message).as_ref(),
+        &message,
+    );
     lines
 }
 

@@ -30,6 +30,8 @@ impl Level {
     pub(crate) const READINESS: Self = Self(5);
     /// A follower's report of its delays.
     pub(crate) const FITNESS: Self = Self(6);
+    /// The digest of a node's outputs.
+    pub(crate) const OUTPUTS: Self = Self(6);
     /// Announcements with the node's address, and an answer to each question for the first entry.
     pub(crate) const PLACES: Self = Self(6);
     /// The wall clock of a node that does not know the log time, in answer to the question for that.

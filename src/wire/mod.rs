@@ -16,7 +16,7 @@ pub(crate) mod transfer;
 use std::fmt;
 
 use crate::raft::{Append, Delays, Message, Outcome};
-use crate::wire::digest::{DIGEST, DigestMessage};
+use crate::wire::digest::{DIGEST, DigestMessage, OUTPUTS, OutputsMessage};
 use crate::wire::entry_mark::{ENTRY_MARK, MarkMessage};
 use crate::wire::ready::{READY, ReadyMessage};
 use crate::wire::time::{TIME, TimeMessage};
@@ -273,6 +273,7 @@ pub(crate) enum Frame<'a> {
     },
     Transfer(TransferMessage),
     Digest(DigestMessage),
+    Outputs(OutputsMessage),
     EntryMark(MarkMessage),
     Time(TimeMessage),
     Ready(ReadyMessage),
@@ -334,6 +335,7 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         SNAPSHOT => transfer::decode_snapshot(head).map(Frame::Transfer),
         RECORDS => transfer::decode_records(head).map(Frame::Transfer),
         DIGEST => digest::decode(head).map(Frame::Digest),
+        OUTPUTS => digest::decode_outputs(head).map(Frame::Outputs),
         ENTRY_MARK => entry_mark::decode(head).map(Frame::EntryMark),
         delays::DELAYS => delays::decode(head).map(Frame::Delays),
         READY => ready::decode(head).map(Frame::Ready),

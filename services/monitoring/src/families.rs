@@ -92,7 +92,7 @@ pub(crate) const FAMILIES: &[Family] = &[
         |status, out| out.value(status.lost_by_followers)),
     family("ringraft_verified_index", Gauge, "The last entry after which a majority had the same state as the node",
         |status, out| out.value(status.verified)),
-    family("ringraft_state_mismatches", Counter, "How often a peer had another state after the same entry",
+    family("ringraft_state_mismatches", Counter, "How often a peer had another state after the same entry, or other outputs",
         |status, out| out.value(status.state_mismatches)),
     family("ringraft_damaged", Gauge, "1 while log or snapshots have damage that is not repaired",
         |status, out| out.value(status.snapshot.damage.is_some())),

@@ -1,4 +1,4 @@
-//! Decides when the apply stage takes a digest: a hash of the state, which the nodes compare. All nodes have to choose the same entries
+//! Decides when the apply stage takes a digest: a hash of the state and one of the outputs, which the nodes compare. All nodes have to choose the same entries
 //! without asking each other:
 //!
 //! - Under a light load: the last entry in each second of log time. A node that is many entries or seconds behind leaves these out, which
@@ -8,6 +8,7 @@
 //!   comes before the group quiesces, and no timer is left afterwards.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use ringbuf::Waker;
 use storage::record::Record;
@@ -15,8 +16,10 @@ use storage::record::Record;
 use crate::config::group::GroupConfig;
 use crate::error::Fault;
 use crate::flow::apply::{Apply, guard, here};
-use crate::types::Index;
+use crate::flow::shared::digests::OwnDigests;
+use crate::types::{Index, StateDigest};
 use crate::util::clock::micros;
+use crate::wire::digest::OutputDigest;
 
 const INTERVAL: u64 = 1024;
 /// The most entries that are searched for the end of a second.
@@ -25,15 +28,19 @@ const SECOND_US: u64 = 1_000_000;
 const NEVER: u64 = u64::MAX;
 
 pub(crate) struct DigestTrigger {
-    /// The bits that are 0 in a digest index; all, if the state machine has no digests.
+    /// The bits that are 0 in a digest index; all, while there is nothing to compare.
     mask: u64,
     /// The log time of the last digest index, in seconds.
     second: u64,
     /// The applied index when the timer was set, or when it last expired.
     seen: Index,
     due_us: u64,
-    /// The state machine is idle if it applies nothing for this long; `NEVER` if it has no digests.
+    /// The state machine is idle if it applies nothing for this long.
     idle_us: u64,
+    /// False once the state machine has said that it has no digests.
+    has_state: bool,
+    /// The sum of the outputs begins after this entry.
+    pub(super) outputs_after: Index,
     network: Waker,
 }
 
@@ -47,6 +54,8 @@ impl DigestTrigger {
             seen: applied,
             due_us: 0,
             idle_us: before_rest_us.min(micros(config.election_timeout) / 2),
+            has_state: true,
+            outputs_after: applied,
             network,
         }
     }
@@ -55,6 +64,11 @@ impl DigestTrigger {
     #[inline]
     pub(super) fn next_digest_index(&self, applied: Index) -> Index {
         (applied | self.mask).saturating_add(1)
+    }
+
+    #[inline]
+    fn is_off(&self) -> bool {
+        self.mask == u64::MAX
     }
 
     pub(super) fn deadline_us(&self) -> u64 {
@@ -67,7 +81,7 @@ impl Apply {
     #[inline]
     pub(super) fn digest_between_seconds(&mut self, target: Index) -> Result<Index, Fault> {
         let trigger = &self.digests;
-        if trigger.idle_us == NEVER || target - self.applied > MAX_SEARCHED {
+        if trigger.is_off() || target - self.applied > MAX_SEARCHED {
             return Ok(target);
         }
         // SAFETY: as in `apply_committed`; these entries are committed, and not applied yet.
@@ -106,9 +120,13 @@ impl Apply {
     /// Takes a digest when the state machine has become idle.
     #[inline]
     pub(super) fn digest_when_idle(&mut self, now_us: u64) -> Result<(), Fault> {
+        if self.begins_to_compare() {
+            self.digests.mask = INTERVAL - 1;
+            self.digests.due_us = now_us;
+        }
         let trigger = &mut self.digests;
         let is_waiting = trigger.due_us != NEVER;
-        if trigger.idle_us == NEVER || is_waiting && now_us < trigger.due_us {
+        if trigger.is_off() || is_waiting && now_us < trigger.due_us {
             return Ok(());
         }
         if std::mem::replace(&mut trigger.seen, self.applied) != self.applied {
@@ -120,28 +138,59 @@ impl Apply {
         Ok(())
     }
 
+    /// Whether a group without digests of its state has turned out to have outputs.
+    #[inline]
+    pub(super) fn begins_to_compare(&self) -> bool {
+        self.digests.is_off() && self.has_outputs()
+    }
+
+    #[inline]
+    fn has_outputs(&self) -> bool {
+        self.effects.feed.output_sum() != 0
+            || self.shared.digests.has_peer_outputs.load(Ordering::Relaxed)
+    }
+
     #[cold]
     fn take_digest(&mut self) -> Result<(), Fault> {
+        let (state, index) = (self.digest_of_state()?, self.applied);
+        let has_outputs = self.has_outputs();
+        let trigger = &mut self.digests;
+        if !trigger.has_state && !has_outputs {
+            trigger.mask = u64::MAX;
+            trigger.due_us = NEVER;
+        }
+        // Before the first entry each node has its own settings.
+        if (state.is_some() || has_outputs) && index >= self.replays_to.max(1) {
+            let outputs = OutputDigest {
+                after: trigger.outputs_after,
+                sum: self.effects.feed.output_sum(),
+            };
+            self.shared.digests.push(OwnDigests {
+                index,
+                state,
+                outputs,
+            });
+            trigger.network.wake();
+        }
+        Ok(())
+    }
+
+    fn digest_of_state(&mut self) -> Result<Option<StateDigest>, Fault> {
         let (machine, index) = (here(&mut self.machine), self.applied);
         let mut digest = Err(io::ErrorKind::Unsupported.into());
-        guard("digest", index, || digest = machine.digest())?;
-        let trigger = &mut self.digests;
-        match digest {
-            // Before the first entry each node has its own settings.
-            Ok(_) if index == 0 || index < self.replays_to => {}
-            Ok(mut digest) => {
-                digest.value ^= self.effects.timers.digest();
-                self.shared.digests.push(index, digest);
-                trigger.network.wake();
-            }
+        if self.digests.has_state {
+            guard("digest", index, || digest = machine.digest())?;
+        }
+        match &mut digest {
+            Ok(digest) => digest.value ^= self.effects.timers.digest(),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                (trigger.mask, trigger.idle_us, trigger.due_us) = (u64::MAX, NEVER, NEVER);
+                self.digests.has_state = false
             }
             Err(error) => {
                 let (node, group) = self.shared.ids();
                 tracing::debug!(node, group, index, "state not compared: {error}");
             }
         }
-        Ok(())
+        Ok(digest.ok())
     }
 }

@@ -251,6 +251,7 @@ impl Apply {
             || self.shared.watermarks.applied.get() < self.target() && self.notes_wait.is_none()
             || !self.events.is_empty()
             || self.has_due_reads()
+            || self.begins_to_compare()
             || self.next_leadership().is_some()
     }
 

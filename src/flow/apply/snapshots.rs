@@ -87,6 +87,7 @@ impl Apply {
         self.effects.timers = timers;
         self.effects.feed.skip_through(index);
         self.notes_wait = None;
+        self.digests.outputs_after = index;
         self.trigger.captured(index, now_us);
         self.trigger.stagger(&self.membership, node.into());
         if self.is_durable() {

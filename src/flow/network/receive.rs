@@ -215,7 +215,10 @@ impl Inbound {
                 }
                 if self.peers.history.number == 0 {
                     // Lost, until that is on disk. Digests and the time go to any peer, and everything else only to a member.
-                    if !matches!(kind, wire::digest::DIGEST | wire::time::TIME) {
+                    if !matches!(
+                        kind,
+                        wire::digest::DIGEST | wire::digest::OUTPUTS | wire::time::TIME
+                    ) {
                         self.peers.join(peer);
                     }
                 } else if counts || !needs_seat(kind, head, self.has_moved(peer)) {
@@ -287,6 +290,9 @@ impl Inbound {
                 });
             }
             Ok(wire::Frame::Digest(message)) => self.digests.receive(&self.shared, peer, message),
+            Ok(wire::Frame::Outputs(message)) => {
+                self.digests.receive_outputs(&self.shared, peer, message)
+            }
             Ok(wire::Frame::Ready(message)) => {
                 let is_ready = |index| self.shared.is_ready_to_lead(index);
                 self.shared.readiness.receive(peer, message, is_ready);

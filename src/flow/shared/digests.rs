@@ -1,4 +1,4 @@
-//! Passes the digests of this node's state from the apply stage (`apply/digests.rs`) to the network stage
+//! Passes the digests of this node's state and outputs from the apply stage (`apply/digests.rs`) to the network stage
 //! (`network/comparison/states.rs`), and keeps the outcome of the comparisons for the status. The lock is taken about once a second.
 
 use std::collections::VecDeque;
@@ -6,14 +6,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::types::{Index, StateDigest};
 use crate::util::sparse::Sparse;
+use crate::wire::digest::OutputDigest;
 
 /// Maximum digests that wait here, and that are kept for peers that reach their index later.
 pub(crate) const KEPT: usize = 32;
 
+/// The digests of this node after one entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OwnDigests {
+    pub(crate) index: Index,
+    pub(crate) state: Option<StateDigest>,
+    pub(crate) outputs: OutputDigest,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
-    new: Sparse<VecDeque<(Index, StateDigest)>>,
+    new: Sparse<VecDeque<OwnDigests>>,
     has_new: AtomicBool,
+    /// A peer has outputs, so this node compares its own, also if it has none.
+    pub(crate) has_peer_outputs: AtomicBool,
     /// The last index at which a majority of the voters had this node's digest.
     pub(crate) verified: AtomicU64,
     /// How often a peer had another digest.
@@ -21,12 +32,12 @@ pub(crate) struct Digests {
 }
 
 impl Digests {
-    pub(crate) fn push(&self, index: Index, digest: StateDigest) {
+    pub(crate) fn push(&self, digests: OwnDigests) {
         let mut new = self.new.lock();
         if new.len() == KEPT {
             new.pop_front();
         }
-        new.push_back((index, digest));
+        new.push_back(digests);
         self.has_new.store(true, Ordering::Release);
     }
 
@@ -35,7 +46,7 @@ impl Digests {
         self.has_new.load(Ordering::Acquire)
     }
 
-    pub(crate) fn take(&self) -> VecDeque<(Index, StateDigest)> {
+    pub(crate) fn take(&self) -> VecDeque<OwnDigests> {
         let mut new = self.new.lock();
         self.has_new.store(false, Ordering::Release);
         std::mem::take(&mut new)

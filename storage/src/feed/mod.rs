@@ -12,6 +12,7 @@
 //!   The empty file `outputs` beside the folder shows if they were removed.
 
 mod check;
+mod digest;
 mod folder;
 mod format;
 mod read;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::error::{Doing, StorageError};
 use crate::feed::check::lost_folder;
+use crate::feed::digest::OutputSum;
 use crate::feed::folder::{
     BEGIN, FOLDER, FeedFiles, Folder, FolderOn, NOTES, NoteFile, indexes, name,
 };
@@ -47,6 +48,7 @@ pub struct FeedWriter {
 struct Active {
     /// The notes that are not written yet.
     notes: Vec<u8>,
+    outputs: OutputSum,
     /// The file that this process appends to, by its first entry, and its length.
     newest: Option<u64>,
     len: u64,
@@ -184,7 +186,11 @@ impl FeedWriter {
         self.needs_blocks = true;
         let active = self.active.get_or_insert_default();
         note.encode(index, &mut active.notes);
-        if active.first_output.is_none() && note.output().is_some() {
+        let Some(output) = note.output() else {
+            return;
+        };
+        active.outputs.add(index, output);
+        if active.first_output.is_none() {
             let created = active.open(&self.files).map(drop);
             let flush = |()| self.files.flush(&active.unflushed);
             // The flush before the next snapshot makes it durable.
@@ -221,6 +227,12 @@ impl FeedWriter {
         state.written.get_or_insert_default().files.push(first);
         self.files.set_unwritten(next);
         Ok(())
+    }
+
+    /// The sum of the hashes of the outputs since the start, or since [`skip_through`](Self::skip_through); 0 without any.
+    #[inline]
+    pub fn output_sum(&self) -> u64 {
+        self.active.as_ref().map_or(0, |it| it.outputs.sum)
     }
 
     /// Whether notes wait for [`write`](Self::write).
@@ -281,6 +293,7 @@ impl FeedWriter {
     pub fn skip_through(&mut self, last: u64) {
         if let Some(active) = &mut self.active {
             active.notes.clear();
+            active.outputs = OutputSum::default();
         }
         self.files.set_unwritten(last + 1);
     }

@@ -4,7 +4,11 @@ use std::fs;
 use std::io::{self, Read};
 use std::time::Duration;
 
-use ringraft::{Builder, Node, Position, SubscribeError};
+use ringraft::sim::TestCluster;
+use ringraft::{
+    Batch, Builder, CapturedState, Node, NodeId, Position, StateDigest, StateMachine,
+    SubscribeError,
+};
 
 use super::feed::{Words, after, folder, snapshot_and_crash};
 use super::on_disk::start_single;
@@ -126,4 +130,81 @@ fn no_snapshot_covers_outputs_that_cannot_be_flushed() {
         after(&single(&places), Position::at(1)).expect("no gap"),
         ["paid", ">paid"]
     );
+}
+
+/// Emits `all` on every node, and any other command only on the node that has proposed it.
+struct Partial {
+    has_digest: bool,
+}
+
+impl StateMachine for Partial {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, _)) = batch.next() {
+            if entry.local || entry.command == b"all" {
+                batch.emit(b"paid");
+            }
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn digest(&self) -> io::Result<StateDigest> {
+        let digest = StateDigest {
+            version: 1,
+            value: 1,
+        };
+        self.has_digest
+            .then_some(digest)
+            .ok_or(io::ErrorKind::Unsupported.into())
+    }
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        Ok(Box::new(|_| Ok(())))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn the_only_node_with_an_output_differs_from_each_peer() {
+    let places = Places::new();
+    let start =
+        |at| Node::start(places.config(at), Partial { has_digest: false }).expect("it starts");
+    let nodes = [0, 1, 2].map(start);
+    commit(&nodes[0], b"own");
+    until("both sides report it", || {
+        nodes
+            .iter()
+            .zip([2, 1, 1])
+            .all(|(node, peers)| node.status().state_mismatches >= peers)
+    });
+    commit(&nodes[0], b"it goes on");
+}
+
+#[test]
+fn nodes_that_began_with_other_snapshots_report_each_difference_once() {
+    for has_digest in [false, true] {
+        let mut cluster = TestCluster::new(3, 3, move || Partial { has_digest });
+        let mismatches_after = |cluster: &mut TestCluster, command: &str| {
+            cluster.run_for(Duration::from_secs(10));
+            let pending = cluster
+                .node(NodeId(1))
+                .propose(command.as_bytes())
+                .expect("taken");
+            cluster.block_on(pending).expect("applied");
+            cluster.run_for(Duration::from_secs(10));
+            [1, 2, 3].map(|id| cluster.node(NodeId(id)).status().state_mismatches)
+        };
+        assert_eq!(mismatches_after(&mut cluster, "all"), [0; 3]);
+        let snapshot = cluster.node(NodeId(2)).snapshot().expect("requested");
+        cluster.block_on(snapshot).expect("taken");
+        cluster.kill(NodeId(2));
+        cluster.restart(NodeId(2));
+        assert_eq!(mismatches_after(&mut cluster, "all"), [0; 3]);
+        assert_eq!(mismatches_after(&mut cluster, "own"), [2, 1, 1]);
+        assert_eq!(mismatches_after(&mut cluster, "all"), [2, 1, 1]);
+    }
 }

@@ -1,19 +1,27 @@
-//! Digests on the network stage: passes them between the apply stage, the peers and `states.rs`, and acts on what they show.
+//! Digests on the network stage: passes them between the apply stage, the peers, `states.rs` and `outputs.rs`, and acts on what they show.
 
 use std::sync::atomic::Ordering;
 
 use crate::error::Fault;
+use crate::flow::network::comparison::outputs::OutputComparison;
 use crate::flow::network::comparison::states::{Comparison, Finding};
 use crate::flow::network::link::Link;
 use crate::flow::shared::Shared;
 use crate::types::Index;
 use crate::util::log_limiter::LogLimiter;
-use crate::wire::digest::{self, DIGEST, DigestMessage};
+use crate::wire::digest::{self, DIGEST, DigestMessage, OUTPUTS, OutputsMessage};
+use crate::wire::level::Level;
+
+#[derive(Debug, Default)]
+struct Comparisons {
+    states: Comparison,
+    outputs: OutputComparison,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct DigestExchange {
     /// Made with the first digest: many state machines have none.
-    comparison: Option<Box<Comparison>>,
+    comparison: Option<Box<Comparisons>>,
     /// After this entry a majority had another state than this node.
     diverged: Option<Index>,
     /// There may be something to send.
@@ -29,15 +37,17 @@ impl DigestExchange {
 
     pub(crate) fn peer_up(&mut self, peer: u64) {
         if let Some(comparison) = &mut self.comparison {
-            comparison.peer_up(peer);
-            self.has_work |= !comparison.outgoing.is_empty();
+            let Comparisons { states, outputs } = &mut **comparison;
+            states.peer_up(peer);
+            outputs.peer_up(peer);
+            self.has_work |= !states.outgoing.is_empty() || !outputs.outgoing.is_empty();
         }
     }
 
     pub(crate) fn receive(&mut self, shared: &Shared, peer: u64, message: DigestMessage) {
         self.has_work = true;
         let members = shared.report.members.get();
-        let Some(finding) = self.comparison().hear(peer, message, &members) else {
+        let Some(finding) = self.comparison().states.hear(peer, message, &members) else {
             return;
         };
         if finding.differs {
@@ -58,7 +68,47 @@ impl DigestExchange {
         self.conclude(shared, finding);
     }
 
-    fn comparison(&mut self) -> &mut Comparison {
+    /// A difference of the outputs stops no node, since its state may be right.
+    pub(crate) fn receive_outputs(&mut self, shared: &Shared, peer: u64, message: OutputsMessage) {
+        self.has_work = true;
+        let OutputsMessage { index, asks, .. } = message;
+        if let Some(digest) = message.state {
+            self.receive(
+                shared,
+                peer,
+                DigestMessage {
+                    index,
+                    digest,
+                    asks,
+                },
+            );
+        } else if !shared
+            .digests
+            .has_peer_outputs
+            .swap(true, Ordering::Relaxed)
+        {
+            shared.wake_all(); // The apply stage may take no digests so far.
+        }
+        let members = shared.report.members.get();
+        let Some(after) = self.comparison().outputs.hear(peer, message, &members) else {
+            return;
+        };
+        shared.digests.mismatches.fetch_add(1, Ordering::Relaxed);
+        if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer) {
+            let (node, group) = shared.ids();
+            tracing::warn!(
+                node,
+                group,
+                peer,
+                first = after + 1,
+                last = index,
+                suppressed,
+                "outputs differ: the peer has emitted others for these entries (docs/operating.md, \"The states differ\")"
+            );
+        }
+    }
+
+    fn comparison(&mut self) -> &mut Comparisons {
         self.comparison.get_or_insert_default()
     }
 
@@ -79,15 +129,41 @@ impl DigestExchange {
     #[cold]
     pub(crate) fn send(&mut self, shared: &Shared, link: &mut impl Link) -> usize {
         let members = shared.report.members.get();
-        for digest in shared.digests.take() {
-            let finding = self
-                .comparison()
-                .begin(shared.id.0.into(), digest, &members);
-            self.conclude(shared, finding);
+        let id = shared.id.0.into();
+        for own in shared.digests.take() {
+            let Comparisons { states, outputs } = self.comparison();
+            outputs.begin(id, (own.index, own.outputs), &members);
+            if let Some(state) = own.state {
+                let finding = states.begin(id, (own.index, state), &members);
+                self.conclude(shared, finding);
+            }
         }
-        for (to, message) in std::mem::take(&mut self.comparison().outgoing) {
-            // If it is lost, the next comparison may succeed.
-            link.offer(shared, to, DIGEST, digest::encode(message).as_ref());
+        let mut outputs = std::mem::take(&mut self.comparison().outputs.outgoing);
+        outputs.retain(|(to, _)| shared.levels.of(*to) >= Level::OUTPUTS);
+        // If a message is lost, the next comparison may succeed.
+        for (to, message) in std::mem::take(&mut self.comparison().states.outgoing) {
+            let place = (to, message.index, message.asks);
+            match outputs
+                .iter()
+                .position(|(to, it)| (*to, it.index, it.asks) == place)
+            {
+                Some(at) => {
+                    let both = OutputsMessage {
+                        state: Some(message.digest),
+                        ..outputs.remove(at).1
+                    };
+                    link.offer(shared, to, OUTPUTS, digest::encode_outputs(both).as_ref());
+                }
+                None => link.offer(shared, to, DIGEST, digest::encode(message).as_ref()),
+            }
+        }
+        for (to, message) in outputs {
+            link.offer(
+                shared,
+                to,
+                OUTPUTS,
+                digest::encode_outputs(message).as_ref(),
+            );
         }
         self.has_work = false;
         1
