@@ -166,14 +166,14 @@ impl Builder<Node> {
     ///
     /// The listed members found the new cluster. **Restore the same backup on each of them,** with the same list, before it starts. A
     /// member that begins with another backup is refused by the others, which say why. The new cluster can have another name, and
-    /// other members. Nodes of the old one are refused in the same way.
+    /// other members. Nodes of the old one are refused in the same way, and so are the positions of its subscribers. A backup has no holds.
     ///
     /// # Errors
     /// [`StartError`]: the backup is damaged or [of another group](Builder::backup_of_group), the directory has this group already or
     /// belongs to another node, or the disk is full. Nothing of the group was created.
     pub fn restore(&self, backup: impl AsRef<Path>) -> Result<Index, StartError> {
         let source = self.options.backup_of_group.unwrap_or(self.config.group.id);
-        backup::create_directory(backup.as_ref(), &self.config, Some(source))
+        backup::create_directory(backup.as_ref(), &self.config, &self.options, Some(source))
     }
 }
 

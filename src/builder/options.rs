@@ -437,6 +437,7 @@ impl Builder<Node> {
     /// Lets a directory take the id of the configuration if no other node depends on its present one: it has no entries, or its node is
     /// the only member. So a single server whose id was a default can become any line of a list. The start then copies the state once,
     /// and needs room for two more copies meanwhile. Not for a state machine with a disk of its own.
+    /// The copy is another history: positions of its feed get `OtherHistory`, and a directory with a [named hold](Node::hold_log) is refused.
     /// Default: false, the directory of another node is refused.
     pub fn renumber(mut self, may: bool) -> Self {
         self.options = self.options.renumber(may);

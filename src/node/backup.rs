@@ -9,9 +9,11 @@ use storage::{Backup, Disk, HostDirectory, NewGroup, StorageError};
 
 use crate::config::Config;
 use crate::config::group::GroupConfig;
+use crate::config::start::StartOptions;
 use crate::error::{SnapshotError, StartError};
 use crate::flow::shared::Stop;
 use crate::node::{Node, WeakNode};
+use crate::runtime::group::generation;
 use crate::types::Index;
 use crate::util::clock::Clock;
 
@@ -125,13 +127,14 @@ fn failed(error: io::Error) -> SnapshotError {
 /// # Errors
 /// As there.
 pub fn restore(backup: impl AsRef<Path>, config: &Config) -> Result<Index, StartError> {
-    create_directory(backup.as_ref(), config, None)
+    create_directory(backup.as_ref(), config, &StartOptions::new(), None)
 }
 
 /// `source`: the group that the backup has to be from. `None`: this one, or any of another cluster.
 pub(crate) fn create_directory(
     backup: &Path,
     config: &Config,
+    options: &StartOptions,
     source: Option<u32>,
 ) -> Result<Index, StartError> {
     check_founders(config)?;
@@ -153,7 +156,12 @@ pub(crate) fn create_directory(
         check_source(&backup, source.unwrap_or(group.id))?;
     }
     let directory = HostDirectory::open_to_found(Disk::new(&host.data_dir), &identity)?;
-    let found = backup.found(&directory, &new_group(group, &backup));
+    let begun = options
+        .generation
+        .map(|_| generation::begin(&directory, group.id, options, true));
+    let found = begun
+        .transpose()
+        .and_then(|_| Ok(backup.found(&directory, &new_group(group, &backup))?));
     if found.is_err() && is_new {
         directory.forget(); // The next attempt may be for another node.
     }

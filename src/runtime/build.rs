@@ -100,7 +100,7 @@ pub(crate) fn start_driven(
 fn prepare(config: &Config, options: &StartOptions) -> Result<(), StartError> {
     config.check_descriptors(storage::descriptor_limit())?;
     match options.renumber {
-        true => stored::renumber(config),
+        true => stored::renumber(config, options),
         false => Ok(()),
     }
 }
@@ -251,6 +251,14 @@ pub(crate) fn open_group(
     mut machine: Box<dyn StateMachine>,
 ) -> Result<Handles, StartError> {
     service::check_name(machine.as_ref())?;
+    if options.renumber && number.is_some() {
+        let (node, group) = (config.host.id.0, config.group.id);
+        tracing::warn!(
+            node,
+            group,
+            "renumber has no effect: a group on a host has the id of that host"
+        );
+    }
     let options = &options.clone().or_environment(std::env::var_os)?;
     let founds = !config.group.members.is_empty() && !config.group.rejoin_with_empty_dir;
     let generation = generation::begin(&*host.directory()?, config.group.id, options, founds)?;

@@ -13,11 +13,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use storage::inspect::{self, Inspection, Outcome};
-use storage::{Backup, Disk, HostDirectory, HostIdentity, Membership, NewGroup, Origin, StartList};
+use storage::{
+    Backup, Disk, HoldsFile, HostDirectory, HostIdentity, Membership, NewGroup, Origin, StartList,
+};
 
 use crate::config::Config;
+use crate::config::start::StartOptions;
 use crate::error::StartError;
 use crate::event::members_of;
+use crate::runtime::group::generation;
 use crate::types::{Member, NodeId};
 
 /// The facts that a data directory records about its node and one group. For a program that has to work out the ids in its list of members.
@@ -59,13 +63,13 @@ impl StoredNode {
 }
 
 /// Gives the directory the id of `config`, if it has no entries or its node is the only member. Any other is left as it is.
-pub(crate) fn renumber(config: &Config) -> Result<(), StartError> {
+pub(crate) fn renumber(config: &Config, options: &StartOptions) -> Result<(), StartError> {
     let path = group_path(&config.host.data_dir, config.group.id);
     let [former, removed] = ["former", "removed"].map(|name| path.with_extension(name));
     if path.exists() {
         remove(&former)?;
         remove(&removed)?;
-        set_aside(config, &path, &former, &removed)?;
+        set_aside(config, options, &path, &former, &removed)?;
     }
     let is_set_aside = former.exists() || removed.exists();
     if is_set_aside && !path.exists() {
@@ -91,6 +95,7 @@ fn remove(folder: &Path) -> Result<(), StartError> {
 
 fn set_aside(
     config: &Config,
+    options: &StartOptions,
     path: &Path,
     former: &Path,
     removed: &Path,
@@ -112,12 +117,14 @@ fn set_aside(
         node_id: stored.node_id,
         ..config.host.identity(stored.cluster_id)
     };
-    let _locked = HostDirectory::open(Disk::new(root), &own, true)?;
+    let locked = HostDirectory::open(Disk::new(root), &own, true)?;
     let inspection = inspect::inspect(path)?;
     let to = match inspection.membership_in_force() {
         _ if inspection.excluded.is_some() => return Ok(()),
         _ if !has_entries(&inspection) && stored.node_id != id => removed,
         Some(members) if has_entries(&inspection) && is_in_the_way(config, stored, members) => {
+            generation::begin(&locked, config.group.id, options, false)?;
+            check_no_holds(path, stored.node_id)?;
             // A damaged log is refused while it is still in its place.
             storage::back_up(path, None, &mut io::sink())?;
             former
@@ -135,6 +142,26 @@ fn set_aside(
     fs::rename(path, to).map_err(failed("renaming", path))?;
     let flushed = File::open(root).and_then(|root| root.sync_all());
     flushed.map_err(failed("flushing", root))
+}
+
+/// Refuses a directory with a named hold: the copy is another history, and lacks the log before the newest snapshot.
+fn check_no_holds(path: &Path, id: u64) -> Result<(), StartError> {
+    let file = HoldsFile {
+        dir: Disk::new(path),
+        sync: false,
+    };
+    let names = Vec::from_iter(file.read()?.into_iter().map(|hold| hold.name));
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(StartError::Config {
+        option: "renumber",
+        problem: format!(
+            "{} holds its log for the subscribers {names:?}, whose positions would be lost; nothing was changed. Start it as \
+             node {id} with its former list, let them read to the end, and release the holds (Node::release_hold)",
+            path.display()
+        ),
+    })
 }
 
 /// Whether the node is the only member, with another id than in the list or at the address of another line.

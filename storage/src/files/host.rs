@@ -228,7 +228,13 @@ impl HostDirectory {
     /// Removes what makes the directory this node's, if it has no groups. An error leaves it as it is.
     pub fn forget(self) {
         if self.groups().is_ok_and(|groups| groups.is_empty()) {
-            for name in [HOST_NAME, LOCK_NAME] {
+            let mut names = Disk::new(&self.root).list("").unwrap_or_default();
+            names.retain(|name| name.contains(".generation"));
+            for name in names
+                .iter()
+                .map(String::as_str)
+                .chain([HOST_NAME, LOCK_NAME])
+            {
                 let path = self.root.join(name);
                 if_present(std::fs::remove_file(&path), Survived::Cleanup, &path);
             }

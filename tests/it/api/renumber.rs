@@ -1,13 +1,17 @@
-//! Directories that take another id.
+//! Directories that take another id or generation.
 
 use std::fs;
 use std::path::Path;
 
-use ringraft::{Config, Consistency, Member, Node, NodeId, StartError, StartOptions, StoredNode};
+use ringraft::{
+    Builder, Config, Consistency, Member, Node, NodeId, Position, StartError, StartOptions,
+    StoredNode, SubscribeError,
+};
 use test_support::ports::Ports;
 
+use super::feed::{after, commit_and_position};
 use super::snapshots::Tally;
-use super::{commit, read, small};
+use super::{Places, commit, read, small};
 
 fn start(dir: &Path, id: u32, list: &[(u32, u16)]) -> Result<Node, StartError> {
     let member = |(id, port): &(u32, u16)| Member::voter(NodeId(*id), format!("127.0.0.1:{port}"));
@@ -69,5 +73,84 @@ fn a_directory_with_entries_and_peers_keeps_its_id() {
     for list in [&list[..], &list[1..]] {
         let refused = start(&one, 2, list).expect_err("it is node 1");
         assert!(matches!(refused, StartError::Storage(_)), "{refused}");
+    }
+}
+
+#[test]
+fn another_id_loses_no_hold_and_no_position_in_silence() {
+    let (dir, mut ports) = (tempfile::tempdir().expect("a directory"), Ports::claim());
+    let port = ports.next();
+    let start = |id| start(dir.path(), id, &[(id, port)]);
+    let node = start(1).expect("it starts");
+    let position = commit_and_position(&node, b"one");
+    node.hold_log("export", Position::at(1), 1 << 20)
+        .expect("held");
+    node.shutdown().expect("it ends in order");
+    let refused = start(2).expect_err("it has a hold").to_string();
+    assert!(
+        refused.contains("renumber") && refused.contains("export"),
+        "{refused}"
+    );
+    let node = start(1).expect("nothing was changed");
+    assert_eq!(after(&node, position), Ok(vec![]));
+    assert!(node.release_hold("export").expect("released"));
+    node.shutdown().expect("it ends in order");
+    assert_eq!(
+        after(&start(2).expect("it starts"), position),
+        Err(SubscribeError::OtherHistory)
+    );
+}
+
+#[test]
+fn a_restore_and_another_id_keep_the_generation() {
+    let places = Places::new();
+    let path = |name| places.dir.path().join(name);
+    let builder = |dir, id, generation| {
+        let members = vec![Member::voter(NodeId(id), &places.members[0].addr)];
+        Builder::from(small(Config::new(NodeId(id), path(dir), members)))
+            .generation(generation)
+            .renumber(true)
+    };
+    let is_refused = |error| {
+        matches!(
+            error,
+            StartError::Config {
+                option: "generation",
+                ..
+            }
+        )
+    };
+    let node = builder("lost", 1, 2)
+        .start(Tally::default())
+        .expect("it starts");
+    commit(&node, b"one");
+    let mut file = fs::File::create(path("backup")).expect("created");
+    node.export_snapshot(&mut file).expect("exported");
+    node.shutdown().expect("it ends in order");
+    assert!(
+        builder("new", 1, 4096)
+            .restore(path("backup"))
+            .is_err_and(is_refused)
+    );
+    builder("new", 1, 2)
+        .restore(path("backup"))
+        .expect("restored");
+    assert!(
+        builder("new", 2, 3)
+            .start(Tally::default())
+            .is_err_and(is_refused)
+    );
+    assert_eq!(
+        StoredNode::read(path("new"), 0).map(|it| it.id),
+        Some(NodeId(1))
+    );
+    for id in [1, 2] {
+        let node = builder("new", id, 2)
+            .start(Tally::default())
+            .expect("it starts");
+        commit(&node, b"one");
+        assert_eq!(node.status().generation, 2);
+        assert_eq!(read(&node, Consistency::Linearizable), u64::from(id) + 1);
+        node.shutdown().expect("it ends in order");
     }
 }
