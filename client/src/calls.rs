@@ -1,4 +1,4 @@
-//! Calls are the requests other than commands: reads, fetches, and session requests. Each can be repeated without harm.
+//! Calls are the requests other than commands: reads, fetches, holds, and session requests. Each can be repeated without harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,17 +28,21 @@ enum Kind {
     },
     /// A fetch may wait at the node, and does not count as in flight.
     Fetch,
+    Hold,
     Session,
 }
 
 pub(crate) struct Calls<T> {
     /// By their numbers, which is also the order of their deadlines.
     slots: BTreeMap<u64, Slot<T>>,
-    next: u64,
+    /// The number of the next call.
+    pub(crate) next: u64,
     /// The time from which a call may be sent, and its number.
     waiting: BTreeSet<(u64, u64)>,
     /// The element of `waiting` for the last call of the session, which passes all others.
     urgent: Option<(u64, u64)>,
+    /// The ids of cancelled fetches that the node still has.
+    cancelled: Vec<u32>,
     pub(crate) bytes: usize,
     pub(crate) in_flight: usize,
     /// The most in flight: 1 after a discarded reply, and one more for each that arrives.
@@ -52,6 +56,7 @@ impl<T> Calls<T> {
             next: 1,
             waiting: BTreeSet::new(),
             urgent: None,
+            cancelled: Vec::new(),
             bytes: 0,
             in_flight: 0,
             slow_start: wire::MAX_CALLS,
@@ -88,7 +93,8 @@ impl<T> Calls<T> {
                 ),
                 query_bytes: query.len(),
             },
-            Call::Fetch(_) => Kind::Fetch,
+            Call::Fetch(_) | Call::Cancel => Kind::Fetch,
+            Call::Hold(_) => Kind::Hold,
             Call::Open | Call::Keep { .. } | Call::Close { .. } | Call::Claim(_) => Kind::Session,
         };
         let mut body = Vec::with_capacity(64);
@@ -110,6 +116,18 @@ impl<T> Calls<T> {
         self.next += 1;
     }
 
+    /// Ends a fetch without an answer, unless it has ended already.
+    pub(crate) fn cancel(&mut self, number: u64) {
+        if !self.slots.contains_key(&number) {
+            return;
+        }
+        if self.remove(number).is_sent {
+            self.cancelled.push(number as u32);
+        } else {
+            self.waiting.retain(|(_, other)| *other != number);
+        }
+    }
+
     fn enqueue(&mut self, at_us: u64, number: u64, kind: Kind) {
         self.waiting.insert((at_us, number));
         if kind == Kind::Session {
@@ -118,7 +136,7 @@ impl<T> Calls<T> {
     }
 
     /// Sends the next call that waits. Returns false if there is none, or it has to wait longer.
-    /// A node that is not fit gets only stale reads; the other calls wait for [`resume`](Calls::resume).
+    /// A node that is not fit gets only stale reads and holds; the other calls wait for [`resume`](Calls::resume).
     pub(crate) fn send(
         &mut self,
         now_us: u64,
@@ -126,6 +144,13 @@ impl<T> Calls<T> {
         outbox: &mut Outbox,
         done: &mut impl Done<T>,
     ) -> bool {
+        if let Some(id) = self.cancelled.pop() {
+            // An older node ends the fetch when its time is over.
+            if outbox.version() >= 2 {
+                Call::Cancel.encode(id, outbox.frame(wire::CALL));
+            }
+            return true;
+        }
         let is_due = |(at_us, _): &(u64, u64)| *at_us <= now_us;
         let urgent = self.urgent.take_if(|it| is_due(it));
         let next = match urgent.and_then(|it| self.waiting.take(&it)) {
@@ -147,8 +172,14 @@ impl<T> Calls<T> {
         );
         if matches!(slot.kind, Kind::Read { query_bytes, .. } if query_bytes > max) {
             done(self.remove(number).tag, Err(Error::TooLarge { max }));
+        } else if slot.kind == Kind::Hold && outbox.version() < 2 {
+            let why = format!(
+                "node {} is too old for holds of clients; upgrade it",
+                node.node
+            );
+            done(self.remove(number).tag, Err(Error::HoldRefused(why)));
         } else if node.role >= Role::Follower
-            || matches!(slot.kind, Kind::Read { is_stale: true, .. })
+            || matches!(slot.kind, Kind::Read { is_stale: true, .. } | Kind::Hold)
         {
             outbox.frame(wire::CALL).extend_from_slice(&slot.body);
             slot.is_sent = true;
@@ -209,6 +240,7 @@ impl<T> Calls<T> {
             .values_mut()
             .for_each(|slot| slot.is_sent = false);
         self.in_flight = 0;
+        self.cancelled.clear();
         self.resume();
     }
 

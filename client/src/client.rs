@@ -17,7 +17,7 @@ use crate::finder;
 use crate::options::Options;
 use crate::pending::{self, Pending, Promise};
 
-/// A client of one group: cheap to clone, `Send` and `Sync`. Clones share a connection, a session and a thread. No call blocks.
+/// A client of one group: cheap to clone, `Send` and `Sync`. Clones share a connection, a session and a thread. Only the calls for holds block.
 ///
 /// Dropping the last clone [closes](Client::close) it in the background.
 #[derive(Clone)]
@@ -46,10 +46,16 @@ impl Client {
         Engine::new(addresses, options).and_then(Self::start)
     }
 
-    /// A client of the same group with only the address at this place of the list. `None` after the last one, or if it cannot start.
-    pub(crate) fn of_address(&self, place: usize) -> Option<Self> {
+    /// A client of the same group with only the address at this place of the list. `None` after the last one.
+    pub(crate) fn of_address(&self, place: usize) -> Option<io::Result<Self>> {
         let engine = lock(&self.0.state).engine.of_address(place)?;
-        engine.and_then(Self::start).ok()
+        Some(engine.and_then(Self::start))
+    }
+
+    /// Cancels the fetch with this number. The caller keeps its `Pending` until then, so no waker is dropped under the lock.
+    pub(crate) fn cancel(&self, fetch: u64) {
+        lock(&self.0.state).engine.cancel(fetch);
+        self.0.thread.wake();
     }
 
     fn start((engine, poller): (Engine<Promise>, Poller)) -> io::Result<Self> {

@@ -149,6 +149,15 @@ impl<T> Engine<T> {
         Ok(())
     }
 
+    /// The number that the next call gets, for [`cancel`](Engine::cancel).
+    pub(crate) fn next_call(&self) -> u64 {
+        self.calls.next
+    }
+
+    pub(crate) fn cancel(&mut self, fetch: u64) {
+        self.calls.cancel(fetch);
+    }
+
     pub(crate) fn close(&mut self, tag: T) -> Result<(), Error> {
         self.admit(&[], 0, 0)?;
         (self.is_closed, self.closing) = (true, Some(tag));

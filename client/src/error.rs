@@ -45,6 +45,8 @@ pub enum Error {
     OtherHistory,
     /// The client was closed.
     Closed,
+    /// A node does not grant the hold: it is beyond the node's bound, its name is invalid, there are too many, or the node is too old.
+    HoldRefused(String),
 }
 
 impl Error {
@@ -75,6 +77,7 @@ impl Error {
                 Self::Unavailable(text())
             }
             Outcome::Failed => Self::Failed(text()),
+            Outcome::HoldRefused => Self::HoldRefused(text()),
         }
     }
 }
@@ -99,6 +102,7 @@ impl fmt::Display for Error {
             Self::OtherHistory => f.write_str(
                 "the position is of another cluster or group, or from before a restore or a reset; read the state, and subscribe after its index",
             ),
+            Self::HoldRefused(why) => write!(f, "hold refused: {why}"),
             Self::Closed => f.write_str("the client was closed"),
         }
     }

@@ -11,6 +11,8 @@ use crate::pending::{Pending, block_on};
 
 /// The longest time for which a fetch waits at the node.
 const MAX_WAIT: Duration = Duration::from_secs(1);
+/// The wait of a feed that has not caught up, so that it soon learns if it has.
+const SHORT_WAIT: Duration = Duration::from_millis(20);
 
 impl Client {
     /// Follows the applied commands, fired timers, ends of sessions and outputs, from a stored position or from [`Position::at`] an index.
@@ -31,20 +33,40 @@ impl Client {
             outputs_only: false,
             fetch: None,
             detour: None,
+            committed: None,
         }
     }
 }
 
 /// A reader of the feed, from [`Client::subscribe_at`]. The node sends a batch only when it is asked for one, so a slow reader costs it
-/// nothing. After an error, the next call tries the same position again.
+/// nothing. After an error, the next call tries the same position again. Dropping it cancels its request.
 #[derive(Debug)]
 #[must_use = "it fetches nothing until it is asked for a batch"]
 pub struct Feed {
     client: Client,
     position: Position,
     outputs_only: bool,
-    fetch: Option<Pending>,
+    /// The commit index in the last answer; 0 if the node has not told it. `None` at first, and after an error.
+    committed: Option<u64>,
+    fetch: Option<OpenFetch>,
     detour: Option<Detour>,
+}
+
+/// A fetch, which is cancelled if it is dropped without its answer.
+#[derive(Debug)]
+struct OpenFetch {
+    /// `None` once it is answered.
+    client: Option<Client>,
+    number: u64,
+    answer: Pending,
+}
+
+impl Drop for OpenFetch {
+    fn drop(&mut self) {
+        if let Some(client) = &self.client {
+            client.cancel(self.number);
+        }
+    }
 }
 
 /// The connected node has dropped the next entries or cannot read them, so the feed asks each address in turn.
@@ -83,6 +105,13 @@ impl Feed {
         self.position
     }
 
+    /// Whether the feed has returned everything that its node knew to be committed when it was last asked. False before the first answer,
+    /// after an error, and with a node of release 0.1.1. It can become true without a batch, so wait with a limit.
+    pub fn is_caught_up(&self) -> bool {
+        self.committed
+            .is_some_and(|index| (1..self.position.index()).contains(&index))
+    }
+
     /// Blocks until there is a batch. `None`: `limit` has passed. `Duration::MAX` sets no limit.
     ///
     /// # Errors
@@ -98,23 +127,14 @@ impl Feed {
     /// `ReplyLost` if the next item alone has about 64 MiB or more.
     pub async fn next_batch(&mut self) -> Result<FeedBatch, Error> {
         loop {
-            let client = self.detour.as_ref().map_or(&self.client, |it| &it.client);
             let fetch = match &mut self.fetch {
                 Some(fetch) => fetch,
-                None => self.fetch.insert(client.request(|engine, promise| {
-                    let wait_ms = MAX_WAIT.min(engine.options.timeout / 4).as_millis() as u32;
-                    engine.call(
-                        promise,
-                        Call::Fetch(Fetch {
-                            position: self.position,
-                            wait_ms,
-                            outputs_only: self.outputs_only,
-                        }),
-                    )
-                })?),
+                None => self.fetch.insert(self.begin_fetch()?),
             };
-            let reply = fetch.await;
+            let reply = (&mut fetch.answer).await;
+            fetch.client = None;
             self.fetch = None;
+            self.committed = reply.as_ref().ok().map(|reply| reply.index);
             let bytes = match reply {
                 Ok(reply) => reply.bytes,
                 Err(error) => {
@@ -140,6 +160,29 @@ impl Feed {
         }
     }
 
+    fn begin_fetch(&self) -> Result<OpenFetch, Error> {
+        let (client, wait) = match (&self.detour, self.committed) {
+            (Some(detour), _) => (&detour.client, MAX_WAIT),
+            (None, Some(index)) if index < self.position.index() => (&self.client, MAX_WAIT),
+            (None, _) => (&self.client, SHORT_WAIT),
+        };
+        let mut number = 0;
+        let answer = client.request(|engine, promise| {
+            number = engine.next_call();
+            let fetch = Fetch {
+                position: self.position,
+                wait_ms: wait.min(engine.options.timeout / 4).as_millis() as u32,
+                outputs_only: self.outputs_only,
+            };
+            engine.call(promise, Call::Fetch(fetch))
+        })?;
+        Ok(OpenFetch {
+            client: Some(client.clone()),
+            number,
+            answer,
+        })
+    }
+
     /// Begins or continues a detour after a failed fetch. Returns the error for the caller if there is no other way.
     fn ask_next_address(&mut self, error: Error) -> Result<(), Error> {
         let mut damage = self.detour.as_mut().and_then(|it| it.damage.take());
@@ -158,6 +201,7 @@ impl Feed {
         let client = self
             .client
             .of_address(place)
+            .and_then(Result::ok)
             .ok_or_else(|| damage.take().unwrap_or(Error::Compacted { first }))?;
         self.detour = Some(Detour {
             client,

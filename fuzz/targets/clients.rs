@@ -164,6 +164,12 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     };
     let calls = [
         Call::Open,
+        Call::Cancel,
+        Call::Hold(wire::Hold {
+            name: "export",
+            from: position,
+            max_bytes: 1 << 30,
+        }),
         Call::Keep {
             session,
             acked_below: 3,

@@ -27,6 +27,8 @@ pub const MAX_CALLS: usize = 256;
 pub const REQUEST_OVERHEAD: usize = 1024;
 /// The longest command or query that a node can allow.
 pub const MAX_REQUEST_BYTES: usize = 16 << 20;
+/// The longest name of a hold.
+pub const MAX_HOLD_NAME_BYTES: usize = 48;
 /// The longest reply.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
 /// The longest body of a node's frame.
@@ -114,6 +116,10 @@ pub enum Call<'a> {
     Fetch(Fetch),
     /// Since version 2.
     Claim(Claim),
+    /// Ends the fetch with the same id, and has no answer of its own. Since version 2.
+    Cancel,
+    /// Since version 2.
+    Hold(Hold<'a>),
 }
 
 /// Opens, keeps or closes a session that belongs to one client. The log stores these bytes too.
@@ -150,12 +156,28 @@ impl Claim {
 }
 
 /// Asks for the next batch of the feed. The reply has its items, and then the position after them.
+/// Since version 2 its value is the node's commit index when the fetch arrived, or 0 if the node is not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     pub position: Position,
     /// After this time the node answers without items.
     pub wait_ms: u32,
     pub outputs_only: bool,
+}
+
+/// Sets or moves a named hold on the log of the connected node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hold<'a> {
+    pub name: &'a str,
+    pub from: Position,
+    /// 0 releases the hold.
+    pub max_bytes: u64,
+}
+
+impl Hold<'_> {
+    pub fn is_name(name: &str) -> bool {
+        (1..=MAX_HOLD_NAME_BYTES).contains(&name.len())
+    }
 }
 
 impl<'a> Call<'a> {
@@ -201,6 +223,13 @@ impl<'a> Call<'a> {
                 out.extend_from_slice(&fetch.wait_ms.to_le_bytes());
                 out.push(fetch.outputs_only.into());
             }
+            Self::Cancel => out.push(6),
+            Self::Hold(hold) => {
+                out.push(7);
+                out.extend_from_slice(&hold.from.to_bytes());
+                put_numbers(out, [hold.max_bytes]);
+                put_bytes(out, hold.name.as_bytes());
+            }
         }
     }
 
@@ -236,6 +265,14 @@ impl<'a> Call<'a> {
                 position: from.position()?,
                 wait_ms: from.u32()?,
                 outputs_only: from.flag()?,
+            }),
+            6 => Self::Cancel,
+            7 => Self::Hold(Hold {
+                from: from.position()?,
+                max_bytes: from.u64()?,
+                name: str::from_utf8(from.bytes()?)
+                    .ok()
+                    .filter(|name| Hold::is_name(name))?,
             }),
             _ => return None,
         };
@@ -344,6 +381,8 @@ pub enum Outcome {
     OtherHistory,
     /// The command before it in its claimed session was neither applied nor given up.
     OutOfOrder,
+    /// The node does not grant the hold. The bytes say why.
+    HoldRefused,
 }
 
 const OUTCOMES: &[Outcome] = {
@@ -363,6 +402,7 @@ const OUTCOMES: &[Outcome] = {
         Compacted,
         OtherHistory,
         OutOfOrder,
+        HoldRefused,
     ]
 };
 

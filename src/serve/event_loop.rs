@@ -78,6 +78,8 @@ struct Connection {
     /// The connection has finished its handshake, and counts against the limit.
     is_client: bool,
     is_due: bool,
+    /// The feeder reads nothing for the connection.
+    is_paused: bool,
 }
 
 struct Link {
@@ -179,7 +181,11 @@ impl EventLoop {
             watch: node.watch(),
             requests: Requests {
                 queue: queue.id(),
-                feeder: Feeder::start(node.clone(), registry.waker.clone())?,
+                feeder: Feeder::start(
+                    node.clone(),
+                    registry.waker.clone(),
+                    options.max_hold_bytes,
+                )?,
                 answers: Answers {
                     has_sessions: status.has_sessions,
                     max_unsent_bytes: options.max_unsent_bytes,
@@ -377,6 +383,7 @@ impl EventLoop {
             link,
             in_flight,
             is_client,
+            is_paused,
             ..
         } = &mut self.connections.all[number];
         let Some(Link {
@@ -446,6 +453,11 @@ impl EventLoop {
             }
         }
         channel.flush()?;
+        let is_behind =
+            in_flight.fetches > 0 && channel.outbox.unsent_bytes() > self.options.max_unsent_bytes;
+        if mem::replace(is_paused, is_behind) != is_behind {
+            self.requests.feeder.pause(number, is_behind);
+        }
         if (has_sent || has_received) && *is_client {
             *deadline_us = self
                 .now_us
@@ -479,6 +491,9 @@ impl EventLoop {
         let Link {
             mut channel, addr, ..
         } = *connection.link.take().expect("it is closed once");
+        if mem::take(&mut connection.is_paused) || connection.in_flight.fetches > 0 {
+            self.requests.feeder.close(number);
+        }
         if !connection.is_client {
             self.connections.handshakes.retain(|other| *other != number);
             self.connections.free.push(number);

@@ -15,6 +15,7 @@ pub struct ServeOptions {
     pub(super) max_in_flight: usize,
     pub(super) max_request_bytes: usize,
     pub(super) max_unsent_bytes: usize,
+    pub(super) max_hold_bytes: u64,
     pub(super) idle_timeout: Duration,
 }
 
@@ -26,6 +27,7 @@ impl Default for ServeOptions {
             max_in_flight: 4096,
             max_request_bytes: 1 << 20,
             max_unsent_bytes: 4 << 20,
+            max_hold_bytes: 0,
             idle_timeout: Duration::from_secs(60),
         }
     }
@@ -74,6 +76,15 @@ impl ServeOptions {
     pub fn max_unsent_bytes(self, max_unsent_bytes: usize) -> Self {
         Self {
             max_unsent_bytes,
+            ..self
+        }
+    }
+
+    /// The most bytes of log that clients may hold (`Client::hold_log`), beyond what the node keeps anyway. Holds overlap, so it bounds
+    /// all of them together. A lower value leaves the existing holds as they are. Default: 0, each hold is refused.
+    pub fn max_hold_bytes(self, max_hold_bytes: u64) -> Self {
+        Self {
+            max_hold_bytes,
             ..self
         }
     }

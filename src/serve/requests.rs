@@ -19,8 +19,6 @@ use crate::serve::owner::Owner;
 const BATCH_COMMANDS: usize = 256;
 /// The calls of a session have this much room beyond `MAX_CALLS`, so that reads keep none out.
 const SESSION_CALLS: usize = 16;
-/// The most fetches that a connection has in flight.
-const MAX_FETCHES: usize = 16;
 
 /// The requests of a connection whose answers are still to come.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,6 +27,7 @@ pub(super) struct InFlight {
     pub(super) calls: usize,
     /// The claims that the node has repeated by itself.
     pub(super) keep_alives: u8,
+    /// The requests that the feeder has.
     pub(super) fetches: usize,
 }
 
@@ -70,7 +69,9 @@ impl Requests {
             }
             wire::CALL => {
                 let (id, call) = Call::decode(body).ok_or_else(malformed)?;
-                if matches!(call, Call::Claim(_)) && from.outbox.version() < 2 {
+                if matches!(call, Call::Claim(_) | Call::Cancel | Call::Hold(_))
+                    && from.outbox.version() < 2
+                {
                     return Err(malformed());
                 }
                 self.take_call(Tag::new(from.connection, true, id), call, from);
@@ -165,6 +166,7 @@ impl Requests {
             _ => wire::MAX_CALLS,
         };
         let started = match call {
+            Call::Cancel => return self.feeder.cancel(tag),
             // The state of such a node says nothing about the group's, so it answers no stale read either.
             _ if self.status.role == Role::OutOfService => {
                 return answers.send(outbox, tag, Outcome::Unavailable, 0, &[]);
@@ -180,12 +182,16 @@ impl Requests {
                     "the node knows no leader, is behind, or is stalled",
                 );
             }
-            Call::Fetch(_) if from.in_flight.fetches >= MAX_FETCHES => {
+            Call::Fetch(_) | Call::Hold(_) if !self.feeder.has_room(from.in_flight.fetches) => {
                 return answers.send(outbox, tag, Outcome::Busy, 0, &[]);
             }
             Call::Fetch(fetch) => {
                 from.in_flight.fetches += 1;
-                return self.feeder.fetch(tag, fetch);
+                return self.feeder.fetch(tag, fetch, outbox.version());
+            }
+            Call::Hold(hold) => {
+                from.in_flight.fetches += 1;
+                return self.feeder.hold(tag, hold);
             }
             Call::Read { consistency, query } => {
                 self.encode(Request::Plain, query);

@@ -47,6 +47,14 @@ impl Node {
     /// # Errors
     /// `Future`, and those of [`Subscription::try_next`].
     pub fn subscribe_at(&self, position: Position) -> Result<Subscription, SubscribeError> {
+        Subscription::new(self.shared(), position, false)?.check_available()
+    }
+
+    /// [`subscribe_at`](Node::subscribe_at) for a caller that asks for a batch at once, and learns of a gap then. It reads no notes.
+    pub(crate) fn subscribe_unread(
+        &self,
+        position: Position,
+    ) -> Result<Subscription, SubscribeError> {
         Subscription::new(self.shared(), position, false)
     }
 
@@ -56,7 +64,7 @@ impl Node {
     /// # Errors
     /// `Compacted`, `Future`, `Stopped`, `Removed`, `Excluded`.
     pub fn subscribe(&self, from: Index) -> Result<Subscription, SubscribeError> {
-        Subscription::new(self.shared(), Position::at(from), true)
+        Subscription::new(self.shared(), Position::at(from), true)?.check_available()
     }
 }
 
@@ -95,6 +103,14 @@ impl Subscription {
             hold: None,
             waker: Arc::default(),
         })
+    }
+
+    fn check_available(mut self) -> Result<Self, SubscribeError> {
+        let next = self.next_index();
+        match self.reader.first_available(next) {
+            first if next < first => Err(SubscribeError::Compacted { first }),
+            _ => Ok(self),
+        }
     }
 
     /// Keeps the log from being compacted past the last batch that was returned, as long as that takes at most `max_bytes` more than the

@@ -54,10 +54,7 @@ impl FeedReader {
         if reader.position.entry > last {
             return Err(SubscribeError::Future { last });
         }
-        match reader.first_available(next) {
-            first if next < first => Err(SubscribeError::Compacted { first }),
-            _ => Ok(reader),
-        }
+        Ok(reader)
     }
 
     pub(super) fn position(&self) -> Position {
@@ -203,7 +200,7 @@ impl FeedReader {
         SubscribeError::Compacted { first }
     }
 
-    fn first_available(&mut self, from: Index) -> Index {
+    pub(super) fn first_available(&mut self, from: Index) -> Index {
         let mut first = from.max(self.first_in_log());
         while let Err(NotesError::Gap { next }) = self.notes(first, first) {
             first = next;

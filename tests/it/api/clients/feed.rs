@@ -1,10 +1,13 @@
 //! The feed and the outputs, as a client gets them.
 
 use std::io;
+use std::time::Duration;
 
 use ringraft::{Batch, ServeOptions, StateMachine};
 use ringraft_client::{Error, Feed, FeedEvent, Options, Position};
+use ringraft_session::wire::{self, Call, Fetch, Outcome, Response};
 
+use super::raw::{Raw, frame};
 use super::{Service, count, echo, outcome};
 use crate::api::answer;
 use crate::{DEADLINE, until_some};
@@ -158,7 +161,7 @@ fn a_compacted_position_gets_the_index_from_which_to_go_on() {
 }
 
 #[test]
-fn the_outputs_of_one_entry_may_be_longer_than_a_reply() {
+fn the_outputs_of_one_entry_may_be_longer_than_a_reply_and_are_read_once() {
     struct Fountain;
     impl StateMachine for Fountain {
         fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
@@ -175,12 +178,162 @@ fn the_outputs_of_one_entry_may_be_longer_than_a_reply() {
     let client = service.client();
     outcome(client.propose(b"+")).expect("applied");
     let (mut feed, mut numbers) = (client.subscribe_at(Position::at(1)), Vec::new());
+    let notes = crate::api::feed::folder(&service._places);
+    assert!(notes.exists());
     while numbers.len() < 5 {
         let batch = feed.wait(DEADLINE).expect("no error").expect("a batch");
+        // The further replies need no file.
+        if notes.exists() {
+            std::fs::remove_dir_all(&notes).expect("removed");
+        }
         numbers.extend(batch.items().filter_map(|item| match item.event {
             FeedEvent::Output(output) => Some(output[0]),
             _ => None,
         }));
     }
     assert_eq!(numbers, [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn a_thousand_idle_fetches_wait_while_another_is_served_and_end_when_cancelled() {
+    let service = Service::one(&ServeOptions::new());
+    let client = service.client();
+    let end = outcome(client.propose(b"+")).expect("applied").index + 1;
+    let mut raw = Raw::greeted(service.addresses[0]);
+    let mut answers_to = |calls: Vec<(u32, Call<'_>)>, count| {
+        let frames = calls
+            .iter()
+            .flat_map(|(id, call)| frame(wire::CALL, |out| call.encode(*id, out)));
+        raw.send(&Vec::from_iter(frames));
+        let mut answers = Vec::new();
+        while answers.len() < count {
+            let frame = raw.next().expect("it is open");
+            let mut body = &frame.body[..];
+            while frame.kind == wire::ANSWERS
+                && let Some(answer) = Response::decode(&mut body)
+            {
+                answers.push((answer.id, answer.outcome));
+            }
+        }
+        answers
+    };
+    let fetch = |index| {
+        Call::Fetch(Fetch {
+            position: Position::at(index),
+            wait_ms: u32::MAX,
+            outputs_only: true,
+        })
+    };
+    let calls = (0..1000)
+        .map(|id| (id, fetch(end)))
+        .chain([(1000, fetch(1))]);
+    assert_eq!(answers_to(calls.collect(), 1), [(1000, Outcome::Done)]);
+    // The first two ids have no fetch.
+    let cancels = [1000, 7777, 5, 5, 999].map(|id| (id, Call::Cancel));
+    assert_eq!(
+        answers_to(cancels.into(), 2),
+        [5, 999].map(|id| (id, Outcome::Unavailable))
+    );
+    count(client.propose(b"+"));
+    assert!(
+        answers_to(Vec::new(), 998)
+            .iter()
+            .all(|it| it.1 == Outcome::Done)
+    );
+}
+
+#[test]
+fn a_dropped_feed_leaves_no_request_behind() {
+    let service = Service::one(&ServeOptions::new());
+    let client = service.client_with(Options::new().max_pending(1));
+    let end = outcome(client.propose(b"+")).expect("applied").index + 1;
+    for _ in 0..100 {
+        let batch = client.subscribe_at(Position::at(end)).wait(Duration::ZERO);
+        assert!(batch.expect("no error").is_none());
+    }
+    assert_eq!(super::total(&client), 1);
+}
+
+#[test]
+fn feeds_with_more_answers_than_a_connection_takes_all_catch_up() {
+    let service = Service::one(&ServeOptions::new().max_unsent_bytes(1));
+    let client = service.client();
+    (0..10).for_each(|_| _ = count(client.propose(&[7; 60_000])));
+    let mut feeds = Vec::from_iter((0..30).map(|_| (client.subscribe_at(Position::at(1)), 0)));
+    crate::until("all have caught up", || {
+        for (feed, items) in &mut feeds {
+            let batch = feed.wait(Duration::ZERO).expect("no error");
+            *items += batch.map_or(0, |batch| batch.items().count());
+            assert!(*items == 20 || !feed.is_caught_up(), "after {items} items");
+        }
+        feeds.iter().all(|(feed, _)| feed.is_caught_up())
+    });
+    let mut feed = client.subscribe_at(feeds[0].0.position());
+    assert!(!feed.is_caught_up());
+    crate::until("a feed without items learns it too", || {
+        feed.wait(Duration::ZERO).expect("no error").is_none() && feed.is_caught_up()
+    });
+}
+
+#[test]
+fn a_client_holds_the_log_of_every_node_until_it_releases_it() {
+    let options = ServeOptions::new().max_hold_bytes(1 << 30);
+    let service = Service::start(3, &options, echo, |builder| builder.trailing_entries(0));
+    let client = service.client_with(Options::new().connection_timeout(DEADLINE));
+    let firsts_after_snapshots = || {
+        (0..4).for_each(|_| _ = count(client.propose(&[7; 60_000])));
+        for node in &service.nodes {
+            crate::until("it follows", || {
+                node.until_caught_up().and_then(answer).is_ok()
+            });
+        }
+        service.nodes.iter().map(|node| {
+            node.snapshot().and_then(answer).expect("taken");
+            node.status().first
+        })
+    };
+    client
+        .hold_log("export", Position::at(1), 1 << 30)
+        .expect("held");
+    (0..4).for_each(|_| assert!(firsts_after_snapshots().eq([1; 3])));
+    client.release_hold("export").expect("released");
+    crate::until("the log is compacted", || {
+        firsts_after_snapshots().min() > Some(1)
+    });
+}
+
+#[test]
+fn a_hold_beyond_the_limits_is_refused_and_changes_no_other() {
+    let service = Service::one(&ServeOptions::new().max_hold_bytes(1000));
+    let (node, client) = (
+        &service.nodes[0],
+        service.client_with(Options::new().connection_timeout(DEADLINE)),
+    );
+    let hold = |name: &str, max_bytes| client.hold_log(name, Position::at(2), max_bytes);
+    (0..32).for_each(|name| hold(&name.to_string(), 1000).expect("held"));
+    node.hold_log("own", Position::at(1), 1 << 30)
+        .expect("the embedder has room");
+    let (before, long) = (node.holds(), "n".repeat(49));
+    for (name, max_bytes, says) in [
+        ("0", 1001, "max_hold_bytes"),
+        ("32", 1, "32 holds"),
+        ("", 1, "name"),
+        (&long, 1, "name"),
+    ] {
+        let refused = hold(name, max_bytes);
+        assert!(
+            matches!(&refused, Err(Error::HoldRefused(why)) if why.contains(says)),
+            "{refused:?}"
+        );
+    }
+    client
+        .release_hold("own")
+        .expect("it has none of that name");
+    assert_eq!(node.holds(), before);
+    client.hold_log("0", Position::at(3), 1000).expect("moved");
+    assert!(
+        node.holds()
+            .iter()
+            .any(|it| it.name == "client/0" && it.from == 3)
+    );
 }

@@ -1,0 +1,129 @@
+//! A fetch names a position, and gets one batch. If there is none, it waits for a while.
+
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use ringraft_session::wire::{Fetch, Outcome};
+
+use crate::node::Node;
+use crate::node::subscription::Subscription;
+use crate::node::subscription::error::SubscribeError;
+use crate::serve::answers::Tag;
+use crate::serve::feeder::replies::Replies;
+use crate::types::Index;
+
+/// The longest time for which a fetch waits.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
+/// An answer of the feeder.
+pub(in crate::serve) struct Fetched {
+    pub(in crate::serve) tag: Tag,
+    pub(in crate::serve) outcome: Outcome,
+    pub(in crate::serve) value: u64,
+    pub(in crate::serve) bytes: Vec<u8>,
+}
+
+impl Fetched {
+    pub(super) fn text(tag: Tag, outcome: Outcome, text: &str) -> Self {
+        Self {
+            tag,
+            outcome,
+            value: 0,
+            bytes: text.into(),
+        }
+    }
+}
+
+/// A fetch without an answer.
+pub(super) struct OpenFetch {
+    /// Its position moves past the batches without a wanted item.
+    fetch: Fetch,
+    subscription: Option<Subscription>,
+    /// The value of the answer: the commit index at the first step in which the node was fit. Version 1 has 0 there.
+    committed: Option<Index>,
+    pub(super) deadline: Instant,
+}
+
+/// The state of a fetch after a step.
+pub(super) enum Step {
+    Answered(Fetched),
+    /// The batch had no wanted item, and the next one may be there.
+    Ready,
+    /// The waker is woken when there may be a batch.
+    Idle,
+}
+
+impl OpenFetch {
+    pub(super) fn new(fetch: Fetch, version: u16) -> Self {
+        Self {
+            fetch,
+            subscription: None,
+            committed: (version < 2).then_some(0),
+            deadline: Instant::now() + MAX_WAIT.min(Duration::from_millis(fetch.wait_ms.into())),
+        }
+    }
+
+    /// Reads one batch at most.
+    pub(super) fn step(
+        &mut self,
+        tag: Tag,
+        node: &Node,
+        replies: &mut Replies,
+        now: Instant,
+        waker: &Waker,
+    ) -> Step {
+        if self.committed.is_none() && node.fitness().is_ok() {
+            self.committed = Some(node.shared().watermarks.committed.get());
+        }
+        let bytes = match self.poll_reply(node, replies, waker) {
+            Poll::Ready(Err(error)) => return Step::Answered(failure(tag, &error)),
+            Poll::Ready(Ok(Some(reply))) => reply,
+            _ if now >= self.deadline => self.fetch.position.to_bytes().into(),
+            Poll::Ready(Ok(None)) => return Step::Ready,
+            Poll::Pending => return Step::Idle,
+        };
+        Step::Answered(Fetched {
+            tag,
+            outcome: Outcome::Done,
+            value: self.committed.unwrap_or(0),
+            bytes,
+        })
+    }
+
+    /// The reply for the next batch; `None` if that has no wanted item.
+    fn poll_reply(
+        &mut self,
+        node: &Node,
+        replies: &mut Replies,
+        waker: &Waker,
+    ) -> Poll<Result<Option<Vec<u8>>, SubscribeError>> {
+        let fetch = self.fetch;
+        if let Some(reply) = replies.kept(&fetch) {
+            return Poll::Ready(Ok(Some(reply)));
+        }
+        let subscription = match &mut self.subscription {
+            Some(subscription) => subscription,
+            None => self
+                .subscription
+                .insert(node.subscribe_unread(fetch.position)?),
+        };
+        let batch = subscription.poll_next(&mut Context::from_waker(waker));
+        self.fetch.position = subscription.position();
+        batch.map_ok(|batch| replies.encode(&fetch, &batch))
+    }
+}
+
+fn failure(tag: Tag, error: &SubscribeError) -> Fetched {
+    let (outcome, value) = match error {
+        SubscribeError::Compacted { first } => (Outcome::Compacted, *first),
+        SubscribeError::OtherHistory => (Outcome::OtherHistory, 0),
+        SubscribeError::Damaged { .. } => (Outcome::Failed, 0),
+        _ => (Outcome::Unavailable, 0),
+    };
+    Fetched {
+        tag,
+        outcome,
+        value,
+        bytes: error.to_string().into(),
+    }
+}
