@@ -437,6 +437,12 @@ impl<D: Dir> Preallocator<D> {
             len *= GROWTH;
         }
         self.add(Job::Preallocate { len, least });
+        // A snapshot has only the rest of this segment to make room, and on busy cores the thread
+        // may take that long to find out that there is none.
+        if self.dir.free_bytes().is_some_and(|free| free < before) {
+            self.jobs.is_hurried.store(true, Ordering::Relaxed);
+            self.jobs.work();
+        }
     }
 
     pub(crate) fn is_requested(&self) -> bool {

@@ -497,12 +497,11 @@ fn a_full_disk_is_freed_by_an_early_snapshot() {
     let node = start(volume.0.path(), &Hold::default(), false, |config| {
         config.group.trailing_entries = 1 << 20;
     });
-    // Three times the volume. The pauses in which a snapshot is written keep the test independent of the speed of the machine.
+    // Three times the volume, whose three long segments take 384 commands. The node asks for a
+    // snapshot after 372 at most, and the wait gives its threads the time for that.
     for _ in 0..1500 {
-        commit(&node, &[7; 8000]);
-        until("no snapshot is being taken", || {
-            node.status().snapshot.taking.is_none()
-        });
+        let last = commit(&node, &[7; 8000]).index;
+        until("the log is dropped", || last < node.status().first + 378);
     }
     assert!(node.status().first > 1000, "{:?}", node.status());
 }
