@@ -28,8 +28,8 @@ const SECOND_US: u64 = 1_000_000;
 const NEVER: u64 = u64::MAX;
 
 pub(crate) struct DigestTrigger {
-    /// The bits that are 0 in a digest index; all, while there is nothing to compare.
-    mask: u64,
+    /// There is nothing to compare: neither a digest of the state, nor an output.
+    is_off: bool,
     /// The log time of the last digest index, in seconds.
     second: u64,
     /// The applied index when the timer was set, or when it last expired.
@@ -49,7 +49,7 @@ impl DigestTrigger {
     pub(crate) fn new(config: &GroupConfig, applied: Index, network: Waker) -> Self {
         let before_rest_us = config.rest_after.map_or(NEVER, micros) / 4;
         Self {
-            mask: INTERVAL - 1,
+            is_off: false,
             second: NEVER,
             seen: applied,
             due_us: 0,
@@ -63,12 +63,8 @@ impl DigestTrigger {
     /// The next index after `applied` at which a batch has to end.
     #[inline]
     pub(super) fn next_digest_index(&self, applied: Index) -> Index {
-        (applied | self.mask).saturating_add(1)
-    }
-
-    #[inline]
-    fn is_off(&self) -> bool {
-        self.mask == u64::MAX
+        let mask = if self.is_off { u64::MAX } else { INTERVAL - 1 };
+        (applied | mask).saturating_add(1)
     }
 
     pub(super) fn deadline_us(&self) -> u64 {
@@ -81,7 +77,7 @@ impl Apply {
     #[inline]
     pub(super) fn digest_between_seconds(&mut self, target: Index) -> Result<Index, Fault> {
         let trigger = &self.digests;
-        if trigger.is_off() || target - self.applied > MAX_SEARCHED {
+        if trigger.is_off || target - self.applied > MAX_SEARCHED {
             return Ok(target);
         }
         // SAFETY: as in `apply_committed`; these entries are committed, and not applied yet.
@@ -121,12 +117,12 @@ impl Apply {
     #[inline]
     pub(super) fn digest_when_idle(&mut self, now_us: u64) -> Result<(), Fault> {
         if self.begins_to_compare() {
-            self.digests.mask = INTERVAL - 1;
+            self.digests.is_off = false;
             self.digests.due_us = now_us;
         }
         let trigger = &mut self.digests;
         let is_waiting = trigger.due_us != NEVER;
-        if trigger.is_off() || is_waiting && now_us < trigger.due_us {
+        if trigger.is_off || is_waiting && now_us < trigger.due_us {
             return Ok(());
         }
         if std::mem::replace(&mut trigger.seen, self.applied) != self.applied {
@@ -141,7 +137,7 @@ impl Apply {
     /// Whether a group without digests of its state has turned out to have outputs.
     #[inline]
     pub(super) fn begins_to_compare(&self) -> bool {
-        self.digests.is_off() && self.has_outputs()
+        self.digests.is_off && self.has_outputs()
     }
 
     #[inline]
@@ -156,7 +152,7 @@ impl Apply {
         let has_outputs = self.has_outputs();
         let trigger = &mut self.digests;
         if !trigger.has_state && !has_outputs {
-            trigger.mask = u64::MAX;
+            trigger.is_off = true;
             trigger.due_us = NEVER;
         }
         // Before the first entry each node has its own settings.

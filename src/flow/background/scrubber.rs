@@ -60,6 +60,13 @@ struct Repair<D: Dir> {
     requests: u32,
 }
 
+/// The files that a pass has still to read after the log, in this order.
+#[derive(Default)]
+struct Unread {
+    snapshots: Vec<SnapshotId>,
+    notes: Option<NotesCheck>,
+}
+
 pub(super) struct Scrubber<D: Dir> {
     log: Scrub<D>,
     repair: Option<Box<Repair<D>>>,
@@ -67,10 +74,8 @@ pub(super) struct Scrubber<D: Dir> {
     /// The last repair of this pass. Found damaged again, it is not repeated.
     last_repair: Option<Box<(String, Index)>>,
     snapshots: Snapshots<D>,
-    /// Snapshots that this pass has still to read; `None` while it reads the log.
-    unread: Option<Vec<SnapshotId>>,
-    /// The check of the notes, which follows the snapshots.
-    notes: Option<Box<NotesCheck>>,
+    /// `None` while the pass reads the log.
+    unread: Option<Box<Unread>>,
     every_us: u64,
     step_bytes: u64,
     due_us: u64,
@@ -94,7 +99,6 @@ impl<D: Dir> Scrubber<D> {
             last_repair: None,
             snapshots,
             unread: None,
-            notes: None,
             every_us,
             step_bytes: (config.host.scrub_bytes_per_second / (1_000_000 / STEP_US))
                 .clamp(1, PIECE_BYTES as u64),
@@ -109,7 +113,10 @@ impl<D: Dir> Scrubber<D> {
 
     /// Whether the next step is due, and reads a whole snapshot.
     pub(super) fn reads_snapshot(&self, now_us: u64) -> bool {
-        let has_unread = self.unread.as_ref().is_some_and(|ids| !ids.is_empty());
+        let has_unread = self
+            .unread
+            .as_ref()
+            .is_some_and(|it| !it.snapshots.is_empty());
         has_unread && self.is_booked && now_us >= self.due_us
     }
 
@@ -129,7 +136,9 @@ impl<D: Dir> Scrubber<D> {
         if !std::mem::replace(&mut self.is_booked, true) {
             // A snapshot is read at once, after the pause for its bytes.
             let unread = self.unread.as_ref();
-            let bytes = unread.map_or(self.step_bytes, |ids| ids.last().map_or(0, |id| id.bytes));
+            let bytes = unread.map_or(self.step_bytes, |it| {
+                it.snapshots.last().map_or(0, |id| id.bytes)
+            });
             self.due_us = now_us.saturating_add(shared.budgets.scrubbing.spend(now_us, bytes));
             return None;
         }
@@ -146,7 +155,10 @@ impl<D: Dir> Scrubber<D> {
             return Some(ScrubEvent::Missing(path));
         }
         if step.finished {
-            self.unread = Some(self.snapshots.list());
+            self.unread = Some(Box::new(Unread {
+                snapshots: self.snapshots.list(),
+                notes: NotesCheck::begin(&shared.subscribers.notes),
+            }));
             self.last_repair = None;
         }
         let bad = step.damage?;
@@ -245,13 +257,9 @@ impl<D: Dir> Scrubber<D> {
     /// Reads a piece of the notes. The pass ends with their last one.
     fn read_notes(&mut self, now_us: u64, shared: &Shared) {
         let (files, mut bytes) = (&shared.subscribers.notes, 0);
-        let mut check = self
-            .notes
-            .take()
-            .or_else(|| NotesCheck::begin(files).map(Box::new));
+        let check = &mut self.unread.get_or_insert_default().notes;
         while let Some(notes) = check.as_mut().filter(|it| !it.is_finished()) {
             if bytes >= PIECE_BYTES as u64 {
-                self.notes = check;
                 self.due_us = now_us.saturating_add(shared.budgets.scrubbing.spend(now_us, bytes));
                 return;
             }
@@ -274,14 +282,14 @@ impl<D: Dir> Scrubber<D> {
     }
 
     fn read_snapshot(&mut self, now_us: u64, shared: &Shared) -> Option<Damage> {
-        let Some(id) = self.unread.as_mut().and_then(Vec::pop) else {
+        let Some(id) = self.unread.as_mut().and_then(|it| it.snapshots.pop()) else {
             self.read_notes(now_us, shared);
             return None;
         };
         let error = verify(&self.snapshots, id, shared, |_| ()).err()?;
         if error.is_exhausted() {
             // Out of memory or descriptors: that says nothing about the file.
-            self.unread.get_or_insert_default().push(id);
+            self.unread.get_or_insert_default().snapshots.push(id);
             self.due_us = now_us + STEP_US;
             return None;
         }
