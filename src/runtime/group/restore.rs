@@ -13,9 +13,10 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use storage::feed::FeedStart;
-use storage::{Dir, Log, Membership, Recovered, SnapshotMeta, StorageError, StoredHold};
+use storage::{Dir, Log, Membership, Reader, Recovered, SnapshotMeta, StorageError, StoredHold};
 
 use crate::config::Config;
+use crate::entry::{KIND_COMMAND, KIND_VERSION};
 use crate::error::{StartError, StateMachineError, StateMachineFailure};
 use crate::flow::apply::history::stamp_in;
 use crate::flow::apply::settings;
@@ -70,11 +71,15 @@ fn check_version(
     machine: &dyn StateMachine,
     opened: &Opened,
     recovered: &Recovered,
+    log: &Reader,
 ) -> Result<(), StartError> {
     let index = opened.last.0;
     let saved = opened.checkpoint.as_ref().map(|it| it.version_in_force);
     let version = match (index, recovered.last_index) {
         (0, 0) => 0,
+        (0, _) if !opened.is_durable && machine.version_in_force() > 0 => machine
+            .version_in_force()
+            .min(version_of_first_command(log).unwrap_or(u16::MAX)),
         // The state may be ahead of its checkpoint.
         _ => machine.version_in_force().max(saved.unwrap_or(0)),
     };
@@ -83,6 +88,24 @@ fn check_version(
     }
     let failed = |failure| StartError::StateMachine(StateMachineError::new("open", index, failure));
     attempt(|| check_in_force(machine, version)).map_err(failed)
+}
+
+/// A state that has applied no command cannot have a later version than this one. `None`: the log
+/// has no command, or lacks its beginning.
+fn version_of_first_command(log: &Reader) -> Option<u16> {
+    let (mut next, mut version) = (1, 0);
+    while next <= log.written() {
+        let slice = log.slice(next, log.written(), 64 << 10)?;
+        for (header, payload) in slice.entries() {
+            match header.kind {
+                KIND_COMMAND => return Some(version),
+                KIND_VERSION => version = version.max(u16::from_le_bytes(payload.try_into().ok()?)),
+                _ => {}
+            }
+        }
+        next = slice.last() + 1;
+    }
+    None
 }
 
 /// Brings the machine to a state from which the log continues.
@@ -94,7 +117,7 @@ pub(crate) fn restore_state<D: Dir>(
 ) -> Result<StartState, StartError> {
     settings::check_length(machine)?;
     let opened = open_machine(machine)?;
-    check_version(machine, &opened, recovered)?;
+    check_version(machine, &opened, recovered, &log.reader())?;
     let (own, stamp) = opened.resumes;
     let (first, last) = (recovered.first_index, recovered.last_index);
     let in_force = recovered.memberships().last();

@@ -450,15 +450,20 @@ fn a_listed_node_is_added_only_after_its_upgrade() {
 #[test]
 fn a_machine_that_sets_its_version_wrongly_does_not_run() {
     let places = single();
-    let hasty = App {
-        switches: vec![0],
-        ..release(1)
-    };
-    let error = places.builder(1).start(hasty).expect_err("refused");
-    assert!(
-        error.to_string().contains("is 1, and has to be 0"),
-        "{error}"
-    );
+    for _ in ["without a log", "with a command of version 0"] {
+        let hasty = App {
+            switches: vec![0],
+            ..release(1)
+        };
+        let error = places.builder(1).start(hasty).expect_err("refused");
+        assert!(
+            error.to_string().contains("is 1, and has to be 0"),
+            "{error}"
+        );
+        let node = places.start(0, release(0));
+        commit(&node, &[0]);
+        node.shutdown().expect("it stops in order");
+    }
     let deaf = App {
         ignores_upgrade: true,
         ..release(1)
