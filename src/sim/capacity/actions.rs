@@ -159,6 +159,9 @@ impl Testbed<'_> {
 
     /// Begins or ends a fault on these servers.
     pub(super) fn set_fault(&mut self, fault: Fault, hosts: &[usize], is_on: bool) -> CheckResult {
+        if is_on {
+            self.fault_us = self.now_us;
+        }
         for &host in hosts {
             let verb = if is_on { "begins" } else { "ends" };
             trace!(self, "n{} {verb} {}", host + 1, fault.name());

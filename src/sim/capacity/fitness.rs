@@ -25,6 +25,16 @@ impl Testbed<'_> {
             + 2 * link.time_us(self.plan.command_bytes)
             + 2 * ELECTION_US;
         for &(at, loaded_us) in &self.clients.loaded {
+            let hosts = self.servers.iter().filter_map(|it| it.running.as_ref());
+            let commits = hosts.map(|it| {
+                it.nodes.all[at.group]
+                    .process
+                    .shared
+                    .watermarks
+                    .committed
+                    .get()
+            });
+            let commit = commits.fold(0, u64::max);
             let server = &mut self.servers[at.host];
             let Some(running) = &mut server.running else {
                 continue;
@@ -38,7 +48,11 @@ impl Testbed<'_> {
                     node.false_alarms = 0;
                     let fit_us = *node.fit_since_us.get_or_insert(self.now_us);
                     let served_us = last.map_or(loaded_us, |it| it.ended_us);
-                    if self.now_us > (served_us + ADMIT_US).max(fit_us + first_request_us) {
+                    // A node that has caught up needs the usual time to notice the next fault.
+                    let has_caught_up = node.process.shared.watermarks.applied.get() >= node.missed;
+                    let is_interrupted = has_caught_up && fit_us < self.fault_us + first_request_us;
+                    let due_us = fit_us + first_request_us + u64::from(is_interrupted) * ADMIT_US;
+                    if self.now_us > due_us.max(served_us + ADMIT_US) {
                         let ms = (self.now_us - served_us) / 1_000;
                         let facts =
                             format!("n{id} g{group} is fit after {ms} ms without a success");
@@ -47,7 +61,7 @@ impl Testbed<'_> {
                 }
                 Err(unfit) => {
                     self.counts.add("path: node is unfit");
-                    node.fit_since_us = None;
+                    (node.fit_since_us, node.missed) = (None, commit);
                     let serves = last.is_some_and(|it| self.now_us < it.ended_us + SECOND_US);
                     let is_wrong = serves && !server.disk.hangs;
                     node.false_alarms = if is_wrong { node.false_alarms + 1 } else { 0 };

@@ -58,6 +58,8 @@ const LEADER: usize = 0;
 struct Testbed<'a> {
     plan: Plan,
     now_us: u64,
+    /// When the last fault has begun.
+    fault_us: u64,
     steps: u64,
     most_steps: u64,
     number: HostNumber,
@@ -128,6 +130,7 @@ impl<'a> Testbed<'a> {
         Self {
             plan,
             now_us: 0,
+            fault_us: 0,
             steps: 0,
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),

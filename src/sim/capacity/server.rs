@@ -145,6 +145,8 @@ pub(super) struct ScheduledNode {
     pub(super) process: Process,
     /// The first of the consecutive checks at which it was fit.
     pub(super) fit_since_us: Option<u64>,
+    /// The highest commit index in its group when it was last seen unfit.
+    pub(super) missed: u64,
     /// The consecutive checks at which it was unfit although it served.
     pub(super) false_alarms: u32,
     directory: Memory,
@@ -285,6 +287,7 @@ impl Testbed<'_> {
             running.nodes.all.push(ScheduledNode {
                 process,
                 fit_since_us: None,
+                missed: 0,
                 false_alarms: 0,
                 directory: directory.clone(),
                 wake_us: 0,

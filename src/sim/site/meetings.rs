@@ -31,7 +31,12 @@ impl Site<'_> {
             return Ok(());
         };
         let is_ordered = cause == ExclusionCause::Reset && of.was_reset;
-        if is_holder(of, server) && !is_ordered && !of.is_rolled_back {
+        // The group may have become settled since the stop, which was checked then.
+        let is_new = !server
+            .running
+            .as_ref()
+            .is_some_and(|it| it.was_excluded_before);
+        if is_new && is_holder(of, server) && !is_ordered && !of.is_rolled_back {
             violation(
                 "a settled group is not stopped",
                 format!("s{at}: {cause:?}"),

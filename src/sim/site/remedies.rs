@@ -17,6 +17,7 @@
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 //! | a wrong address has stopped the cluster beside, and is corrected | empties its nodes that have joined the site's group, and resumes the others |
 //! | a node beside stays out of its group, where an empty node of the site has taken its open seat | removes it, lets it join, and adds it |
+//! | the empty nodes beside have met the site before their founding, and wait to join it | empties all of them |
 //! | after a rollback, some members serve and others do not | empties the directories of the others |
 //! | there is no leader, and the only members left have missed later changes of the members | resets the members on one of them |
 
@@ -62,7 +63,9 @@ impl Site<'_> {
                 || self.resume_beside()?
                 || self.empty_outsiders()?
                 || self.correct_leaving_lists()?
-                || self.reset_outdated_members()?;
+                || self.reset_outdated_members()?
+                || self.found_beside_anew()?
+                || self.rejoin_beside()?;
             match self.check_calm_site()? {
                 None => return Ok(()),
                 Some(still) => wrong = still,
@@ -174,10 +177,27 @@ impl Site<'_> {
         Ok(self.remedy("remedy: cluster beside resumed", &excluded))
     }
 
+    fn found_beside_anew(&mut self) -> Applied {
+        let beside =
+            Vec::from_iter((OWN..self.servers.len()).filter(|at| self.servers[*at].is_on()));
+        let mut histories = beside.iter().filter_map(|at| self.servers[*at].dir.history);
+        if histories.any(|it| self.histories[it].is_beside) {
+            return Ok(false);
+        }
+        beside.iter().try_for_each(|at| self.empty_directory(*at))?;
+        for &at in &beside {
+            self.restart_all(&[at], &self.servers[at].list.clone())?;
+        }
+        Ok(self.remedy("remedy: cluster beside founded anew", &beside))
+    }
+
     /// With the same name and ids, only addresses tell two clusters apart, and an open seat counts at any.
     fn rejoin_beside(&mut self) -> Applied {
         let beside = OWN..self.servers.len();
-        let Some(serving) = beside.clone().find(|at| self.served[*at].is_some()) else {
+        let Some(serving) = beside
+            .clone()
+            .find(|at| self.served[*at].is_some_and(|it| self.histories[it].is_beside))
+        else {
             return Ok(false);
         };
         let (history, members) = (self.served[serving], &self.servers[serving].dir.members);

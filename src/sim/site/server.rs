@@ -90,6 +90,8 @@ pub(super) struct Running {
     /// The version of the members that the checks have seen.
     pub(super) members_version: u64,
     pub(super) is_excluded: bool,
+    /// An earlier process has stored the exclusion.
+    pub(super) was_excluded_before: bool,
     /// Bits of the tasks that may have work. None: it sleeps until `wake_us` at the latest.
     pub(super) runnable: u16,
     pub(super) wake_us: u64,
@@ -254,12 +256,14 @@ impl Site<'_> {
         self.network
             .state()
             .listen(at, id.into(), &server.address, cluster);
+        let was_excluded_before = process.shared.report.exclusion().is_some();
         let running = server.running.insert(Running {
             process,
             connections: SimConnections::new(at, self.network.clone()),
             states,
             members_version: u64::MAX,
             is_excluded: false,
+            was_excluded_before,
             runnable: ALL_TASKS,
             wake_us: u64::MAX,
             spins: 0,
