@@ -46,10 +46,15 @@ impl Client {
         Engine::new(addresses, options).and_then(Self::start)
     }
 
-    /// A client of the same group with only the address at this place of the list. `None` after the last one.
-    pub(crate) fn of_address(&self, place: usize) -> Option<io::Result<Self>> {
-        let engine = lock(&self.0.state).engine.of_address(place)?;
-        Some(engine.and_then(Self::start))
+    /// The address at this place of the list. `None` after the last one.
+    pub(crate) fn address(&self, place: usize) -> Option<String> {
+        lock(&self.0.state).engine.address(place)
+    }
+
+    /// A client of the same group with only this address.
+    pub(crate) fn of_address(&self, address: &str) -> io::Result<Self> {
+        let engine = lock(&self.0.state).engine.of_address(address)?;
+        Self::start(engine)
     }
 
     /// Cancels the fetch with this number. The caller keeps its `Pending` until then, so no waker is dropped under the lock.

@@ -74,18 +74,22 @@ impl<T> Engine<T> {
     }
 
     /// An engine for the same group with only one of the addresses. It gives up as soon as that node counts as silent.
-    pub(crate) fn of_address(&self, place: usize) -> Option<io::Result<(Self, Poller)>> {
+    pub(crate) fn of_address(&self, address: &str) -> io::Result<(Self, Poller)> {
         let options = self
             .options
             .clone()
             .prefer_leader(false)
             .timeout(self.options.connection_timeout);
-        let made = Self::new([self.finder.address(place)?], &options);
-        Some(made.map(|(mut engine, poller)| {
+        let made = Self::new([address], &options);
+        made.map(|(mut engine, poller)| {
             engine.finder.first = self.finder.first;
             engine.times_silence = true;
             (engine, poller)
-        }))
+        })
+    }
+
+    pub(crate) fn address(&self, place: usize) -> Option<String> {
+        self.finder.address(place).map(String::from)
     }
 
     pub(crate) fn set_addresses(&mut self, addresses: Vec<String>) {

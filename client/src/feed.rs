@@ -200,8 +200,8 @@ impl Feed {
         };
         let client = self
             .client
-            .of_address(place)
-            .and_then(Result::ok)
+            .address(place)
+            .and_then(|address| self.client.of_address(&address).ok())
             .ok_or_else(|| damage.take().unwrap_or(Error::Compacted { first }))?;
         self.detour = Some(Detour {
             client,

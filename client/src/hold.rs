@@ -1,5 +1,7 @@
 //! Named holds, which keep the log for a subscriber. Each node has its own, so a change goes to every address.
 
+use std::net::{SocketAddr, ToSocketAddrs};
+
 use ringraft_session::Position;
 use ringraft_session::wire::{Call, Hold, MAX_HOLD_NAME_BYTES};
 
@@ -12,7 +14,7 @@ impl Client {
     ///
     /// Call it again from time to time with the stored position. A hold that is never moved keeps the last `max_bytes`; 0 releases it.
     ///
-    /// **Blocks** while it connects to each address, for about [`connection_timeout`](crate::Options::connection_timeout) at most.
+    /// **Blocks** while it resolves the names, and while it connects to each address, for about [`connection_timeout`](crate::Options::connection_timeout) at most.
     ///
     /// # Errors
     /// `HoldRefused`, for example beyond a node's `ServeOptions::max_hold_bytes`. `Unavailable`, `Refused` or `Failed` if a node has not
@@ -31,7 +33,9 @@ impl Client {
             max_bytes,
         });
         let requests = (0..)
-            .map_while(|place| self.of_address(place))
+            .map_while(|place| self.address(place))
+            .flat_map(|name| nodes_of(&name, name.to_socket_addrs().unwrap_or_default()))
+            .map(|address| self.of_address(&address))
             .map(|client| {
                 let client = client.map_err(|error| {
                     Error::Failed(format!("cannot open a further connection: {error}"))
@@ -53,5 +57,31 @@ impl Client {
     /// As there.
     pub fn release_hold(&self, name: &str) -> Result<(), Error> {
         self.hold_log(name, Position::at(1), 0)
+    }
+}
+
+/// The nodes behind a name that has resolved to `found`. One node may have an address in both families.
+fn nodes_of(name: &str, found: impl IntoIterator<Item = SocketAddr>) -> Vec<String> {
+    let (v4, v6): (Vec<_>, Vec<_>) = found.into_iter().partition(SocketAddr::is_ipv4);
+    match &std::cmp::max_by_key(v6, v4, Vec::len)[..] {
+        [] | [_] => vec![name.into()],
+        several => several.iter().map(SocketAddr::to_string).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_of_several_nodes_stands_for_each() {
+        let of =
+            |found: &[&str]| nodes_of("all:1", found.iter().map(|it| it.parse().expect("valid")));
+        assert_eq!(of(&[]), ["all:1"]);
+        assert_eq!(of(&["127.0.0.1:1", "[::1]:1"]), ["all:1"]);
+        assert_eq!(
+            of(&["127.0.0.1:1", "[::1]:1", "127.0.0.2:1"]),
+            ["127.0.0.1:1", "127.0.0.2:1"]
+        );
     }
 }

@@ -50,7 +50,7 @@ impl Apply {
         // That compaction overrides the holds, and would lose other outputs in place of these.
         if wait.failures.is_multiple_of(FAILURES_UNTIL_COMPACTION)
             && error.is_disk_full()
-            && self.shared.subscribers.first_held(|_| 0).is_none()
+            && !self.is_log_held()
         {
             self.shared.handoff.report_full_disk();
         }
@@ -63,6 +63,14 @@ impl Apply {
                 "feed not saved, so the node applies no further entry until it is: {error}"
             );
         }
+    }
+
+    /// Whether a hold, within its bound, needs entries that the newest snapshot covers.
+    fn is_log_held(&self) -> bool {
+        let snapshot = self.shared.report.snapshots().index.unwrap_or(0);
+        let earliest = |bytes| self.reader.extent().back_from(snapshot, bytes);
+        let held = self.shared.subscribers.first_held(earliest);
+        held.is_some_and(|held| held < snapshot)
     }
 
     /// Covers the applied entries with blocks of notes.
