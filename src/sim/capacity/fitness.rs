@@ -3,6 +3,7 @@
 use crate::sim::capacity::checks::TELLS_TRUTH;
 use crate::sim::capacity::{ELECTION_US, SECOND_US, Testbed};
 use crate::sim::invariants::{CheckResult, violation};
+use crate::unfit::Unfit;
 
 /// The time after which a node that does no work must say so.
 pub(super) const ADMIT_US: u64 = 13 * ELECTION_US;
@@ -39,6 +40,7 @@ impl Testbed<'_> {
             let Some(running) = &mut server.running else {
                 continue;
             };
+            let is_stalled = server.disk.is_stalled_at(self.now_us + SECOND_US);
             let (id, group) = (at.id(), at.group + 1);
             let node = &mut running.nodes.all[at.group];
             let successes = self.clients.successes_since(0);
@@ -63,7 +65,8 @@ impl Testbed<'_> {
                     self.counts.add("path: node is unfit");
                     (node.fit_since_us, node.missed) = (None, commit);
                     let serves = last.is_some_and(|it| self.now_us < it.ended_us + SECOND_US);
-                    let is_wrong = serves && !server.disk.hangs;
+                    let is_wrong =
+                        serves && !server.disk.hangs && !(unfit == Unfit::Disk && is_stalled);
                     node.false_alarms = if is_wrong { node.false_alarms + 1 } else { 0 };
                     if node.false_alarms > MAX_FALSE_ALARMS {
                         let facts = format!("n{id} g{group} serves, and stays unfit: {unfit:?}");

@@ -36,11 +36,19 @@ pub(super) struct Disk {
     pub(super) flush_us: u64,
     pub(super) bytes_per_second: u64,
     pub(super) hangs: bool,
+    /// The disk has hung, and has not written the bytes of that time yet.
+    is_behind: bool,
     /// When the bytes of all flushes so far are written.
     written_us: u64,
 }
 
 impl Disk {
+    /// Whether the disk hangs, or will still be writing the backlog of a hang at this time.
+    pub(super) fn is_stalled_at(&mut self, time_us: u64) -> bool {
+        self.is_behind = self.hangs || self.is_behind && time_us < self.written_us;
+        self.is_behind
+    }
+
     /// Begins a flush, and returns when it ends.
     fn flush(&mut self, bytes: u64, now_us: u64) -> u64 {
         self.written_us = self.written_us.max(now_us) + bytes * 1_000_000 / self.bytes_per_second;
@@ -66,6 +74,7 @@ impl Server {
                 flush_us: 500,
                 bytes_per_second: 1_000_000_000,
                 hangs: false,
+                is_behind: false,
                 written_us: 0,
             },
             command_us: Arc::default(),
