@@ -252,6 +252,8 @@ impl Core {
         if self.role == Role::Leader {
             self.fitness.leader_commit = Some((self.id(), self.commit));
         }
+        let is_disk_late = self.role != Role::Leader
+            && self.writes.stalled_us(self.now_us) >= self.config.election_timeout_us;
         let own = &mut self.fitness;
         if sample.awaits_snapshot || was_suspended {
             own.has_caught_up = false;
@@ -259,7 +261,15 @@ impl Core {
         let is_known = has_leader && !sample.awaits_snapshot && (is_current || own.has_caught_up);
         match own.leader_commit.filter(|_| is_known) {
             Some((_, commit)) => {
-                let goal = commit.max(self.commit);
+                // A follower that acknowledges nothing soon hears of no more commits. So the
+                // entries that wait for its disk count as committed, until they are applied or cut.
+                let assumed = if is_disk_late && own.has_caught_up {
+                    self.log.last()
+                } else {
+                    self.log.last().min(waits.behind.mark)
+                };
+                let goal = commit.max(self.commit).max(assumed);
+                waits.behind.mark = waits.behind.mark.min(goal);
                 own.has_caught_up |= waits.behind.observe(self.now_us, sample.applied, goal);
             }
             None => waits.behind = Lag::default(),

@@ -120,3 +120,14 @@ fn a_node_that_returns_after_a_cut_is_unfit_until_it_has_caught_up() {
         &["n2 ends fault: cut off", "n1 begins fault: crash"],
     );
 }
+
+#[test]
+fn a_follower_falls_behind_while_its_disk_hangs_though_it_hears_of_no_commit() {
+    passes(
+        359_246_189,
+        &[
+            "n1 ends fault: disk hangs",
+            "n1 begins fault: state machine hangs",
+        ],
+    );
+}
