@@ -156,9 +156,9 @@ impl fmt::Display for ReadError {
             Self::Unconfirmed => f.write_str(
                 "read not confirmed: the leader was lost or did not answer in time; read again",
             ),
-            Self::TimedOut => {
-                f.write_str("read timed out: this node is behind, or its state machine is busy")
-            }
+            Self::TimedOut => f.write_str(
+                "read timed out: this node is behind, or its state machine is busy, or no majority has confirmed the leader; read again",
+            ),
             Self::Behind { entries } => write!(f, "this node is {entries} entries behind: read on another one"),
             Self::InstallingSnapshot => f.write_str("this node is installing a snapshot: read on another one"),
             Self::QueryPanicked => f.write_str(

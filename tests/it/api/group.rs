@@ -2,7 +2,7 @@
 
 use ringraft::{Consistency, PeerStatus, ProposeError, ReadError, Role};
 
-use crate::api::{Journal, MAX_ENTRY, PLANS, Three, alone, answer, commit, hasty, number, read};
+use crate::api::{Journal, MAX_ENTRY, PLANS, Three, alone, answer, commit, number, read};
 use crate::until;
 
 #[test]
@@ -168,9 +168,11 @@ fn a_linearizable_read_on_any_node_sees_what_any_other_acknowledged() {
 
 #[test]
 fn without_a_quorum_only_stale_reads_are_answered() {
-    let three = Three::start(hasty);
+    // The read's timeout is far beyond the two election timeouts in which the leader steps down.
+    let three = Three::start(|_| ());
     commit(&three.nodes[0], b"+");
     let left = three.until_leader(&[0, 1, 2]);
+    assert_eq!(read(&three.nodes[left], Consistency::Linearizable), 1);
     for at in (0..3).filter(|&at| at != left) {
         three.nodes[at].abort();
     }
