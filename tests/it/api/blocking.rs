@@ -330,7 +330,7 @@ fn time_limits_are_kept_while_user_code_blocks() {
                         alone_with(&dir, Blocking(barrier.clone()), threads.as_ref());
                     let driving = Driving::begin(driver);
                     node.wait_for_leader(DEADLINE).expect("it elects itself");
-                    commit(&node, b"there is something");
+                    commit(&node.with_timeout(DEADLINE), b"there is something");
                     let opener = barrier.shut(what);
                     let command = (what == "apply").then(|| node.propose(b"x"));
                     let query = (what == "query").then(|| node.read(b"", Consistency::Stale));
@@ -371,7 +371,7 @@ fn time_limits_are_kept_while_user_code_blocks() {
                     }
                     drop(opener);
                     // All slots are free again, and it goes on.
-                    commit(&node, b"goes on");
+                    commit(&node.with_timeout(DEADLINE), b"goes on");
                     until("nothing is left", || node.status().pending == 0);
                     drop(driving);
                 }

@@ -13,7 +13,7 @@ fn requests_without_a_reply_are_counted_by_what_became_of_them() {
         hasty(config);
         config.group.max_pending = 64;
     });
-    commit(&node, b"+");
+    commit(&node.with_timeout(DEADLINE), b"+");
     let failed = || {
         let failed = node.status().failed;
         (failed.busy, failed.refused, failed.unknown)
@@ -62,7 +62,7 @@ fn a_slow_call_of_the_state_machine_shows_in_the_status() {
 
 #[test]
 fn elections_are_counted() {
-    let three = Three::start(hasty);
+    let three = Three::start(|_| ());
     let leads = |node: &Node| {
         let events = node.status().events;
         let leads = events.into_iter().find(|event| event.name == "leads");

@@ -47,8 +47,12 @@ fn a_leader_whose_state_machine_hangs_hands_over_and_is_named() {
     until("it is unfit", || hung.fitness() == Err(Unfit::StateMachine));
     until("another node leads, and refuses to transfer back", || {
         let leader = &three.nodes[three.until_leader(&[0, 1, 2])];
-        leader.transfer_leadership(Some(node)).and_then(answer)
-            == Err(TransferError::Stalled { node })
+        // A new leader learns of the stall only from the next report.
+        let status = leader.status();
+        status.id != node
+            && status.since >= Duration::from_secs(1)
+            && leader.transfer_leadership(Some(node)).and_then(answer)
+                == Err(TransferError::Stalled { node })
     });
     let (is_sound, text) = admin_status(other);
     let line = format!("node {node} group 0: state machine stalled");

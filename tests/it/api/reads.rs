@@ -78,7 +78,7 @@ fn until_applied_completes_when_the_index_is_applied() {
 
 #[test]
 fn until_caught_up_completes_when_everything_acknowledged_is_applied() {
-    let three = Three::start(hasty);
+    let three = Three::start(|_| ());
     for n in 1..=60 {
         commit(&three.nodes[n % 3], b"+");
         let node = &three.nodes[n / 3 % 3];
@@ -100,10 +100,11 @@ fn until_caught_up_completes_when_everything_acknowledged_is_applied() {
 
 #[test]
 fn a_read_that_waits_long_delays_no_other() {
-    let three = Three::start(hasty);
+    let three = Three::start(|_| ());
     commit(&three.nodes[0], b"+");
     for node in &three.nodes {
-        let far = node.until_applied(1_000_000).expect("there is room");
+        let limited = node.with_timeout(Duration::from_secs(3));
+        let far = limited.until_applied(1_000_000).expect("there is room");
         // Each read begins after the long wait, and completes before
         // it.
         for how in MODES {
@@ -122,7 +123,7 @@ fn a_read_that_waits_long_delays_no_other() {
 
 #[test]
 fn a_bounded_read_is_answered_without_a_leader_while_the_state_is_recent_enough() {
-    let three = Three::start(hasty);
+    let three = Three::start(|_| ());
     let old = |age| Consistency::BoundedStaleness {
         max_age: age,
         max_lag: 0,

@@ -71,6 +71,7 @@ fn all_tasks_get_their_turn_on_a_busy_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (node, journal) = alone(dir.path(), |config| config.group.max_pending = 64);
     std::thread::scope(|scope| {
+        let gate = journal.shut();
         for _ in 0..TASKS {
             scope.spawn(|| {
                 for _ in 0..EACH {
@@ -78,8 +79,9 @@ fn all_tasks_get_their_turn_on_a_busy_node() {
                 }
             });
         }
+        until("it is busy", || node.status().failed.busy > 0);
+        gate.open();
     });
     assert_eq!(journal.count(), TASKS * EACH);
-    assert!(node.status().failed.busy > 0, "it was busy");
     node.shutdown().expect("an orderly shutdown");
 }

@@ -39,9 +39,10 @@ fn a_slow_state_machine_gets_small_batches() {
     for pending in proposed {
         pending.wait().expect("an undisturbed node commits");
     }
+    // The last reply comes before `apply` has noted its count.
+    node.shutdown().expect("an orderly shutdown");
     let calls = calls.lock().expect("no panic with the lock").clone();
     assert_eq!(calls.iter().sum::<usize>(), 600);
     let most = calls.into_iter().max().expect("there were some");
     assert!(most <= 64, "one call brought {most} commands");
-    node.shutdown().expect("an orderly shutdown");
 }

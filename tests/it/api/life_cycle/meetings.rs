@@ -80,7 +80,7 @@ fn a_copy_at_another_address_gives_no_majority_until_a_list_has_it() {
         assert_has_no_majority(site.node(id));
     }
     site.start(1, "1 2 3");
-    commit(site.node(3), b"second");
+    commit_at_least_once(site.node(3), b"second");
     until("the refusals have ended", || {
         [1, 3].iter().all(|id| site.status(*id).refusals.is_empty())
     });
@@ -118,7 +118,7 @@ fn a_node_whose_address_is_spelled_otherwise_has_not_moved() {
     let (host, port) = list[2].addr.rsplit_once(':').expect("it has a port");
     list[2].addr = format!("{host}:0{port}");
     site.start_with(3, Config::new(NodeId(3), site.path(3), list));
-    commit(site.node(3), b"second");
+    commit_at_least_once(site.node(3), b"second");
 }
 
 #[test]
@@ -145,12 +145,12 @@ fn a_cluster_that_has_had_an_address_does_not_stop_the_one_that_has_it_now() {
     site.until_all_have(1);
 
     let old = dirs.map(|(id, dir)| site.start_stranger(id, &dir, &retired));
-    commit(&old[0], b"in the retired cluster");
+    commit_at_least_once(&old[0], b"in the retired cluster");
     for node in [site.node(3), &old[0], &old[1]] {
         until_refusal(node, "is not cluster");
     }
     site.stop(1);
-    commit(site.node(3), b"second");
+    commit_at_least_once(site.node(3), b"second");
     assert!((2..=3).all(|id| site.status(id).excluded.is_none()));
 
     until("the retired cluster has removed the address", || {
@@ -216,15 +216,8 @@ fn a_node_from_a_trial_stops_no_group_with_data() {
         let config = small(Config::new(NodeId(id), site.path(id), site.list("1 2 3")));
         Node::start(config, Server::default()).expect("the node starts")
     };
-    // A pause of the process can end a connection, and leave the outcome of a command unknown.
-    // This test counts no commands, so it repeats such a one.
-    let commit = |node: &Node, command: &[u8]| {
-        until("a command is committed", || {
-            node.propose(command).and_then(answer).is_ok()
-        });
-    };
     let trial = [1, 2, 3].map(start);
-    commit(&trial[2], b"own address");
+    commit_at_least_once(&trial[2], b"own address");
     for node in trial {
         node.shutdown().expect("it stops in order");
     }
@@ -232,12 +225,12 @@ fn a_node_from_a_trial_stops_no_group_with_data() {
         std::fs::remove_dir_all(site.path(id)).expect("it exists");
     }
     let used = [1, 2].map(start);
-    commit(&used[0], b"of a client");
+    commit_at_least_once(&used[0], b"of a client");
     let unused = start(3);
     for node in used.iter().chain([&unused]) {
         until_refusal(node, "different groups");
     }
-    (0..20).for_each(|_| commit(&used[1], b"more"));
+    (0..20).for_each(|_| commit_at_least_once(&used[1], b"more"));
     assert!(used.iter().all(|node| node.status().excluded.is_none()));
 }
 
@@ -245,17 +238,28 @@ fn a_node_from_a_trial_stops_no_group_with_data() {
 fn a_founder_without_commands_takes_no_entry_of_another_founding() {
     let mut site = Site::new(false);
     site.start_all("1 2 3", "1 2 3");
-    until("it has its seat", || site.status(3).applied >= 2);
+    until("it has its seat", || {
+        let status = site.status(3);
+        status.applied >= status.members.index.max(2) && status.open_seats.is_empty()
+    });
     let last = site.status(3).last;
     site.stop(3);
     (1..=2).for_each(|id| site.wipe(id));
     site.start_all("1 2", "1 2 3");
-    commit(site.node(1), b"of the second founding");
+    commit_at_least_once(site.node(1), b"of the second founding");
     site.start(3, "1 2 3");
     let status = until_some("it is refused, or excluded", || {
         Some(site.status(3)).filter(|it| it.excluded.is_some() || !it.refusals.is_empty())
     });
     assert!(status.last <= last + 1, "{} entries", status.last);
     assert!(site.nodes.running[&3].1.commands().is_empty());
-    commit(site.node(2), b"more");
+    commit_at_least_once(site.node(2), b"more");
+}
+
+/// A pause of the process can end a connection, and leave the outcome of a command unknown. A test
+/// that counts no commands repeats such a one.
+fn commit_at_least_once(node: &Node, command: &[u8]) {
+    until("a command is committed", || {
+        node.propose(command).and_then(answer).is_ok()
+    });
 }

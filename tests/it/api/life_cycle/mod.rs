@@ -40,6 +40,10 @@ impl Site {
         site.start_all("1 2 3", "1 2 3");
         commit(site.node(1), b"first");
         site.until_all_have(1);
+        until("all seats are held", || {
+            let mut all = (1..=3).map(|id| site.status(id));
+            all.all(|it| it.open_seats.is_empty() && it.applied >= it.members.index)
+        });
         site
     }
 
