@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures one commit on this machine, and writes the tables of docs/performance.md, its plot, and the table of README.md.
+"""Measures one commit on this machine, and writes the tables of docs/performance.md, its plot, and the tables of README.md.
 
     benches/peers/tables.py HEAD --install     builds the programs of that commit, and the drivers of the other systems
     benches/peers/tables.py HEAD               measures the parts that have no result yet
@@ -115,7 +115,7 @@ def show(name: str, command: str, output: str, root: Path) -> dict[str, str]:
     if name == "rates":
         (root / PLOT).write_text(chart.draw(json.loads(output)), encoding="utf-8")
         image = "![p50 and p99 against the offered rate, beside Aeron Cluster]"
-        blocks |= {"plot": f"{image}({Path(PLOT).name})", "headline-plot": f"{image}({PLOT})"}
+        blocks |= {"plot": f"{image}({Path(PLOT).name})", "headline-rates": render.headline_rates(output)}
     return blocks
 
 

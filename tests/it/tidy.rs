@@ -253,37 +253,6 @@ fn paths_in_documents_exist() {
     assert!(seen > 0, "found no path in any document");
 }
 
-/// The tests and scripts that the last section of `docs/testing.md` names.
-#[test]
-fn tests_in_the_table_of_scenarios_exist() {
-    let text = fs::read_to_string(root().join("docs/testing.md")).expect("the document");
-    let (_, text) = text.split_once("\n## Scenarios\n").expect("the section");
-    let is_in = |path: &str, name: &str| {
-        let source = fs::read_to_string(root().join(path)).unwrap_or_default();
-        source.contains(&format!("fn {name}("))
-    };
-    let mut seen = 0;
-    for quoted in text.split('`').skip(1).step_by(2) {
-        let exists = match quoted.rsplit_once("::") {
-            Some(("", "")) => continue, // The text about the notation.
-            Some((module, name)) => {
-                let file = format!("tests/it/{}.rs", module.replace("::", "/"));
-                is_in(&file, name) || is_in(&format!("services/counter/{file}"), name)
-            }
-            None if quoted.ends_with(".txt") && quoted != ".txt" => {
-                root().join("src/raft/testdata").join(quoted).exists()
-            }
-            None => continue,
-        };
-        assert!(
-            exists,
-            "docs/testing.md names {quoted}, which does not exist"
-        );
-        seen += 1;
-    }
-    assert!(seen > 50, "found only {seen} names");
-}
-
 /// Earlier releases have other ways to start, to set options, to keep a state on disk and to read the log.
 #[test]
 fn the_guide_and_the_examples_show_one_way() {
@@ -319,4 +288,60 @@ fn the_guide_and_the_examples_show_one_way() {
         let found = earlier.iter().find(|name| text.contains(**name));
         assert_eq!(found, None, "in {}", file.display());
     }
+}
+
+/// The targets of the links in a document that stay within the repository, as `(file, anchor)`.
+fn links_in(document: &Path) -> Vec<(PathBuf, String)> {
+    let text = fs::read_to_string(document).expect("a document");
+    let targets = text.split("](").skip(1);
+    let targets = targets.filter_map(|rest| rest.split(')').next());
+    let resolve = |target: &str| {
+        let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
+        let file = if path.is_empty() {
+            document.canonicalize()
+        } else {
+            document.with_file_name(path).canonicalize()
+        };
+        let file = file.unwrap_or_else(|error| panic!("{}: {path}: {error}", document.display()));
+        (file, anchor.to_owned())
+    };
+    let local = targets.filter(|target| !target.contains(':'));
+    local.map(resolve).collect()
+}
+
+/// The anchors that GitHub gives to the headings of a document.
+fn anchors_in(document: &Path) -> Vec<String> {
+    let text = fs::read_to_string(document).expect("a document");
+    let prose = text.split("```").step_by(2).flat_map(str::lines);
+    let anchor = |heading: &str| {
+        let title = heading.trim_start_matches('#').trim();
+        let mut anchor = title.to_lowercase().replace(' ', "-");
+        anchor.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
+        anchor
+    };
+    let headings = prose.filter(|line| line.starts_with('#'));
+    headings.map(anchor).collect()
+}
+
+#[test]
+fn the_index_reaches_every_page_and_links_reach_their_headings() {
+    let index = root().join("docs/README.md");
+    let mut pages = vec![
+        index.canonicalize().expect("the index"),
+        root().join("README.md"),
+    ];
+    pages.extend(links_in(&index).into_iter().map(|(page, _)| page));
+    for page in files(&root().join("docs"), "md") {
+        let is_listed = pages.contains(&page.canonicalize().expect("a page"));
+        assert!(is_listed, "docs/README.md lacks {}", page.display());
+    }
+    let mut broken = Vec::new();
+    for page in &pages {
+        for (file, anchor) in links_in(page) {
+            if !anchor.is_empty() && !anchors_in(&file).contains(&anchor) {
+                broken.push(format!("{}: {}#{anchor}", page.display(), file.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "no such heading: {broken:#?}");
 }

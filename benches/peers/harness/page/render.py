@@ -121,6 +121,18 @@ def headline(output: str) -> str:
     return table(["commands of 16 B", "ringraft", "Aeron Cluster with `fdatasync`", "ratio"], rows)
 
 
+def headline_rates(output: str) -> str:
+    """Shows the median latency at the three lowest rates of `run --json`, for the README."""
+    found = {(row["rate"], row["ours"]): row for row in json.loads(output)["rows"]}
+    rows = []
+    for rate in sorted({rate for rate, _ in found})[:3]:
+        own = found[rate, True]
+        other = found.get((rate, False), {})
+        ratio = Spread.of(own["p50_us"]).ratio_to(Spread.of(other["p50_us"])) if "ratios" in other else ""
+        rows.append([f"{number(rate)}/s: p50, ms", _latency(own, "p50_us"), _latency(other, "p50_us"), ratio])
+    return table(["latency at a fixed rate", "ringraft", "Aeron Cluster with `fdatasync`", "ratio"], rows)
+
+
 def servers(ours: str, theirs: str) -> Render:
     """Shows the table of the scripts `zookeeper` and `nacos`, in the form of the other tables."""
 
