@@ -20,7 +20,7 @@ use std::fs;
 #[cfg(feature = "tls")]
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -28,6 +28,7 @@ use sha2::Sha256;
 use crate::event::Reason;
 use crate::frame::{Frame, Label};
 use crate::hello::{CHALLENGE, PROOF, PROOF_BYTES};
+use crate::host_check::HostCheck;
 use crate::secrets::GuardError;
 use crate::tls;
 
@@ -61,6 +62,7 @@ struct Secrets {
     loaded: RwLock<Loaded>,
     /// The nodes that use the secrets. Locked during a check or a reload, so that nothing unchecked is put in place.
     nodes: Mutex<BTreeSet<u64>>,
+    host_check: OnceLock<HostCheck>,
 }
 
 /// The files with the secrets.
@@ -153,7 +155,21 @@ impl Guard {
             mixed,
             loaded,
             nodes,
+            host_check: OnceLock::new(),
         }))))
+    }
+
+    /// Makes a node refuse a connection with TLS whose certificate does not name the host of the
+    /// other side. Only the first call counts.
+    #[doc(hidden)]
+    pub fn verify_hosts(&self, check: HostCheck) {
+        if let Some(secrets) = &self.0 {
+            secrets.host_check.get_or_init(|| check);
+        }
+    }
+
+    pub(crate) fn host_check(&self) -> Option<&HostCheck> {
+        self.0.as_ref()?.host_check.get()
     }
 
     /// Checks that peers would accept the certificate from this node, and lets each [`reload`](Guard::reload) check the same. A host of

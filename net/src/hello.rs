@@ -319,11 +319,13 @@ impl fmt::Display for Refusal {
             ),
             Self::Name { theirs: 0, .. } => write!(
                 f,
-                "the certificate does not name admin.CLUSTER, as that of an administrator must"
+                "the certificate does not name admin.CLUSTER, as that of an administrator must \
+                 (with host name verification: its own IP address, or the host of a member)"
             ),
             Self::Name { theirs, .. } => write!(
                 f,
-                "the certificate does not name node-{theirs}.CLUSTER, as that of node {theirs} must"
+                "the certificate does not name node-{theirs}.CLUSTER, as that of node {theirs} must \
+                 (with host name verification: the host of that node)"
             ),
             Self::Other { code } => write!(f, "reason {code}, which this version does not know"),
         }

@@ -141,7 +141,7 @@ impl<B: AsRef<[u8]>> Net<B> {
             return Ok(());
         }
         let id = if is_client { 0 } else { hello.node };
-        if !conn.stream.is_named(id) {
+        if !self.is_certified(conn, id, &hello.address) {
             let (ours, theirs) = (self.config.node_id, id);
             self.refuse(key, conn, id, Refusal::Name { ours, theirs });
             return Ok(());

@@ -87,6 +87,7 @@ pub mod fuzzing;
 mod gather;
 mod guard;
 mod hello;
+mod host_check;
 mod identify;
 mod keepalive;
 mod lifecycle;
@@ -121,6 +122,8 @@ pub use crate::guard::Guard;
 #[cfg(feature = "tls")]
 pub use crate::guard::TlsMode;
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
+#[doc(hidden)]
+pub use crate::host_check::HostCheck;
 #[doc(hidden)]
 pub use crate::keepalive::set_client_options;
 #[doc(hidden)]

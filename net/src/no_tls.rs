@@ -49,6 +49,10 @@ impl Session {
         match self.0 {}
     }
 
+    pub(crate) fn certificate(&self) -> Option<&[u8]> {
+        match self.0 {}
+    }
+
     pub(crate) fn is_named(&self, _: u64) -> bool {
         match self.0 {}
     }

@@ -156,6 +156,12 @@ impl Stream {
         self.tls.as_ref().is_none_or(|tls| tls.is_named(node))
     }
 
+    /// Whether the certificate of the other side passes a check. Without TLS nothing is checked.
+    pub(crate) fn certificate_passes(&self, check: impl FnOnce(&[u8]) -> bool) -> bool {
+        let tls = self.tls.as_ref();
+        tls.is_none_or(|tls| tls.certificate().is_some_and(check))
+    }
+
     /// Ends the protection, which the other side does not understand.
     pub(crate) fn end_tls(&mut self) {
         self.tls = None;

@@ -21,7 +21,8 @@ use test_support::authority::Authority;
 use super::harness::{Raw, World, assert_same, frame, hello, hello_frame, listener};
 use crate::hello::PROOF;
 use crate::{
-    Client, Config, Guard, Lane, Reason, Refusal, TlsFiles, TlsMode, TlsProblem, TlsServer,
+    Client, Config, Guard, HostCheck, Lane, Reason, Refusal, Resolver, TlsFiles, TlsMode,
+    TlsProblem, TlsServer,
 };
 
 /// Files that are removed at the end.
@@ -530,6 +531,76 @@ fn tls_is_turned_on_one_mode_at_a_time() {
             until_connected(&mut world);
             exchange(&mut world);
         }
+    }
+}
+
+#[test]
+fn with_host_name_verification_a_certificate_names_the_listed_host() {
+    let (files, authority) = (Files::new(), Authority::new());
+    let guard = |name, includes_accepted| {
+        let mut files = certify(&authority, &files, name, |_| {});
+        files.cluster = None;
+        let guard = Guard::tls(files).expect("valid files");
+        guard.verify_hosts(HostCheck {
+            matches: |der, host| {
+                let der = rustls::pki_types::CertificateDer::from(der);
+                let certificate = (&der).try_into().expect("a certificate");
+                let host = host.try_into().expect("a host");
+                rustls::client::verify_server_name(&certificate, &host).is_ok()
+            },
+            includes_accepted,
+        });
+        guard
+    };
+    // Only node 1 reaches the other one, since the lists have a name that does not resolve.
+    let world = |names: [&'static str; 2], includes_accepted, is_listed| {
+        let guards = names.map(|name| guard(name, includes_accepted));
+        let mut world = World::of(2, move |config| {
+            config.guard = guards[config.node_id as usize - 1].clone();
+            config.max_client_message_bytes = 1000;
+            config.max_unlisted = 1;
+            config.address = "declared.test:1".into();
+            config.resolver = Resolver::new(|name| {
+                Ok(Vec::from_iter(
+                    name.replace("two.test", "127.0.0.1").parse(),
+                ))
+            });
+        });
+        let two = format!("two.test:{}", world.node(2).addr.port());
+        world.node(1).net.set_named_peers(&[(2, two)]);
+        let list = [(1, "one.test:1".into())];
+        world
+            .node(2)
+            .net
+            .set_named_peers(if is_listed { &list } else { &[] });
+        world
+    };
+    let by_one = Some(Reason::Refused(Refusal::Name { ours: 1, theirs: 2 }));
+    let by_two = Some(Reason::RefusedByPeer(Refusal::Name { ours: 2, theirs: 1 }));
+    for (names, includes_accepted, is_listed, refusal) in [
+        (["one.test", "two.test"], true, true, None),
+        (["127.0.0.1", "127.0.0.1"], true, true, None),
+        (["one.test", "one.test"], true, true, by_one),
+        (["one.test", "declared.test"], false, true, by_one),
+        (["declared.test", "two.test"], true, true, by_two),
+        (["other.test", "two.test"], false, true, None),
+        (["declared.test", "two.test"], true, false, None),
+        (["other.test", "two.test"], true, false, by_two),
+    ] {
+        world(names, includes_accepted, is_listed).until(&format!("{names:?}"), |world| {
+            let stats = world.node(1).net.stats(2).expect("a peer");
+            assert!(refusal.is_none() || stats.connects == 0, "{names:?}");
+            stats.connects > 0 || refusal.is_some() && stats.last_reason == refusal
+        });
+    }
+    let mut world = world(["one.test", "two.test"], true, true);
+    for (name, is_accepted) in [
+        ("one.test", true),
+        ("127.0.0.1", true),
+        ("other.test", false),
+    ] {
+        let asked = ask_as_client(&mut world, &guard(name, true));
+        assert_eq!(asked.is_ok(), is_accepted, "{name}: {asked:?}");
     }
 }
 
