@@ -13,6 +13,7 @@
 //! - `timing`: the election timeout and the rate of snapshots.
 //! - `peer`: finds out whether a certain server runs at an address.
 //! - [`pod`]: the id and the list of a server that is a pod of a StatefulSet.
+//! - `service_links`: recognises the variables that Kubernetes sets for services.
 //! - [`properties`]: reads Java's properties files.
 //! - [`java`]: reads the options of Java's command line from variables.
 
@@ -33,6 +34,8 @@ pub mod process;
 pub mod properties;
 mod queue;
 pub mod secrets;
+#[doc(hidden)]
+pub mod service_links;
 pub mod start;
 #[doc(hidden)]
 pub mod timing;
