@@ -4,7 +4,7 @@
 //! - [`clients`]: rate-limited lines about clients.
 //! - [`budget`]: the memory that clients may take.
 //! - [`event_loop`]: one thread that serves thousands of clients.
-//! - [`fairness`]: pauses a client with heavy requests while others are busy.
+//! - [`fairness`]: shares the time between a client with heavy requests and the others.
 //! - [`outbox`]: proposes the commands of one turn of the loop with few calls.
 //! - [`process`]: signals, the limit of open files, notifications for systemd.
 //! - [`secrets`]: reads certificates and keys again, after SIGHUP and when their files change.

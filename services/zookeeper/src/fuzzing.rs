@@ -81,6 +81,9 @@ impl Client {
                     check_packets(packets)
                 }
                 Some(Outcome::End(End::NoRoom)) if !room.is_limit => assert!(watches() <= before),
+                Some(Outcome::End(End::WatchRefused)) if room.is_limit => {
+                    assert!(watches() <= before)
+                }
                 other => panic!("{other:?}"),
             };
         }

@@ -46,9 +46,13 @@ const LOCAL_REPLIES_PER_TURN: u32 = 32;
 const DRIVER_INTERVAL: Duration = Duration::from_millis(1);
 /// Limit for the buffers of a client that has yet to send its password.
 const MAX_UNAUTHENTICATED_BYTES: usize = 512 << 10;
-/// A request with so much work delays other clients noticeably. Work is counted in bytes, and an argument counts as `ARGUMENT_WORK`.
-const HEAVY_WORK: usize = 256 << 10;
+/// After this much work for one client, the others have their turn. Work is counted in received
+/// bytes, with further amounts for each argument and for each byte that the node gets.
+const TURN_WORK: usize = 512 << 10;
 const ARGUMENT_WORK: usize = 64;
+const COMMAND_BYTE_WORK: usize = 4;
+/// A single request with so much work delays other clients by milliseconds (`common::fairness`).
+const HEAVY_WORK: usize = 2 << 20;
 /// From so many gathered commands or bytes on, the node gets them before the turn ends.
 const OUTBOX_COMMANDS: usize = 2048;
 const OUTBOX_BYTES: usize = 256 << 10;
@@ -77,6 +81,8 @@ pub struct Server {
     encoded: Vec<u8>,
     /// The number of local replies in the current connection's turn.
     local_replies: u32,
+    /// The work in that turn.
+    work: usize,
     light: LightRequests,
     busy_since: Option<Instant>,
     /// How long a request is retried while the node is busy or has no leader, before the client gets an error.
@@ -140,6 +146,7 @@ impl Service for Server {
     ) -> io::Result<bool> {
         self.resubmit_refused(connection, index);
         self.local_replies = 0;
+        self.work = 0;
         let blocked = loop {
             let blocked = !self.handle_requests(connection, index, turn.now);
             if !self.access.admits(&connection.client.login)
@@ -159,8 +166,10 @@ impl Service for Server {
         let was_full = !connection.has_room();
         let unsent = connection.socket.unsent();
         let all_written = connection.socket.write()?;
-        if !connection.is_idle() || connection.socket.unsent() < unsent {
-            connection.pace.restart_pause(turn.now);
+        if connection.pace.is_heavy(turn.now)
+            && (!connection.is_idle() || connection.socket.unsent() < unsent)
+        {
+            connection.pace.restart_pause(Instant::now());
         }
         // No event reports input that was left in the socket or the buffer while there was no room.
         let socket = &connection.socket;
@@ -240,6 +249,7 @@ impl Server {
             slots: Slots::default(),
             encoded: Vec::new(),
             local_replies: 0,
+            work: 0,
             light: LightRequests::default(),
             busy_since: None,
             retry_timeout,
@@ -336,12 +346,15 @@ impl Server {
             if !connection.has_room() {
                 return false;
             }
-            if self.local_replies == LOCAL_REPLIES_PER_TURN {
+            if self.local_replies == LOCAL_REPLIES_PER_TURN || self.work >= TURN_WORK {
                 self.slots.mark_ready(index);
                 return false;
             }
             if connection.pace.is_paused(&self.light, now) {
-                self.slots.retry_later(index);
+                // Otherwise its next answer makes the connection ready.
+                if connection.is_idle() {
+                    self.slots.mark_ready(index);
+                }
                 return false;
             }
             let used = match connection
@@ -363,8 +376,11 @@ impl Server {
             if !self.handle_request(connection, index) {
                 return false;
             }
-            let work = used + self.encoded.len() + connection.parser.args().len() * ARGUMENT_WORK;
+            let work = used
+                + self.encoded.len() * COMMAND_BYTE_WORK
+                + connection.parser.args().len() * ARGUMENT_WORK;
             self.encoded.clear();
+            self.work += work;
             if work >= HEAVY_WORK {
                 connection.pace.note_heavy(&self.light, now);
             } else {

@@ -15,7 +15,7 @@ use crate::clients::lane::Lane;
 use crate::clients::latency::{Answered, Latency};
 use crate::clients::memory::{Account, Use};
 use crate::protocol::jute::frame;
-use crate::protocol::records::{Id, Ids, OwnedIds, op};
+use crate::protocol::records::{Code, Id, Ids, OwnedIds, op};
 use crate::store::cost::{Cost, Excess};
 use crate::tls::subject;
 
@@ -95,8 +95,8 @@ pub(crate) struct Connection {
     pub(crate) login: Login,
     /// No request is taken until a worker has done something for the connection.
     pub(crate) awaits_worker: bool,
-    /// Whether a majority of the voters runs that its next request, a `reconfig`, asks for.
-    pub(crate) has_new_quorum: Option<bool>,
+    /// The result of the checks before its next request, a `reconfig`.
+    pub(crate) reconfig_verdict: Option<Result<(), Code>>,
     /// The voters of that request that did not answer.
     pub(crate) silent_voters: Vec<NodeId>,
     pub(crate) transfer: Option<Transfer>,
@@ -168,7 +168,7 @@ impl Connection {
             checked_id_bytes: 0,
             login: Login::New,
             awaits_worker: false,
-            has_new_quorum: None,
+            reconfig_verdict: None,
             silent_voters: Vec::new(),
             transfer: None,
             active: Instant::now(),

@@ -11,6 +11,7 @@ mod session_tracker;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::time::Instant;
 
 use common::budget::SMALL_BYTES;
@@ -41,7 +42,8 @@ const SLOT_BITS: u32 = 20;
 pub(crate) const MAX_CLIENTS: usize = (1 << SLOT_BITS) - 1;
 /// Bytes of the password of a session.
 const PASSWORD: usize = 16;
-/// A reason for ending a connection.
+/// Reasons for ending a connection.
+pub(crate) const WATCH_REFUSED: &str = "a limit has refused its watch";
 const EXPIRED: &str = "its session has expired";
 /// After this many checks, about three seconds, a connection that waits for memory gets that of another one.
 const MAX_STARVED_CHECKS: u32 = 60;
@@ -164,7 +166,7 @@ impl Clients {
         }
     }
 
-    /// Whether the connection that is being served has to pause. It is served again soon in that case.
+    /// Whether the connection that is being served has to pause. It is served in the next turn in that case.
     pub(crate) fn pauses(&mut self, connection: &mut Connection, at: usize, now: Instant) -> bool {
         let pace = match connection.phase {
             Phase::New if connection.is_closing => &mut self.operators,
@@ -172,7 +174,7 @@ impl Clients {
         };
         let is_paused = pace.is_paused(&self.light, now);
         if is_paused {
-            self.slots.retry_later(at);
+            self.slots.mark_ready(at);
         }
         is_paused
     }
@@ -184,18 +186,24 @@ impl Clients {
         count: usize,
         end: End,
         room: usize,
-        now: Instant,
+        in_flight: Range<Instant>,
     ) -> bool {
+        if end == End::WatchRefused {
+            self.cut(id, WATCH_REFUSED);
+        }
         let Some((at, _)) = self.get(id) else {
             return false;
         };
         self.slots.mark_ready(at);
         let connection = self.slots.get_mut(at).expect("it was found above");
         connection.settle_output();
-        match (end, connection.phase) {
-            (End::Done, _) => {}
-            (_, Phase::New) => self.operators.note_heavy(&self.light, now),
-            _ => connection.pace.note_heavy(&self.light, now),
+        if matches!(end, End::Heavy | End::NoRoom) {
+            let pace = match connection.phase {
+                Phase::New => &mut self.operators,
+                _ => &mut connection.pace,
+            };
+            pace.note_heavy(&self.light, in_flight.start);
+            pace.restart_pause(in_flight.end);
         }
         if count > 0 {
             connection.account.starved_checks = 0;
@@ -431,7 +439,8 @@ impl Clients {
         let connection = self.slots.get_mut(at)?;
         let asked = connection.pop_pending()?;
         if asked.is_heavy {
-            connection.pace.note_heavy(&self.light, now);
+            connection.pace.note_heavy(&self.light, asked.since);
+            connection.pace.restart_pause(now);
         }
         // The others are questions of operators.
         if connection.phase != Phase::New {

@@ -1,11 +1,18 @@
 //! Keeps the client addresses in `/zookeeper/config` true. Clients such as Curator take their servers from that node.
 //!
 //! Only a server itself knows where it listens. While its line says otherwise, it tells the leader, which corrects the line
-//! (`members.rs`).
+//! (`members.rs`). A server opens its ports only at its start, so a `reconfig` that moves one fails.
+
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::Duration;
 
 use super::Server;
 use super::maintenance::LISTENS;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
+
+/// How long a server may take to refuse a connection.
+const DIAL_LIMIT: Duration = Duration::from_secs(1);
 
 /// The addresses for clients without TLS, and with it.
 type Addrs = [Option<String>; 2];
@@ -52,9 +59,7 @@ fn correct(named: &Addrs, listed: &Addrs, listening: Addrs) -> Addrs {
     let is_published = |at: usize| named[at].is_some() || listed[at].is_some();
     let right = [0, 1].map(|at| {
         let real = listening[at].as_ref().filter(|_| is_published(at))?;
-        let is_covered = |addr: &&String| {
-            is_wildcard(real) && addr.rsplit(':').next() == real.rsplit(':').next()
-        };
+        let is_covered = |addr: &&String| is_wildcard(real) && port(addr) == port(real);
         Some(
             named[at]
                 .as_ref()
@@ -67,6 +72,53 @@ fn correct(named: &Addrs, listed: &Addrs, listening: Addrs) -> Addrs {
         [None, None] if is_published(0) || is_published(1) => listening,
         right => right,
     }
+}
+
+/// Returns a client address in `wanted` at which that server, one of the `present` ones, does not
+/// listen. Dials the address if the present line does not tell, which blocks.
+pub(super) fn moved_addr(
+    wanted: &ServerLine,
+    present: &[ServerLine],
+    runs: impl Fn() -> bool,
+) -> Option<String> {
+    let before = present
+        .iter()
+        .find(|it| it.id == wanted.id && it.addr == wanted.addr)?;
+    let mut pairs = wanted.client_addrs().into_iter().zip(before.client_addrs());
+    pairs.find_map(|(new, old)| {
+        new.filter(|new| match &old {
+            Some(old) if port(old) != port(new) => true,
+            Some(old) if old == new || is_wildcard(old) => false,
+            _ => runs() && is_closed(new, &wanted.addr),
+        })
+    })
+}
+
+/// Whether the server with this raft address refuses connections to `addr`. Silence proves nothing:
+/// a firewall may keep the servers from each other's client ports.
+fn is_closed(addr: &str, raft_addr: &str) -> bool {
+    let resolve = |addr: &str| Vec::from_iter(addr.to_socket_addrs().into_iter().flatten());
+    let (mut targets, machine) = (resolve(addr), resolve(raft_addr));
+    if let [any] = targets[..]
+        && any.ip().is_unspecified()
+    {
+        targets = machine
+            .iter()
+            .map(|it| SocketAddr::new(it.ip(), any.port()))
+            .collect();
+    }
+    // The loopback interface of another machine is out of reach.
+    let is_local = machine.iter().any(|it| it.ip().is_loopback());
+    targets.retain(|it| is_local || !it.ip().is_loopback());
+    let refuses = |target| {
+        TcpStream::connect_timeout(target, DIAL_LIMIT)
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    !targets.is_empty() && targets.iter().all(refuses)
+}
+
+fn port(addr: &str) -> Option<&str> {
+    addr.rsplit(':').next()
 }
 
 #[cfg(test)]

@@ -168,12 +168,12 @@ impl Server {
 
     /// Submits the queries and commands that have gathered. Called between turns only: an error cannot reach a connection that is being
     /// served.
-    fn submit(&mut self) {
-        let (clients, now) = (&mut self.clients, self.now);
+    fn submit(&mut self, now: Instant) {
+        let clients = &mut self.clients;
         let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
         let queue = self.completions.id();
         // The queries come first: they need one slot of the node, and commands may take all.
-        if let Some(batch) = self.queries.next_batch(clients, &mut self.encoded)
+        if let Some(batch) = self.queries.next_batch(clients, &mut self.encoded, now)
             && let Err(error) = (self.node).read_to(queue, QUERY_BATCH, batch, Consistency::Stale)
         {
             self.queries
@@ -200,9 +200,9 @@ impl Server {
                     logins::answer(connection, xid, step, &self.settings.auth, self.edition);
                 self.clients.counters.failed_logins += u64::from(has_failed);
             }
-            Outcome::Quorum(silent) => {
-                connection.has_new_quorum = Some(silent.is_some());
-                connection.silent_voters = silent.unwrap_or_default();
+            Outcome::Reconfig(checked) => {
+                let verdict = checked.map(|silent| connection.silent_voters = silent);
+                connection.reconfig_verdict = Some(verdict);
             }
             Outcome::Bytes | Outcome::Transferred { .. } => {
                 self.transfers.note(&outcome, &mut self.clients.counters)
@@ -265,7 +265,7 @@ impl Service for Server {
             count += 1;
         }
         // The answers have made room.
-        self.submit();
+        self.submit(now);
         count
     }
 

@@ -32,6 +32,8 @@ pub(super) struct QueryQueue {
     /// The scheduled lanes.
     turns: VecDeque<ConnectionId>,
     in_flight: Vec<ConnectionId>,
+    /// When the batch in flight was made.
+    sent: Instant,
     own: Lane,
     /// The room for an answer in the batch in flight, and the charge for all its answers.
     room: usize,
@@ -43,6 +45,7 @@ impl QueryQueue {
         Self {
             turns: VecDeque::new(),
             in_flight: Vec::new(),
+            sent: Instant::now(),
             own: Lane::default(),
             room: 0,
             charge: budget.empty_charge(),
@@ -73,6 +76,7 @@ impl QueryQueue {
         &mut self,
         clients: &mut Clients,
         buffer: &'a mut Vec<u8>,
+        now: Instant,
     ) -> Option<&'a [u8]> {
         if !self.in_flight.is_empty() || self.turns.is_empty() && self.own.is_empty() {
             return None;
@@ -106,6 +110,7 @@ impl QueryQueue {
             self.charge.settle(0);
             return None;
         }
+        self.sent = now;
         Some(buffer)
     }
 
@@ -141,7 +146,7 @@ impl QueryQueue {
             if id == OWN {
                 // A node that fails every read must not get the same batch forever.
                 self.own.remove(count.max(1));
-            } else if clients.end_turn(id, count, end, self.room, now) {
+            } else if clients.end_turn(id, count, end, self.room, self.sent..now) {
                 self.turns.push_back(id);
             }
         }

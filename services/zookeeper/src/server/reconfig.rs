@@ -2,7 +2,7 @@
 //!
 //! The server refuses a `reconfig` whose voters have no majority that runs. The leader would never finish it. The server asks each of
 //! them as an administration client, and only for a request that would otherwise be accepted: so no client without the right makes it
-//! dial an address.
+//! dial an address. It also refuses one that moves a client address (`client_addresses.rs`).
 //!
 //! The request only changes `/zookeeper/config`, and the leader changes the members afterwards (`members.rs`). The server holds the reply
 //! back until those members are committed, because the client may then stop the servers that it has removed.
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use common::peer;
 use ringraft::{Consistency, Guard, MemberChange, Node, NodeId, Status};
 
+use super::client_addresses::moved_addr;
 use super::requests::refuse;
 use super::workers::{Outcome, Work};
 use super::{Server, Taken};
@@ -30,7 +31,7 @@ const REPLY_LIMIT: Duration = Duration::from_secs(60);
 
 impl Server {
     /// The request waits in its connection while a worker asks, and is taken again then.
-    pub(super) fn check_quorum(
+    pub(super) fn check_reconfig(
         &mut self,
         connection: &mut Connection,
         at: usize,
@@ -40,8 +41,8 @@ impl Server {
         if !connection.pending.is_empty() {
             return Taken::Later;
         }
-        if connection.has_new_quorum.take().is_some() {
-            return refuse(connection, xid, Code::NEW_CONFIG_NO_QUORUM);
+        if let Some(Err(code)) = connection.reconfig_verdict.take() {
+            return refuse(connection, xid, code);
         }
         let (ids, mut query) = (connection.ids.get(), Vec::new());
         Query {
@@ -54,7 +55,8 @@ impl Server {
         }
         .write(&mut query);
         let (node, guard, own) = (self.node.clone(), self.guard.clone(), self.config.id);
-        let job = move |_: &_| Outcome::Quorum(probe_voters(&node, &query, &guard, own));
+        let present = self.clients.servers.servers();
+        let job = move |_: &_| Outcome::Reconfig(check(&node, &query, &present, &guard, own));
         connection.awaits_worker = self.workers.start(Work::Probes, self.clients.id(at), job);
         match connection.awaits_worker {
             true => Taken::Later,
@@ -108,31 +110,57 @@ fn has_members(held: &HeldReply, status: &Status) -> bool {
     !status.members.changing && matches!(next, Ok(None))
 }
 
-/// The voters of a request that do not answer; `None` if the others are no majority. A request that the state machine refuses for
-/// another reason has no voters.
-fn probe_voters(node: &Node, query: &[u8], guard: &Guard, own: u32) -> Option<Vec<NodeId>> {
-    let reply = node
-        .read(query, Consistency::Linearizable)
-        .ok()?
-        .wait()
-        .ok()?;
+/// Returns the voters of a request that do not answer, or the error that refuses it.
+fn check(
+    node: &Node,
+    query: &[u8],
+    present: &[ServerLine],
+    guard: &Guard,
+    own: u32,
+) -> Result<Vec<NodeId>, Code> {
+    let mut wanted = preview(node, query).ok_or(Code::NEW_CONFIG_NO_QUORUM)?;
+    let runs = |line: &ServerLine| {
+        line.id == own || peer::find(node_id(line.id), &line.addr, guard, LIMIT).is_some()
+    };
+    for line in &wanted {
+        if let Some(addr) = moved_addr(line, present, || runs(line)) {
+            tracing::warn!(
+                "reconfig refused: server.{} does not listen for clients on {addr}. To move it, edit its configuration and restart it",
+                line.id
+            );
+            return Err(Code::BAD_ARGUMENTS);
+        }
+    }
+    wanted.retain(|line| line.votes);
+    probe_voters(node, &wanted, runs).ok_or(Code::NEW_CONFIG_NO_QUORUM)
+}
+
+/// The servers after a request. One that the state machine will refuse has none.
+fn preview(node: &Node, query: &[u8]) -> Option<Vec<ServerLine>> {
+    let pending = node.read(query, Consistency::Linearizable).ok()?;
+    let reply = pending.wait().ok()?;
+    Some(reconfiguration::servers(&String::from_utf8_lossy(&reply.bytes)).collect())
+}
+
+/// The voters that do not answer; `None` if the others are no majority.
+fn probe_voters(
+    node: &Node,
+    voters: &[ServerLine],
+    runs: impl Fn(&ServerLine) -> bool,
+) -> Option<Vec<NodeId>> {
     let present = node.members().list;
-    let text = String::from_utf8_lossy(&reply.bytes);
-    let voters: Vec<ServerLine> = reconfiguration::servers(&text)
-        .filter(|line| line.votes)
-        .collect();
     let (majority, mut silent) = (voters.len() / 2 + 1, Vec::new());
     let mut running = 0;
-    for line in &voters {
+    for line in voters {
         // The reply waits for each new voter that answers, so those are asked in any case.
         let has_vote = (present.iter()).any(|it| it.id == node_id(line.id) && it.votes);
         if has_vote && running >= majority {
             continue;
         }
-        let answers = || peer::find(node_id(line.id), &line.addr, guard, LIMIT).is_some();
-        match line.id == own || answers() {
-            true => running += 1,
-            false => silent.push(line),
+        if runs(line) {
+            running += 1;
+        } else {
+            silent.push(line);
         }
         if voters.len() - silent.len() < majority {
             let name = |line: &&ServerLine| format!("server.{} at {}", line.id, line.addr);

@@ -1,17 +1,19 @@
 //! Takes the packets of a client: each becomes a command in the log, a query of this server's state, or is answered at once.
 
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use common::clients::{cut_off, cut_off_with, due};
 use ringraft::{Consistency, ReadError};
 
 use super::{NO_LEADER, NO_MEMBER, Server, Taken};
+use crate::clients::WATCH_REFUSED;
 use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
 use crate::protocol::jute::{Input, Malformed};
 use crate::protocol::records::{Code, Edition, Ids, op, reply_header, xid};
 use crate::protocol::update::Update;
 use crate::store::access_list::UNCOUNTED_BYTES;
-use crate::store::answer::HEAVY_WORK;
+use crate::store::answer::TURN_WORK;
 use crate::store::command::{Command, Policy, Request};
 use crate::store::cost::{Cost, Excess};
 use crate::store::query::Query;
@@ -20,7 +22,7 @@ use crate::store::query::Query;
 const ENVELOPE_BYTES: usize = 32;
 
 impl Server {
-    /// Takes complete packets, until the `work` of this turn is heavy.
+    /// Takes complete packets, until the connection has had its share of `work` in this turn.
     pub(super) fn take_packets(
         &mut self,
         connection: &mut Connection,
@@ -29,8 +31,9 @@ impl Server {
     ) -> Result<Taken, Malformed> {
         let (input, mut used) = connection.take_input();
         let taken = loop {
-            if *work >= HEAVY_WORK {
+            if *work >= TURN_WORK {
                 connection.pace.note_heavy(&self.clients.light, self.now);
+                connection.pace.restart_pause(Instant::now());
                 self.clients.slots.mark_ready(at);
                 break Ok(Taken::Later);
             }
@@ -163,6 +166,12 @@ impl Server {
             .get_or_insert_with(|| Cost::of(operation, body, ids))
         {
             Ok(cost) => cost,
+            Err(excess) if Query::restores_watches(operation) => {
+                cut_off_with(connection.socket.peer, WATCH_REFUSED, excess);
+                connection.is_closing = true;
+                connection.is_cut = true;
+                return Ok(Taken::Yes);
+            }
             Err(excess) => return Ok(refuse_excess(connection, number, excess)),
         };
         if !connection.charge_request(bytes) {
@@ -191,14 +200,14 @@ impl Server {
             op::RECONFIG if self.config.servers.is_empty() => {
                 Ok(refuse(connection, number, Code::UNIMPLEMENTED))
             }
-            op::RECONFIG if connection.has_new_quorum != Some(true) => {
-                Ok(self.check_quorum(connection, at, number, body))
+            op::RECONFIG if connection.reconfig_verdict != Some(Ok(())) => {
+                Ok(self.check_reconfig(connection, at, number, body))
             }
             operation
                 if self.is_full
                     && (Update::adds(operation) || cost.acl_bytes > UNCOUNTED_BYTES) =>
             {
-                connection.has_new_quorum = None;
+                connection.reconfig_verdict = None;
                 let taken = refuse(connection, number, Code::THROTTLED);
                 self.clients.counters.throttled += u64::from(matches!(taken, Taken::Yes));
                 Ok(taken)
@@ -227,7 +236,7 @@ impl Server {
                 });
                 if let Taken::Yes = taken {
                     self.clients.counters.proposals.add(body.len() as u64);
-                    connection.has_new_quorum = None;
+                    connection.reconfig_verdict = None;
                     attached.updates += 1;
                     connection.phase = Phase::Up(attached);
                 }

@@ -4,6 +4,7 @@
 //! full socket, and while its bytes stay unread because the server has no memory for them or still works on earlier requests.
 
 use std::io;
+use std::time::Instant;
 
 use common::clients::cut_off;
 
@@ -13,6 +14,8 @@ use crate::protocol::jute::Malformed;
 
 /// A connection is read so often in a turn; then the others are served.
 const MAX_READS: usize = 8;
+/// A write of this size counts towards the time of a heavy request. Shorter ones may be events.
+const LONG_WRITE_BYTES: usize = 64 << 10;
 
 impl Server {
     /// Returns whether the connection stays open.
@@ -33,6 +36,11 @@ impl Server {
             Phase::New => transfers::send(connection, self.now)?,
             _ => connection.write()?,
         };
+        if unsent >= connection.socket.unsent() + LONG_WRITE_BYTES
+            && connection.pace.is_heavy(self.now)
+        {
+            connection.pace.restart_pause(Instant::now());
+        }
         connection.settle();
         let is_starved = connection.account.is_starved;
         self.clients.has_starved |= is_starved;

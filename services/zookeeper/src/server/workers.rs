@@ -10,6 +10,7 @@ use ringraft::NodeId;
 
 use crate::admin::transfer::{Ending, Kind};
 use crate::auth::{Login, Step};
+use crate::protocol::records::Code;
 use crate::store::watches::ConnectionId;
 
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +28,8 @@ pub(super) enum Outcome {
         login: Login,
         step: Result<Step, String>,
     },
-    /// The new voters that do not answer, if a majority runs.
-    Quorum(Option<Vec<NodeId>>),
+    /// The new voters that do not answer, or the error that refuses the request.
+    Reconfig(Result<Vec<NodeId>, Code>),
     /// A transfer has more to send.
     Bytes,
     /// The turn of a transfer is over. Its last bytes follow.

@@ -6,12 +6,18 @@ use std::io;
 
 use crate::protocol::jute::Output;
 
-/// A request with so much work delays other clients noticeably (`common::fairness`).
-pub(crate) const HEAVY_WORK: usize = 512 << 10;
+/// After this much work for one connection, the others have their turn.
+pub(crate) const TURN_WORK: usize = 512 << 10;
 /// The work for a part of a `multi` or `multiRead`, and for a watch.
 pub(crate) const PART_WORK: usize = 256;
 /// The work for passing a node in the order of the tree.
 pub(crate) const VISIT_WORK: usize = 32;
+
+/// Whether a single request delays other clients noticeably (`common::fairness`). Bytes that are
+/// only copied count less, so that reading or writing a node of 1 MiB is not heavy.
+pub(crate) fn is_heavy(copied_bytes: usize, other_work: usize) -> bool {
+    other_work.saturating_add(copied_bytes / 4) >= TURN_WORK
+}
 
 /// The length that an answer may have.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +45,8 @@ pub(crate) struct Answer<'a> {
     pub(crate) is_measuring: bool,
     /// The work apart from the length.
     pub(crate) work: usize,
+    /// A limit has refused a watch, so the connection has to be closed.
+    pub(crate) lacks_watch: bool,
 }
 
 impl<'a> Answer<'a> {
@@ -50,6 +58,7 @@ impl<'a> Answer<'a> {
             room,
             is_measuring: false,
             work: 0,
+            lacks_watch: false,
         }
     }
 

@@ -10,7 +10,7 @@ use crate::protocol::records::{Code, Edition, Ids, WantedAcl, op};
 use crate::protocol::update::Update;
 use crate::store::access_list::ENTRY_BYTES;
 use crate::store::acl;
-use crate::store::answer::{HEAVY_WORK, PART_WORK};
+use crate::store::answer::{PART_WORK, is_heavy};
 use crate::store::tree::quota::is_quota_node;
 
 /// A request and ids of this size together reach no limit.
@@ -106,8 +106,8 @@ impl Cost {
             cost.quota_bytes,
             MAX_QUOTA_BYTES,
         )?;
-        cost.is_heavy =
-            lookups.saturating_add(len + cost.acl_bytes + cost.parts * PART_WORK) >= HEAVY_WORK;
+        let work = lookups.saturating_add(cost.acl_bytes + cost.parts * PART_WORK);
+        cost.is_heavy = is_heavy(len, work);
         Ok(cost)
     }
 

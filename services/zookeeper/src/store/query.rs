@@ -1,4 +1,7 @@
 //! Requests that change nothing, answered from the state of this server. They may set watches, at exactly the state that they read.
+//!
+//! A limit that refuses a watch closes the connection, because an error would go unnoticed: clients
+//! discard the result of `setWatches`, and Curator's caches ignore every error but `NoNode`.
 
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Acl, Code, Id, Ids, UNCHECKED, op, reply_header};
@@ -19,6 +22,10 @@ pub(crate) const EXPORT: i32 = -1003;
 pub(crate) const PREVIEW: i32 = -1004;
 /// For the server itself: the body has many queries (`query_batch.rs`).
 pub(crate) const BATCH: i32 = -1005;
+
+/// The clients for Java and Go split their watches into requests of about 128 KiB, so a
+/// `setWatches` below this length is their last one.
+const SPLIT_WATCHES_BYTES: usize = 64 << 10;
 
 /// A request, and who asks.
 #[derive(Clone, Debug)]
@@ -52,6 +59,11 @@ impl<'a> Query<'a> {
                 | op::COUNT_DESCENDANTS
                 | op::WHO_AM_I
         )
+    }
+
+    /// Whether a client sends requests with this operation by itself, to restore its watches.
+    pub(crate) fn restores_watches(operation: i32) -> bool {
+        matches!(operation, op::SET_WATCHES | op::SET_WATCHES2)
     }
 
     /// An encoded query of the server itself.
@@ -111,7 +123,7 @@ impl<'a> Query<'a> {
 
     /// Answers with complete packets.
     pub(crate) fn answer(&self, state: &State, watches: &mut Watches, out: &mut Answer<'_>) {
-        if [op::SET_WATCHES, op::SET_WATCHES2].contains(&self.operation) {
+        if Self::restores_watches(self.operation) {
             // A client hears of what it has missed before its watches are set.
             let set = out.measured(|out| {
                 self.set_watches(state, watches, &mut Input(self.body), out)?;
@@ -134,7 +146,30 @@ impl<'a> Query<'a> {
                     "request refused: its reply is longer than {limit} bytes. Ask for less, or raise jute.maxbuffer and maxClientMemory"
                 );
             }
+            out.lacks_watch |= Self::restores_watches(self.operation) || self.is_watched_read();
             self.reply(state, out, |_| Err(Code::BAD_ARGUMENTS));
+        }
+    }
+
+    fn is_watched_read(&self) -> bool {
+        let mut input = Input(self.body);
+        matches!(
+            self.operation,
+            op::GET_DATA | op::GET_CHILDREN | op::GET_CHILDREN2
+        ) && input.buffer().and(input.bool()) == Ok(true)
+    }
+
+    /// The zxid in the reply. A `setWatches` that others may follow leaves the client's last zxid
+    /// as it is: if the connection ends before those, the next server has to report their events
+    /// since the same change.
+    fn reply_zxid(&self, state: &State) -> i64 {
+        if self.body.len() < SPLIT_WATCHES_BYTES || !Self::restores_watches(self.operation) {
+            state.zxid()
+        } else if self.xid < 0 {
+            Input(self.body).long().unwrap_or(0)
+        } else {
+            // go-zookeeper sends it among other requests, and ignores a zxid of 0.
+            0
         }
     }
 
@@ -147,7 +182,7 @@ impl<'a> Query<'a> {
     ) {
         let begin = out.len();
         out.int(0);
-        reply_header(out, self.xid, state.zxid(), 0);
+        reply_header(out, self.xid, self.reply_zxid(state), 0);
         let end = out.len();
         if let Err(code) = body(out) {
             out.truncate(end);
@@ -162,12 +197,14 @@ impl<'a> Query<'a> {
         watches: &mut Watches,
         path: &str,
         kind: Kind,
-        out: &Answer<'_>,
+        out: &mut Answer<'_>,
     ) -> Result<(), Code> {
-        match out.fits() && !out.is_measuring {
-            true => watches.add(self.client(), path, kind),
-            false => Ok(()),
+        if !out.fits() || out.is_measuring {
+            return Ok(());
         }
+        let added = watches.add(self.client(), path, kind);
+        out.lacks_watch |= added.is_err();
+        added
     }
 
     fn write_body(
@@ -210,7 +247,7 @@ impl<'a> Query<'a> {
         match operation {
             op::EXISTS => {
                 if input.bool()? {
-                    watches.add(self.client(), path, self.kind_for(node.ok()))?;
+                    self.watch(watches, path, self.kind_for(node.ok()), out)?;
                 }
                 shown(path, node?.stat()).write(out);
             }
@@ -270,7 +307,7 @@ impl<'a> Query<'a> {
                     1 => Kind::Recursive,
                     _ => return Err(Code::BAD_ARGUMENTS),
                 };
-                watches.add(self.client(), path, kind)?;
+                self.watch(watches, path, kind, out)?;
                 out.int(0);
             }
             op::CHECK_WATCHES | op::REMOVE_WATCHES => {

@@ -6,11 +6,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::protocol::jute::{Input, Output, frame};
-use crate::store::answer::{Answer, HEAVY_WORK, Room};
+use crate::store::answer::{Answer, Room, TURN_WORK, is_heavy};
 use crate::store::query::{BATCH, Query};
 
 /// A batch ends with the answer that reaches this much work. No command is applied while it is answered.
-const FULL_WORK: usize = 2 * HEAVY_WORK;
+const FULL_WORK: usize = 2 * TURN_WORK;
 /// Stands in place of the length of an answer, as the values of [`End`] do.
 const PANICKED: i32 = -1;
 
@@ -24,12 +24,14 @@ pub(crate) enum Outcome<'a> {
 /// Why a connection has no further answers in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// All its queries are answered, or the batch is full.
+    /// All its queries are answered, it has had its share of the work, or the batch is full.
     Done = -2,
-    /// The connection has had its share of the work.
+    /// The last query was heavy.
     Heavy = -3,
     /// The next answer needs more room.
     NoRoom = -4,
+    /// A limit has refused a watch of the next query, which may have set others.
+    WatchRefused = -5,
 }
 
 impl<'a> Outcome<'a> {
@@ -37,7 +39,7 @@ impl<'a> Outcome<'a> {
         match input.int().ok()? {
             len @ 0.. => input.take(len as usize).ok().map(Self::Answered),
             PANICKED => Some(Self::Panicked),
-            end => [End::Done, End::Heavy, End::NoRoom]
+            end => [End::Done, End::Heavy, End::NoRoom, End::WatchRefused]
                 .into_iter()
                 .find(|it| *it as i32 == end)
                 .map(Self::End),
@@ -74,7 +76,7 @@ pub(super) fn answer(
     {
         let (mut queries, mut work, mut end) = (Input(queries), 0, End::Done);
         while end == End::Done
-            && work < left
+            && work < left.min(TURN_WORK)
             && let Ok(Some(query)) = queries.buffer()
         {
             let before = reply.len();
@@ -82,16 +84,18 @@ pub(super) fn answer(
                 let mut answer = Answer::new(out, room);
                 answer_one(query, &mut answer);
                 work += query.len() + answer.len() + answer.work;
-                if !answer.fits() {
+                if answer.lacks_watch {
+                    end = End::WatchRefused;
+                } else if !answer.fits() {
                     end = End::NoRoom;
-                } else if work >= HEAVY_WORK {
+                } else if is_heavy(query.len() + answer.len(), answer.work) {
                     end = End::Heavy;
                 }
             };
             if catch_unwind(AssertUnwindSafe(|| frame(reply, write))).is_err() {
                 reply.truncate(before);
                 reply.int(PANICKED);
-            } else if end == End::NoRoom {
+            } else if matches!(end, End::NoRoom | End::WatchRefused) {
                 reply.truncate(before);
             }
         }
@@ -139,7 +143,16 @@ mod tests {
     #[test]
     fn a_connection_gets_a_share_of_a_batch_until_the_batch_is_full() {
         let found = run(1 << 30, &[&[0, 600_000, 1], &[2], &[500_000, 3], &[4]]);
-        assert_eq!(found, "0 600000 Heavy 2 Done 500000 Done");
+        assert_eq!(found, "0 600000 Done 2 Done 500000 Done");
+    }
+
+    #[test]
+    fn only_a_single_query_is_heavy_and_never_a_pipeline() {
+        assert_eq!(
+            run(1 << 30, &[&[10_000; 1000]]),
+            "10000 ".repeat(53) + "Done"
+        );
+        assert_eq!(run(1 << 30, &[&[1, 3_000_000, 2]]), "1 3000000 Heavy");
     }
 
     #[test]

@@ -341,6 +341,42 @@ fn the_node_with_the_servers_has_the_client_addresses_that_listen() {
     site.until_ensemble(&[1, 2]);
 
     let back = Packet::default().text(&former).text("").text("").long(-1);
-    assert_eq!(site.client(1).call(16, back).expect("a reply").0, 0);
+    assert_eq!(site.client(1).call(16, back).expect("a reply").0, -8);
+    site.servers
+        .until_logged("server.2 does not listen for clients on");
     site.until_ensemble(&[1, 2]);
+}
+
+#[test]
+fn a_reconfig_adds_a_client_address_to_a_line_only_if_the_server_listens_there() {
+    let mut servers = Servers::start_with(1, |_| "reconfigEnabled=true\nskipACL=yes".into());
+    let mut client = servers.connect(0, Session::default(), 30_000);
+    let text = crate::get(&mut client, "/zookeeper/config").expect("the servers");
+    let line = text.lines().next().expect("a line");
+    let (open, closed) = (servers.client_ports[0], servers.ports.next());
+    for (addrs, code) in [
+        (format!("{closed}"), -8),
+        (format!("127.0.0.1:{open};127.0.0.1:{closed}"), -8),
+        (format!("127.0.0.1:{open}"), 0),
+    ] {
+        let change = path(&format!("{line};{addrs}")).int(-1).int(-1).long(-1);
+        assert_eq!(client.call(16, change).expect("a reply").0, code, "{addrs}");
+    }
+}
+
+#[test]
+fn a_reconfig_may_repeat_the_lines_of_all_servers() {
+    let mut site = Site::new("reconfigEnabled=true\nskipACL=yes");
+    let ids = [1, 2, 3, 4, 5];
+    site.start(&ids, &ids);
+    let all = path("")
+        .text("")
+        .text(&ids.map(|id| site.line(id)).join(","))
+        .long(-1);
+    // An election closes the connection, and servers that still start are no majority.
+    let code = site.servers.until("a reply", || {
+        let (code, _) = site.client(1).call(16, all.clone()).ok()?;
+        (code != -13).then_some(code)
+    });
+    assert_eq!(code, 0);
 }

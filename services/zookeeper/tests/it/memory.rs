@@ -6,7 +6,7 @@ use test_support::zookeeper::{
     self as client, ADD_WATCH, CREATE, Client, EXISTS, GET, PING, Packet, SET, Session,
 };
 
-use crate::{Servers, add_auth, get, path};
+use crate::{NO_NODE, Servers, add_auth, get, path};
 
 const THROTTLED: i32 = -127;
 /// Replies have up to 4 MiB then, and all watches 16 MiB.
@@ -185,11 +185,12 @@ fn the_watches_of_all_clients_share_a_budget() {
     let (servers, mut first) = start(SMALL_BUDGET);
     let watch = |client: &mut Client, n: usize| {
         let body = path(&format!("/{n}{}", "x".repeat(500_000))).bool(true);
-        client.call(EXISTS, body).expect("a reply").0
+        client.call(EXISTS, body).ok().map(|(code, _)| code)
     };
-    assert!((0..20).any(|n| watch(&mut first, n) == THROTTLED));
+    assert!((0..17).all(|n| watch(&mut first, n) == Some(NO_NODE)));
+    assert_eq!(watch(&mut connect(&servers), 99), None);
+    servers.until_logged("a limit has refused its watch");
     let mut second = connect(&servers);
-    assert_eq!(watch(&mut second, 99), THROTTLED);
     assert_eq!(set(&mut second, 1_000_000), Some(0));
     assert!(get(&mut second, "/big").is_ok());
     assert!(
@@ -200,8 +201,65 @@ fn the_watches_of_all_clients_share_a_budget() {
     );
     drop(first);
     servers.until("the watches are gone", || {
-        (watch(&mut second, 99) != THROTTLED).then_some(())
+        watch(&mut connect(&servers), 99).filter(|code| *code == NO_NODE)
     });
+}
+
+#[test]
+fn a_client_restores_all_its_watches_or_loses_its_connection_and_keeps_its_last_zxid() {
+    let (servers, mut client) = start(SMALL_BUDGET);
+    let (seen, long) = (1, "x".repeat(500_000));
+    let restored = (0..20).take_while(|n| {
+        // Java's xid, and one of go-zookeeper.
+        let (xid, zxid) = [(-8, seen), (7, 0)][n % 2];
+        let head = Packet::default().int(xid).int(101).long(seen);
+        let request = head.int(0).int(1).text(&format!("/{n}{long}")).int(0);
+        client.send(&request).expect("sent");
+        let success = Packet::default().int(xid).long(zxid).int(0);
+        client
+            .receive()
+            .inspect(|reply| assert_eq!(*reply, success))
+            .is_ok()
+    });
+    assert_eq!(restored.count(), 17);
+    servers.until_logged("a limit has refused its watch");
+    assert_eq!(
+        servers.connect(0, client.session, 120_000).session,
+        client.session
+    );
+}
+
+#[test]
+fn the_limits_of_replies_and_of_look_ups_close_a_connection_that_would_lack_a_watch() {
+    let (servers, mut client) = start(SMALL_BUDGET);
+    let closed = Err(std::io::ErrorKind::UnexpectedEof);
+    let last_call = |mut client: Client, operation, body| {
+        client.call(operation, body).map_err(|error| error.kind())
+    };
+    let watches = |count| {
+        let head = Packet::default().long(0).int(count);
+        (0..count).fold(head, |all, _| all.text("/x")).int(0).int(0)
+    };
+    assert_eq!(last_call(connect(&servers), 101, watches(130_000)), closed);
+    servers.until_logged("its reply is longer than");
+
+    for n in 0..5 {
+        let node = format!("/big/{n}{}", "x".repeat(900_000));
+        assert_eq!(client.create(&node, 0).expect("a reply"), 0);
+    }
+    assert_eq!(
+        client.call(8, path("/big").bool(false)).expect("a reply").0,
+        -8
+    );
+    assert_eq!(
+        last_call(connect(&servers), 8, path("/big").bool(true)),
+        closed
+    );
+
+    for user in 0..30 {
+        assert_eq!(add_auth(&mut client, "digest", &format!("{user:900}:")), 0);
+    }
+    assert_eq!(last_call(client, 101, watches(1000)), closed);
 }
 
 #[test]
