@@ -7,6 +7,7 @@ mod logins;
 mod memory;
 mod migration;
 mod operators;
+mod ordinary;
 mod queries;
 mod sessions;
 mod snapshots;

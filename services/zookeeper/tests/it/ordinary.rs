@@ -1,0 +1,12 @@
+//! The large ordinary uses of the example `ordinary`, at a size that an unoptimised server handles.
+
+#[path = "../../examples/ordinary/uses.rs"]
+mod uses;
+
+#[test]
+fn no_limit_refuses_an_ordinary_use() {
+    let server = uses::Server::start(env!("CARGO_BIN_EXE_ringraft-zookeeper"), 50);
+    for (name, run) in uses::USES {
+        run(&server).expect(name);
+    }
+}
