@@ -3,21 +3,48 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use common::budget::Exhausted;
+use serde::{Deserialize, Serialize};
 
 /// The longest text of a refusal, which may quote the request.
 const MAX_TEXT_CHARS: usize = 4 << 10;
 
-/// An answer other than success.
-#[derive(Debug)]
+/// An answer other than success. Its response has it as an extension, for the layers that give it
+/// another form.
+#[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(crate) status: StatusCode,
     pub(crate) text: String,
-    denied: Option<Denied>,
+    /// `None`: the code follows from the status.
+    pub(crate) code: Option<Code>,
+    /// The user lacks a permission.
+    pub(crate) is_denied: bool,
+    /// The budget that had no memory for the request.
+    pub(crate) exhausted: Option<Exhausted>,
 }
 
-/// Marks the answer to a user without a permission, which `api/access/middleware.rs` gives Nacos's form.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Denied;
+/// The kinds of refusals that v2 and v3 tell apart. `http/envelope.rs` has their numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Code {
+    Missing,
+    Denied,
+    Invalid,
+    NotFound,
+    Conflict,
+    BadWeight,
+    BadMetadata,
+    BadInstance,
+    BadSelector,
+    ServiceExists,
+    NoService,
+    ServiceInUse,
+    BadNamespace,
+    NoNamespace,
+    BadState,
+    /// Nacos has no number of its own for this kind and the next.
+    OtherInvalid,
+    OtherNotFound,
+}
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
@@ -28,8 +55,15 @@ impl Refusal {
         Self {
             status,
             text,
-            denied: None,
+            code: None,
+            is_denied: false,
+            exhausted: None,
         }
+    }
+
+    pub(crate) fn with_code(mut self, code: Code) -> Self {
+        self.code = Some(code);
+        self
     }
 
     /// The text without Nacos's frame around it.
@@ -42,7 +76,7 @@ impl Refusal {
     /// Nacos's answer to a user without the permission.
     pub(crate) fn denied() -> Self {
         Self {
-            denied: Some(Denied),
+            is_denied: true,
             ..Self::new(StatusCode::FORBIDDEN, "authorization failed!")
         }
     }
@@ -58,6 +92,7 @@ impl Refusal {
     /// Nacos's answer to a request without a parameter that it needs.
     pub(crate) fn missing(name: &str) -> Self {
         Self::internal(format!("Required String parameter '{name}' is not present"))
+            .with_code(Code::Missing)
     }
 
     /// Nacos's answer to what it did not expect.
@@ -87,6 +122,6 @@ impl Refusal {
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        (self.status, self.denied.map(Extension), self.text).into_response()
+        (self.status, Extension(self.clone()), self.text).into_response()
     }
 }

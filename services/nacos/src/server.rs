@@ -253,6 +253,7 @@ fn run(
         naming: Local::new(&budgets),
         budgets,
         connections: Connections::new(incarnation),
+        encodings: Default::default(),
         liveness: Default::default(),
         passwords: Default::default(),
         readiness: Default::default(),

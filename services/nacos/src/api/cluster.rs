@@ -9,7 +9,8 @@ use axum::routing::get;
 
 use super::naming::operator::{Server, list_servers};
 use crate::app::App;
-use crate::error::Refusal;
+use crate::error::{Code, Refusal};
+use crate::http::envelope::Style;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
 
@@ -31,14 +32,16 @@ async fn nodes(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
         let known = STATES
             .into_iter()
             .find(|it| it.eq_ignore_ascii_case(&state));
-        known.ok_or_else(|| Refusal::illegal(format!("Illegal state: {state}")))
+        known.ok_or_else(|| {
+            Refusal::illegal(format!("Illegal state: {state}")).with_code(Code::BadState)
+        })
     });
     let state = state.transpose()?;
     let mut servers = list_servers(&app, false).await;
     servers.retain(|it| {
         it.address.starts_with(&*prefix) && state.is_none_or(|state| state == it.state)
     });
-    app.json(&RestResult::success(servers))
+    parameters.style.result(&RestResult::success(servers))
 }
 
 /// Lists the addresses of the servers that are up.
@@ -48,12 +51,12 @@ async fn addresses(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
     app.json(&RestResult::success(addresses))
 }
 
-async fn own_node(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
-    app.json(&RestResult::success(own(&app).await?))
+async fn own_node(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
+    style.result(&RestResult::success(own(&app).await?))
 }
 
-async fn own_state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
-    app.json(&RestResult::success(own(&app).await?.state))
+async fn own_state(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
+    style.result(&RestResult::success(own(&app).await?.state))
 }
 
 async fn own(app: &Arc<App>) -> Result<Server, Refusal> {

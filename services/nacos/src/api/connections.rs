@@ -9,10 +9,10 @@ use axum::response::Response;
 use axum::routing::get;
 use serde_json::{Map, Value, json};
 
-use super::enveloped;
 use crate::app::App;
 use crate::app::connections::connection::{Connection, Setup};
 use crate::error::Refusal;
+use crate::http::envelope::{Style, refuse};
 use crate::http::parameters::Parameters;
 use crate::store::naming::clock::now_ms;
 use crate::store::naming::names::{DEFAULT_NAMESPACE, full_name, group_name, short_name};
@@ -41,11 +41,12 @@ pub(super) fn routes(context_path: &str) -> Router<Arc<App>> {
                         -> Result<Response, Refusal> {
                 let data = match handler(&app, &parameters) {
                     Ok(data) => data,
-                    Err(refusal) => return Ok(enveloped::refuse(&app, refusal)),
+                    Err(refusal) => return Ok(refuse(&refusal)),
                 };
-                match is_bare {
-                    true => app.json(&data),
-                    false => app.json(&json!({"code": 0, "message": "success", "data": data})),
+                if is_bare {
+                    app.json(&data)
+                } else {
+                    Style::Enveloped.json(&data)
                 }
             };
             router = router.route(&format!("{context_path}/{version}/{path}"), get(answer));

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::access;
 use crate::app::App;
 use crate::error::Refusal;
+use crate::http::envelope::Style;
 use crate::store::naming::names::short_name;
 
 /// How long a server may take to show that it has caught up. Probes usually wait for a second.
@@ -28,7 +29,7 @@ const PROBE_LIMIT: Duration = Duration::from_millis(800);
 pub(crate) fn routes() -> Router<Arc<App>> {
     super::cluster::routes()
         .route("/cs/health", get(health_of_configurations))
-        .route("/console/health/liveness", get("OK"))
+        .route("/console/health/liveness", get(liveness))
         .route("/console/health/readiness", get(readiness))
 }
 
@@ -55,22 +56,34 @@ async fn health(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
     app.json(&BTreeMap::from([("status", "UP")]))
 }
 
-async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, &'static str) {
+async fn liveness(style: Style) -> Result<Response, Refusal> {
+    style.text(match style {
+        Style::Bare => "OK",
+        Style::Enveloped => "ok",
+    })
+}
+
+async fn readiness(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
+    if !is_ready(&app).await {
+        return Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "not ready"));
+    }
+    liveness(style).await
+}
+
+async fn is_ready(app: &App) -> bool {
     let is_ready = async {
         let has_caught_up = matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(())));
         readiness_after_round(&app.node, has_caught_up).is_ok()
     };
-    match app.is_serving() && app.serves_grpc() && is_ready.await {
-        true => (StatusCode::OK, "OK"),
-        false => (StatusCode::INTERNAL_SERVER_ERROR, "not ready"),
-    }
+    app.is_serving() && app.serves_grpc() && is_ready.await
 }
 
 /// As in Nacos, the status is always 200.
 async fn health_of_configurations(app: State<Arc<App>>) -> &'static str {
-    match readiness(app).await {
-        (StatusCode::OK, _) => "UP",
-        _ => "DOWN:not ready",
+    if is_ready(&app).await {
+        "UP"
+    } else {
+        "DOWN:not ready"
     }
 }
 

@@ -20,8 +20,6 @@ const REQUEST_BYTES: (usize, usize) = (512 << 20, 256 << 20);
 const WAITING_BYTES: (usize, usize) = (1 << 30, 64 << 20);
 /// The memory of a listener or a subscription without its names.
 pub(crate) const WAITER_BYTES: usize = 640;
-/// The tree of shorter JSON is not charged.
-const SHORT_JSON: usize = 2 << 10;
 /// Work that takes more memory is slow.
 const SLOW_BYTES: usize = 1 << 20;
 
@@ -52,11 +50,16 @@ impl Budgets {
 
 impl From<Exhausted> for Refusal {
     fn from(exhausted: Exhausted) -> Self {
-        if exhausted.is_server {
+        let refusal = if exhausted.is_server {
             let text = format!("{} {exhausted}", Self::down().text);
-            return Self::new(StatusCode::SERVICE_UNAVAILABLE, text);
+            Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
+        } else {
+            Self::illegal(format!("{exhausted}: send or ask for less at a time"))
+        };
+        Self {
+            exhausted: Some(exhausted),
+            ..refusal
         }
-        Self::illegal(format!("{exhausted}: send or ask for less at a time"))
     }
 }
 
@@ -109,10 +112,15 @@ async fn enter(queue: Queue) {
 
 /// Prepares for work that takes this much memory: charges it, and goes apart if it is much.
 pub(crate) async fn prepare(bytes: usize) -> Result<(), Refusal> {
+    go_apart_for(bytes).await;
+    charge(bytes)
+}
+
+/// Goes apart if work that takes this much memory is slow.
+pub(super) async fn go_apart_for(bytes: usize) {
     if bytes > SLOW_BYTES {
         enter(Queue::Large).await;
     }
-    charge(bytes)
 }
 
 /// Charges memory until the request ends.
@@ -123,14 +131,6 @@ pub(crate) fn charge(bytes: usize) -> Result<(), Refusal> {
         meter.resize(&mut charge, sum)
     };
     METER.try_with(add).unwrap_or(Ok(()))
-}
-
-/// Charges the memory to parse JSON, and to copy the result once.
-pub(crate) fn charge_json(json: &[u8]) -> Result<(), Refusal> {
-    match json.len() {
-        0..=SHORT_JSON => Ok(()),
-        _ => charge(json_bytes(json).saturating_mul(2)),
-    }
 }
 
 /// Returns all of the request's charge but `bytes`, after its memory was freed.

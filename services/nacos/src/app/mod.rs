@@ -5,6 +5,8 @@ pub(crate) mod beats;
 pub(crate) mod connection_registrations;
 pub(crate) mod connections;
 pub(crate) mod cost;
+pub(crate) mod encodings;
+pub(crate) mod lists;
 mod liveness;
 mod logins;
 mod many;
@@ -12,6 +14,7 @@ mod passwords;
 mod proposals;
 mod readiness;
 pub(crate) mod running_clock;
+pub(crate) mod spliced;
 pub(crate) mod subscribers;
 mod token;
 pub(crate) mod turns;
@@ -26,11 +29,11 @@ use ringraft::Node;
 use self::beats::Beats;
 use self::connections::Connections;
 use self::cost::Budgets;
+use self::encodings::Encodings;
 use self::liveness::Liveness;
 use self::passwords::Passwords;
 use self::readiness::Readiness;
 use self::subscribers::{SubscriberView, Subscribers};
-use crate::error::Refusal;
 use crate::options::Options;
 use crate::store::machine::Shared;
 use crate::store::naming::service::ServiceKey;
@@ -49,6 +52,7 @@ pub(crate) struct App {
     pub(crate) request_timeout: Duration,
     pub(crate) budgets: Budgets,
     pub(crate) connections: Connections,
+    pub(crate) encodings: Encodings,
     pub(crate) liveness: Liveness,
     pub(crate) naming: Local,
     pub(crate) passwords: Passwords,
@@ -72,18 +76,6 @@ impl Local {
 }
 
 impl App {
-    /// Prepares a request for the list of a service.
-    pub(crate) async fn prepare_list(&self, service: &ServiceKey) -> Result<(), Refusal> {
-        let bytes = self
-            .shared
-            .state()
-            .naming
-            .services
-            .get(service)
-            .map(|it| it.list_bytes());
-        cost::prepare(bytes.unwrap_or(0)).await
-    }
-
     /// The clients to which this server pushes a service, by UDP and by gRPC.
     pub(crate) fn subscribers_of(&self, service: &ServiceKey) -> Vec<SubscriberView> {
         let mut connections = self.connections.subscribed_to(service);

@@ -17,6 +17,7 @@ use super::cost::WAITER_BYTES;
 use crate::store::access;
 use crate::store::access::state::Login;
 use crate::store::indexed_map::Named;
+use crate::store::naming::names::{group_name, short_name};
 use crate::store::naming::service::{Service, ServiceKey};
 use crate::store::naming::state::State;
 use crate::store::naming::views::ListRequest;
@@ -30,6 +31,8 @@ const MAX_ATTEMPTS: u32 = 3;
 const MAX_PLAIN: usize = 1024;
 /// The most that UDP can carry. Subscribers of larger services find out when they ask.
 const MAX_DATAGRAM: usize = 65_507;
+/// A list with more hosts is not encoded: compressed, each still takes over 8 bytes.
+const MAX_HOSTS: usize = MAX_DATAGRAM / 8;
 /// Subscriptions that have ended are looked for so often.
 const SWEEP: Duration = Duration::from_secs(1);
 /// Operators see so much of the name of a subscriber's application.
@@ -116,6 +119,32 @@ pub(crate) struct SubscriberView {
 }
 
 impl SubscriberView {
+    pub(crate) fn in_v3(&self) -> impl Serialize {
+        #[derive(Serialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Shown<'a> {
+            namespace_id: &'a str,
+            group_name: &'a str,
+            service_name: &'a str,
+            ip: &'a str,
+            port: u16,
+            address: &'a str,
+            agent: &'a str,
+            app_name: &'a str,
+        }
+
+        Shown {
+            namespace_id: &self.namespace_id,
+            group_name: group_name(&self.service_name),
+            service_name: short_name(&self.service_name),
+            ip: &self.ip,
+            port: self.port,
+            address: &self.addr_str,
+            agent: &self.agent,
+            app_name: &self.app,
+        }
+    }
+
     /// A subscriber by gRPC.
     pub(super) fn of_connection(connection: &Connection, service: &ServiceKey) -> Option<Self> {
         let setup = connection.setup()?;
@@ -358,6 +387,9 @@ fn encode(
     }
 
     let list = request.answer(state, cache_millis, now_ms);
+    if list.hosts.len() > MAX_HOSTS {
+        return None;
+    }
     let packet = Packet {
         r#type: "dom",
         data: serde_json::to_string(&list).ok()?,

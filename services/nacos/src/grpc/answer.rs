@@ -3,29 +3,29 @@
 use std::fmt::Display;
 
 use axum::http::StatusCode;
+use common::budget::Exhausted;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::app::connections::Full;
+use crate::app::lists::List;
+use crate::app::spliced::Spliced;
 use crate::error::Refusal;
-use crate::store::naming::names::Rejection;
+use crate::store::naming::hosts::Query;
+use crate::store::naming::names::{Rejection, short_name};
 
 /// The type of an answer after which clients repeat their request, or connect again.
 pub(super) const ERROR_RESPONSE: &str = "ErrorResponse";
 /// A message may quote the request.
 const MAX_MESSAGE_CHARS: usize = 500;
-/// Most answers are shorter. The memory of others grows.
-const USUAL_BYTES: usize = 2 << 10;
 
 /// A JSON object that is being written.
 #[derive(Debug)]
-pub(super) struct Object(Vec<u8>);
+pub(super) struct Object(Spliced);
 
 impl Object {
     fn begin(first_fields: &str) -> Self {
-        let mut json = Vec::with_capacity(USUAL_BYTES);
-        json.extend_from_slice(first_fields.as_bytes());
-        Self(json)
+        Self(Spliced::new(first_fields))
     }
 
     pub(super) fn success() -> Self {
@@ -46,20 +46,24 @@ impl Object {
     }
 
     pub(super) fn with(self, name: &str, value: impl Serialize) -> Self {
-        let mut named = self.with_json(name, "");
-        serde_json::to_writer(&mut named.0, &value).expect("a vector grows, and keys are texts");
-        named
+        self.with_json(name, |json| json.push_json(&value))
     }
 
-    pub(super) fn with_json(mut self, name: &str, json: &str) -> Self {
-        for part in [",\"", name, "\":", json] {
-            self.0.extend_from_slice(part.as_bytes());
+    pub(super) fn with_list(self, query: &Query, list: List) -> Self {
+        let name = short_name(&query.service.name);
+        self.with_json("serviceInfo", |json| list.write_info(json, query, name))
+    }
+
+    pub(super) fn with_json(mut self, name: &str, write: impl FnOnce(&mut Spliced)) -> Self {
+        for part in [",\"", name, "\":"] {
+            self.0.push(part);
         }
+        write(&mut self.0);
         self
     }
 
-    pub(super) fn finish(mut self) -> Vec<u8> {
-        self.0.push(b'}');
+    pub(super) fn finish(mut self) -> Spliced {
+        self.0.push("}");
         self.0
     }
 }
@@ -73,8 +77,11 @@ pub(super) fn abilities() -> Value {
 pub(super) struct Failure {
     pub(super) code: u32,
     pub(super) message: String,
-    /// Whether the failure is sent as an `ErrorResponse`. Only for requests that had no effect: clients repeat them.
+    /// Whether the failure is sent as an `ErrorResponse`, after which clients repeat the request.
+    /// Every refusal by a budget is: in its own type, clients overlook it (`docs/nacos/grpc.md`).
     pub(super) is_general: bool,
+    /// The server has no room for the request now. Another server or a later try may have.
+    pub(super) is_server_full: bool,
 }
 
 impl Failure {
@@ -84,6 +91,7 @@ impl Failure {
             code,
             message: message.to_string(),
             is_general: false,
+            is_server_full: false,
         }
     }
 
@@ -113,11 +121,22 @@ impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         let cause = refusal.text.strip_prefix("caused: ");
         let message = cause.map_or(&*refusal.text, |cause| cause.trim_end_matches(';'));
-        match refusal.status {
-            StatusCode::BAD_REQUEST => Self::new(400, message),
-            StatusCode::FORBIDDEN => Self::new(403, message),
-            _ => Self::new(500, message),
+        let code = match refusal.status {
+            StatusCode::BAD_REQUEST => 400,
+            StatusCode::FORBIDDEN => 403,
+            _ => 500,
+        };
+        Self {
+            is_general: refusal.exhausted.is_some(),
+            is_server_full: refusal.exhausted.is_some_and(|it| it.is_server),
+            ..Self::new(code, message)
         }
+    }
+}
+
+impl From<Exhausted> for Failure {
+    fn from(exhausted: Exhausted) -> Self {
+        Refusal::from(exhausted).into()
     }
 }
 
@@ -128,10 +147,15 @@ impl From<Rejection> for Failure {
 }
 
 impl From<Full> for Failure {
-    fn from(_: Full) -> Self {
-        Self::new(
-            500,
-            "the connection or the server has its maximum of listeners and subscriptions",
-        )
+    fn from(full: Full) -> Self {
+        let owner = match full {
+            Full::Connection => "connection",
+            Full::Server => "server",
+        };
+        let message = format!("the {owner} has its maximum of listeners and subscriptions");
+        Self {
+            is_server_full: full == Full::Server,
+            ..Self::general(500, message)
+        }
     }
 }

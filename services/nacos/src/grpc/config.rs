@@ -11,7 +11,6 @@ use super::envelope::Message;
 use super::fields::{AtMost, given};
 use crate::api::config::checks;
 use crate::app::connections::interests::Listened;
-use crate::app::cost;
 use crate::app::turns::Deadline;
 use crate::error::Refusal;
 use crate::store::access::permission::{Action, Resource};
@@ -25,8 +24,6 @@ use crate::store::config::state::{Answer, Change, Description, Policy, Publish, 
 const NOT_FOUND: u32 = 300;
 /// Most configurations in one request of a listener. Clients send up to 3,000.
 const MAX_LISTENED: usize = 10_000;
-/// The answer with a shorter content is charged only once it is made.
-const SHORT_CONTENT: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) enum Request {
@@ -226,23 +223,22 @@ async fn query(call: &Call<'_>, listened: &Listened, tag: Option<&str>) -> Resul
     // A client that asks for a tag gets no other content.
     let selected = selected.filter(|it| tag.is_none() || !matches!(it, Selected::Main(_)));
     let md5 = selected.map_or_else(String::new, |it| it.content().md5.to_string());
-    if tag.is_none() {
-        call.connection.interests().note_read(listened, &md5);
-    }
+    let note_read = || {
+        if tag.is_none() {
+            call.connection.interests().note_read(listened, &md5);
+        }
+    };
     let Some(selected) = selected else {
+        note_read();
         let missing = Object::failure(NOT_FOUND, "config data not exist");
         return Ok(missing.with("lastModified", 0).with("beta", false));
     };
-    let text = &selected.content().text;
-    if text.len() > SHORT_CONTENT {
-        // The JSON, which doubles as it grows, and its envelope. A control character takes six bytes.
-        cost::prepare(6 * text.len()).await?;
-        cost::charge(12 * text.bytes().filter(u8::is_ascii_control).count())?;
-    }
+    let content = call.app.encodings.content(key, selected).await?;
+    note_read(); // Only now: after a refusal, the push has to be repeated.
     let main = published.as_deref().and_then(|it| it.main.as_ref());
     let data_key = data_keys.get(key, selected.content());
     let answer = Object::success()
-        .with("content", &*selected.content().text)
+        .with_json("content", |json| json.push_content(content))
         .with("md5", md5)
         .with("encryptedDataKey", data_key.map_or("", |it| it))
         .with("contentType", main.map_or(Kind::Text, |it| it.kind).name())
@@ -282,7 +278,9 @@ fn listen(call: &Call<'_>, mut all: Vec<(Listened, String)>) -> Result<Object, F
     let (app, mut changed) = (call.app, Vec::<Value>::new());
     let deadline = Deadline::after(10, "the comparison");
     for one in all {
-        deadline.check()?;
+        deadline
+            .check()
+            .map_err(|it| Failure::general(500, it.text))?;
         let (key, tenant) = one.0.clone();
         if (app.connections).listen(call.connection, &call.setup.client, one, &app.shared)? {
             changed

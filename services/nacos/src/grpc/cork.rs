@@ -13,8 +13,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-/// The most bytes that are held. Longer writes go to the socket directly.
-const MAX_HELD: usize = 16 << 10;
+/// The most bytes that are held: a full frame of HTTP/2 with its head. Longer writes go to the
+/// socket directly.
+const MAX_HELD: usize = 17 << 10;
 
 /// The most bytes that are read before [`Cork::next_portion`].
 pub(super) const PORTION_BYTES: usize = 8 << 10;

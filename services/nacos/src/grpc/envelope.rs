@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message as _;
 use prost::bytes::Bytes;
+use prost::{Message as _, encode_length_delimiter, length_delimiter_len};
 use serde::de::DeserializeOwned;
+
+use crate::app::spliced::Spliced;
 
 /// The type, the headers and the client's address together.
 const MAX_METADATA: usize = 32 << 10;
@@ -73,20 +75,27 @@ impl Message {
     }
 }
 
-/// A message, after the five bytes by which gRPC frames it.
-pub(super) fn encode(kind: &str, json: Vec<u8>) -> Bytes {
-    let metadata = Metadata {
-        kind: kind.into(),
-        ..Metadata::default()
-    };
-    let payload = Payload {
-        metadata: metadata.encode_to_vec().into(),
-        body: Some(Any { value: json.into() }),
-    };
-    let length = payload.encoded_len();
-    let mut framed = Vec::with_capacity(5 + length);
-    framed.push(0); // Not compressed.
-    framed.extend((length as u32).to_be_bytes());
-    payload.encode(&mut framed).expect("a vector grows");
-    framed.into()
+/// A message, after the five bytes by which gRPC frames it. The JSON is the last field, so the
+/// envelope is a head before it, and a shared part needs no copy.
+pub(super) fn encode(kind: &str, json: Spliced) -> Spliced {
+    let field_bytes = |length| 1 + length_delimiter_len(length) + length;
+    let json_bytes = json.own_bytes() + json.shared_bytes();
+    let metadata_bytes = field_bytes(kind.len());
+    let body_bytes = field_bytes(json_bytes);
+    let length = field_bytes(metadata_bytes) + field_bytes(body_bytes);
+    let mut head = Vec::with_capacity(5 + length - json.shared_bytes());
+    head.push(0); // Not compressed.
+    head.extend((length as u32).to_be_bytes());
+    begin_field(&mut head, 2, metadata_bytes); // Payload::metadata
+    begin_field(&mut head, 3, kind.len()); // Metadata::kind
+    head.extend_from_slice(kind.as_bytes());
+    begin_field(&mut head, 3, body_bytes); // Payload::body
+    begin_field(&mut head, 2, json_bytes); // Any::value
+    json.after(head)
+}
+
+/// Writes the key and the length of a length-delimited field, whose tag is below 16.
+fn begin_field(to: &mut Vec<u8>, tag: u8, length: usize) {
+    to.push(tag << 3 | 2);
+    encode_length_delimiter(length, to).expect("a vector grows");
 }

@@ -2,14 +2,20 @@
 //! and four bytes of length.
 
 use std::future::poll_fn;
+use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use common::budget::Charge;
 use h2::{RecvStream, SendStream};
 use prost::bytes::Bytes;
+use tokio::time::timeout;
+
+use crate::app::spliced::Spliced;
 
 /// The most that waits in HTTP/2 for the socket, for each stream.
 pub(super) const SEND_BUFFER: usize = 32 << 10;
+/// How long a client may take to send a request, or to read [`SEND_BUFFER`] bytes.
+pub(super) const TRANSFER_LIMIT: Duration = Duration::from_secs(30);
 
 /// The outcome of a call for gRPC itself. A request that Nacos's protocol refuses still has `OK`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +25,7 @@ impl Status {
     pub(super) const OK: Self = Self(0, "");
     pub(super) const RESET: Self = Self(1, "the stream was reset");
     pub(super) const TIMEOUT: Self = Self(4, "the request was not sent in time");
+    pub(super) const UNREAD: Self = Self(4, "it does not read");
     pub(super) const SECOND_STREAM: Self = Self(6, "the connection has a stream already");
     pub(super) const TOO_LONG: Self = Self(8, "the message is too long");
     pub(super) const BUSY: Self = Self(8, "too many requests are in flight");
@@ -176,21 +183,35 @@ impl Reader {
     }
 }
 
-/// Sends a framed message as fast as the client reads it.
-pub(super) async fn send(stream: &mut SendStream<Bytes>, mut message: Bytes) -> Result<(), Status> {
-    let is_long = message.len() > SEND_BUFFER;
-    while !message.is_empty() {
-        stream.reserve_capacity(message.len().min(SEND_BUFFER));
+/// Sends a framed message as fast as the client reads it, however long that takes in all.
+pub(super) async fn send(stream: &mut SendStream<Bytes>, message: Spliced) -> Result<(), Status> {
+    // The last piece would keep all own bytes alive after their charge is returned.
+    let is_long = message.own_bytes() > SEND_BUFFER;
+    let (before, shared, after) = message.into_parts();
+    for mut part in [before.into(), shared, after.into()] {
+        while !part.is_empty() {
+            let mut piece = part.split_to(part.len().min(SEND_BUFFER));
+            if is_long {
+                piece = Bytes::copy_from_slice(&piece);
+            }
+            let sent = timeout(TRANSFER_LIMIT, send_piece(stream, piece)).await;
+            sent.unwrap_or(Err(Status::UNREAD))?;
+        }
+    }
+    Ok(())
+}
+
+async fn send_piece(stream: &mut SendStream<Bytes>, mut piece: Bytes) -> Result<(), Status> {
+    while !piece.is_empty() {
+        stream.reserve_capacity(piece.len());
         while stream.capacity() == 0 {
             let granted = poll_fn(|context| stream.poll_capacity(context)).await;
             granted.and_then(Result::ok).ok_or(Status::RESET)?;
         }
-        let mut piece = message.split_to(stream.capacity().min(message.len()));
-        if is_long {
-            // The last piece would keep the whole message alive after its memory is given back.
-            piece = Bytes::copy_from_slice(&piece);
-        }
-        stream.send_data(piece, false).map_err(|_| Status::RESET)?;
+        let granted = piece.split_to(stream.capacity().min(piece.len()));
+        stream
+            .send_data(granted, false)
+            .map_err(|_| Status::RESET)?;
     }
     Ok(())
 }

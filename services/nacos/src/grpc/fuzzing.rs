@@ -7,6 +7,8 @@ use super::envelope::{Message, encode};
 use super::framing::Decoder;
 use super::requests::{Request, route};
 use super::{naming, stream, watch};
+use crate::app::lists::List;
+use crate::app::spliced::Spliced;
 use crate::store::machine::State;
 use crate::store::naming::connection_registrations::{ConnectionId, ConnectionRegistration};
 use crate::store::naming::hosts::Query;
@@ -44,7 +46,7 @@ pub(crate) fn message(text: &str) {
 
 pub(crate) fn framed(text: &str) -> Bytes {
     let (kind, json) = text.split_once(' ').unwrap_or((text, ""));
-    encode(kind, json.into())
+    encode(kind, Spliced::new(json)).into_vec().into()
 }
 
 fn check(message: &Message) {
@@ -72,12 +74,7 @@ fn check(message: &Message) {
                 .naming
                 .apply(Change::RegisterByConnection(registration), 0);
             state.naming.check().expect("a consistent state");
-            let query = Query {
-                service: &service,
-                clusters: "",
-                healthy_only: false,
-            };
-            let list = json(&query.answer(&state.naming, &Default::default(), 1));
+            let list = service_info(&Query::subscribed((service, "".into())), &state);
             let enabled = claims.iter().filter(|it| it.1.description.is_enabled);
             assert_eq!(
                 list["hosts"].as_array().map(Vec::len),
@@ -87,27 +84,25 @@ fn check(message: &Message) {
             assert!(state.naming.ephemeral.is_empty());
         }
         Ok(Request::Naming(naming::Request::Subscribe((service, clusters)))) => {
-            let query = Query {
-                service: &service,
-                clusters: &clusters,
-                healthy_only: false,
-            };
-            assert_eq!(
-                json(&query.answer(&state.naming, &Default::default(), 1))["clusters"],
-                *clusters
-            );
+            let query = Query::subscribed((service, clusters.clone()));
+            assert_eq!(service_info(&query, &state)["clusters"], *clusters);
         }
         Ok(Request::Watch(watch::Request::Watch { pattern, known, .. })) => {
             known.iter().for_each(|name| _ = pattern.matches(name));
         }
         Ok(_) => {}
         Err(failure) => {
-            let answer = json(&Object::failure(failure.code, &failure.message).finish());
+            let answer = json(Object::failure(failure.code, &failure.message));
             assert_ne!(answer["errorCode"], 0);
         }
     }
 }
 
-fn json(text: &impl AsRef<[u8]>) -> serde_json::Value {
-    serde_json::from_slice(text.as_ref()).expect("an answer is JSON")
+fn service_info(query: &Query, state: &State) -> serde_json::Value {
+    let list = List::unshared(query, &state.naming, 0, 1);
+    json(Object::success().with_list(query, list))["serviceInfo"].take()
+}
+
+fn json(answer: Object) -> serde_json::Value {
+    serde_json::from_slice(&answer.finish().into_vec()).expect("an answer is JSON")
 }

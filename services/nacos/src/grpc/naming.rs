@@ -8,9 +8,9 @@ use super::envelope::Message;
 use super::fields::{AtMost, Texts, given};
 use crate::app::connections::interests::Subscribed;
 use crate::app::cost;
+use crate::app::lists::Reader;
 use crate::store::access::permission::{Action, Resource};
 use crate::store::naming::claims::{Claim, Claims};
-use crate::store::naming::clock::now_ms;
 use crate::store::naming::hosts::Query;
 use crate::store::naming::names::{
     DEFAULT_CLUSTER, DEFAULT_GROUP, DEFAULT_NAMESPACE, MAX_METADATA, SEPARATOR, check_cluster,
@@ -269,20 +269,17 @@ impl Request {
             }
             Self::Query { of, healthy_only } => {
                 authorize(call, Action::Read, &of.0)?;
-                call.app.prepare_list(&of.0).await?;
-                Ok(service_info(call, &of, healthy_only))
+                service_info(call, &of, healthy_only).await
             }
             Self::Subscribe(subscribed) => {
                 authorize(call, Action::Read, &subscribed.0)?;
-                call.app.prepare_list(&subscribed.0).await?;
                 connections.subscribe(call.connection, subscribed.clone())?;
-                Ok(service_info(call, &subscribed, false))
+                service_info(call, &subscribed, false).await
             }
             Self::Unsubscribe(subscribed) => {
                 connections.unsubscribe(call.connection, subscribed.clone());
                 authorize(call, Action::Read, &subscribed.0)?;
-                call.app.prepare_list(&subscribed.0).await?;
-                Ok(service_info(call, &subscribed, false))
+                service_info(call, &subscribed, false).await
             }
             Self::List {
                 namespace,
@@ -321,9 +318,10 @@ async fn register_by_connection(
         } else if services.len() < MAX_SERVICES || services.contains_key(&service) {
             services.insert(service.clone(), claims);
         } else {
-            return Err(Failure::invalid(format_args!(
-                "a connection has instances in at most {MAX_SERVICES} services"
-            )));
+            return Err(Failure::general(
+                400,
+                format_args!("a connection has instances in at most {MAX_SERVICES} services"),
+            ));
         }
     }
     Ok(call
@@ -332,19 +330,21 @@ async fn register_by_connection(
         .await?)
 }
 
-fn service_info(call: &Call<'_>, subscribed: &Subscribed, healthy_only: bool) -> Object {
-    // Both under the connection's lock, so that a later time never has an earlier state.
-    let ((time_ms, cache), state) = {
-        let mut interests = call.connection.interests();
-        (
-            interests.stamp(subscribed, now_ms()),
-            call.app.shared.state().naming.clone(),
-        )
-    };
+async fn service_info(
+    call: &Call<'_>,
+    subscribed: &Subscribed,
+    healthy_only: bool,
+) -> Result<Object, Failure> {
     let query = Query {
-        service: &subscribed.0,
-        clusters: &subscribed.1,
         healthy_only,
+        ..Query::subscribed(subscribed.clone())
     };
-    Object::success().with_json("serviceInfo", &query.answer(&state, &cache, time_ms))
+    let reader = if call.connection.interests().is_subscribed(subscribed) {
+        Reader::Subscriber
+    } else {
+        Reader::Lookup
+    };
+    let stamp = || call.connection.stamp(subscribed);
+    let list = call.app.list(&query, reader, stamp).await?;
+    Ok(Object::success().with_list(&query, list))
 }

@@ -1,18 +1,26 @@
 //! The messages of the pushes that `app/connections/interests.rs` finds due.
 
-use prost::bytes::Bytes;
+use common::budget::Exhausted;
 use serde_json::{Value, json};
 
 use super::answer::Object;
 use super::envelope::encode;
+use crate::app::App;
+use crate::app::connections::connection::Connection;
 use crate::app::connections::interests::{Event, Push};
 use crate::app::connections::pattern::{Module, Name, Pattern};
-use crate::store::naming::State;
+use crate::app::lists::Reader;
+use crate::app::spliced::Spliced;
 use crate::store::naming::hosts::Query;
 use crate::store::naming::names::{group_name, short_name};
 
-/// A push with this id, framed. A list of instances comes from `state`.
-pub(super) fn message(id: u64, push: &Push, state: &State) -> Bytes {
+/// A push with this id, framed.
+pub(super) async fn message(
+    app: &App,
+    connection: &Connection,
+    id: u64,
+    push: &Push,
+) -> Result<Spliced, Exhausted> {
     let (kind, object) = match push {
         Push::Config((key, tenant)) => {
             let object = Object::push(id, "config").with("dataId", key.data_id());
@@ -21,17 +29,15 @@ pub(super) fn message(id: u64, push: &Push, state: &State) -> Bytes {
                 object.with("group", key.group()).with("tenant", &**tenant),
             )
         }
-        Push::Service((service, clusters), cache, time_ms) => {
-            let query = Query {
-                service,
-                clusters,
-                healthy_only: false,
-            };
+        Push::Service(subscribed @ (service, _)) => {
+            let query = Query::subscribed(subscribed.clone());
+            let stamp = || connection.stamp(subscribed);
+            let list = app.list(&query, Reader::Push, stamp).await?;
             let object = Object::push(id, "naming")
                 .with("namespace", &*service.namespace)
                 .with("groupName", group_name(&service.name))
                 .with("serviceName", short_name(&service.name))
-                .with_json("serviceInfo", &query.answer(state, cache, *time_ms));
+                .with_list(&query, list);
             ("NotifySubscriberRequest", object)
         }
         Push::Sync {
@@ -67,7 +73,7 @@ pub(super) fn message(id: u64, push: &Push, state: &State) -> Bytes {
             ("NamingFuzzyWatchChangeNotifyRequest", object)
         }
     };
-    encode(kind, object.finish())
+    Ok(encode(kind, object.finish()))
 }
 
 fn sync(id: u64, pattern: &Pattern, sync_type: &str, names: &[Name]) -> (&'static str, Object) {

@@ -1,6 +1,7 @@
 //! The one stream of a connection: the client sends its set-up and acknowledgements, and the server its pushes. The connection ends
 //! with it.
 
+use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -9,24 +10,23 @@ use h2::SendStream;
 use prost::bytes::Bytes;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout_at};
 
 use super::answer::{ERROR_RESPONSE, Object, abilities};
 use super::envelope::{Message, encode};
 use super::fields::{Texts, given};
-use super::framing::{self, Reader, SEND_BUFFER, Status};
+use super::framing::{self, Reader, SEND_BUFFER, Status, TRANSFER_LIMIT};
 use super::pushes;
 use crate::app::App;
-use crate::app::connections::connection::{Connection, Setup};
+use crate::app::connections::connection::{Connection, Ending, Setup};
+use crate::app::connections::interests::Push;
 use crate::app::cost;
 use crate::app::running_clock::RunningClock;
+use crate::app::spliced::Spliced;
 use crate::store::config::listeners::Client;
-use crate::store::naming::clock::now_ms;
 
 /// The longest set-up or acknowledgement.
 pub(super) const MAX_MESSAGE: usize = 32 << 10;
-/// How long a client may leave a message unread, or take to send a request.
-pub(super) const TRANSFER_LIMIT: Duration = Duration::from_secs(30);
 /// A client that was silent for this time is asked whether it is there, as in Nacos.
 const SILENCE: Duration = Duration::from_secs(20);
 /// The timeout for the answer of a silent client that was asked whether it is there.
@@ -158,13 +158,10 @@ async fn push(
         }
         let (due, next_time) = {
             let (mut interests, state) = (connection.interests(), app.shared.state());
-            let due = interests.take_push(client, &state, (now, now_ms()))?;
-            (
-                due.map(|due| (due, state.naming.clone())),
-                interests.next_time(),
-            )
+            let due = interests.take_push(client, &state, now)?;
+            (due, interests.next_time())
         };
-        let Some(((id, push), state)) = due else {
+        let Some((id, push)) = due else {
             let check = next_tick(detection.next_time(connection.heard(), now));
             if next_time.is_some_and(|time| time <= now) {
                 tokio::task::consume_budget().await;
@@ -175,34 +172,49 @@ async fn push(
             continue;
         };
         // Boxed, so that an idle connection does not keep room for it.
-        Box::pin(async {
-            loop {
-                let message = pushes::message(id, &push, &state);
-                let counted = if message.len() > SEND_BUFFER {
-                    message.len()
-                } else {
-                    0
-                };
-                if let Ok(_memory) = budget.charge(counted) {
-                    return send(stream, message).await;
-                }
-                drop(message);
-                if now.elapsed() > TRANSFER_LIMIT {
-                    return Err(Some("there is no memory for a push to it"));
-                }
-                sleep(MEMORY_PAUSE).await;
-            }
-        })
-        .await?;
+        Box::pin(deliver(app, connection, budget, stream, id, &push)).await?;
         tokio::task::consume_budget().await;
     }
 }
 
-async fn send(stream: &mut SendStream<Bytes>, message: Bytes) -> Result<(), End> {
-    match timeout(TRANSFER_LIMIT, framing::send(stream, message)).await {
-        Ok(sent) => sent.map_err(|_| None),
-        Err(_) => Err(Some("it does not read")),
+/// Sends a push as soon as there is memory for it.
+async fn deliver(
+    app: &App,
+    connection: &Connection,
+    budget: &Budget,
+    stream: &mut SendStream<Bytes>,
+    id: u64,
+    push: &Push,
+) -> Result<(), End> {
+    let end = Instant::now() + TRANSFER_LIMIT;
+    let (message, _memory) = loop {
+        let message = pin!(pushes::message(app, connection, id, push));
+        if let Ok(message) = cost::meter(budget.clone(), message).await {
+            let counted = Some(message.own_bytes()).filter(|bytes| *bytes > SEND_BUFFER);
+            if let Ok(memory) = budget.charge(counted.unwrap_or(0)) {
+                break (message, memory);
+            }
+        }
+        if end < Instant::now() {
+            // The client is not at fault, so its instances stay while it connects again.
+            connection.end(Ending::SentAway);
+            return Err(Some("there is no memory for a push to it"));
+        }
+        sleep(MEMORY_PAUSE).await;
+    };
+    let bytes = message.shared_bytes();
+    send(stream, message).await?;
+    if let Push::Service(subscribed) = push {
+        connection
+            .interests()
+            .note_sent(subscribed, bytes, Instant::now());
     }
+    Ok(())
+}
+
+async fn send(stream: &mut SendStream<Bytes>, message: Spliced) -> Result<(), End> {
+    let sent = framing::send(stream, message).await;
+    sent.map_err(|status| (status == Status::UNREAD).then_some(status.1))
 }
 
 /// Rounds a time up to the next second of the process, so that many idle connections share one wake-up.

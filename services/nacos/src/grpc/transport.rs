@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderName, Method, Request, header};
-use common::budget::Charge;
+use common::budget::{Budget, Charge};
 use common::clients;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use h2::server::{Builder, SendResponse};
@@ -18,10 +18,10 @@ use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{sleep, timeout};
 
 use super::cork::{Cork, PORTION_BYTES};
-use super::framing::{self, Reader, SEND_BUFFER, Status};
+use super::framing::{self, Reader, SEND_BUFFER, Status, TRANSFER_LIMIT};
 use super::requests;
 use super::rerun::rerun;
-use super::stream::{self, End, TRANSFER_LIMIT};
+use super::stream::{self, End};
 use crate::app::App;
 use crate::app::connections::connection::{Connection, Ending};
 
@@ -130,6 +130,8 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     connection: &Arc<Connection>,
 ) -> Result<(), h2::Error> {
     let budget = connection.budgets.requests.connection(MAX_TRANSFER_BYTES);
+    // The server pays for shared encodings once. This budget only limits how many a client holds.
+    let shared = Budget::new(usize::MAX).connection(MAX_TRANSFER_BYTES);
     // Both end with the connection.
     let (mut calls, mut streams) = (FuturesUnordered::new(), JoinSet::new());
     loop {
@@ -167,7 +169,7 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
             "/Request/request" => match budget.charge(CALL_BYTES).map_err(|_| Status::BUSY) {
                 Ok(memory) => {
                     let body = (has_encoding(&request), request.into_body());
-                    calls.push(call(app, connection, memory, body, respond))
+                    calls.push(call(app, connection, memory, &shared, body, respond))
                 }
                 Err(status) => refuse(respond, status),
             },
@@ -210,6 +212,7 @@ async fn call(
     app: &App,
     connection: &Connection,
     mut memory: Charge,
+    shared: &Budget,
     (has_encoding, body): (bool, RecvStream),
     mut respond: SendResponse<Bytes>,
 ) -> End {
@@ -231,9 +234,13 @@ async fn call(
         })?;
         connection.hear();
         let answer = requests::answer(app, connection, request).await;
-        framing::grow(&mut memory, answer.len()).map(|()| answer)
+        framing::grow(&mut memory, answer.own_bytes())?;
+        let held = shared
+            .charge(answer.shared_bytes())
+            .map_err(|_| Status::BUSY)?;
+        Ok((answer, held))
     };
-    let answer = match answer.await {
+    let (answer, _held) = match answer.await {
         Ok(answer) => answer,
         Err(status) => {
             refuse(respond, status);
@@ -241,9 +248,10 @@ async fn call(
         }
     };
     let mut sender = respond.send_response(framing::head(), false).ok()?;
-    match timeout(TRANSFER_LIMIT, framing::send(&mut sender, answer)).await {
-        Ok(sent) => drop(sent.map(|()| sender.send_trailers(Status::OK.trailers()))),
-        Err(_) => return Some("it does not read"),
+    match framing::send(&mut sender, answer).await {
+        Ok(()) => drop(sender.send_trailers(Status::OK.trailers())),
+        Err(Status::UNREAD) => return Some(Status::UNREAD.1),
+        Err(_) => {}
     }
     None
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod charset;
 pub(crate) mod connection;
+pub(crate) mod envelope;
 mod limits;
 pub(crate) mod parameters;
 mod path;

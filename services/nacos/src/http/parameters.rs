@@ -16,6 +16,7 @@ use memchr::{memchr, memchr2};
 use tokio::time::timeout;
 
 use super::charset::Charset;
+use super::envelope::Style;
 use super::limits::{self, MAX_SENDER};
 use super::user::User;
 use crate::app::App;
@@ -61,7 +62,13 @@ pub(crate) struct Parameters {
     pub(crate) is_of_operator: bool,
     /// All versions share a handler, which asks for the version where their meanings differ.
     pub(crate) interface: Interface,
+    pub(crate) style: Style,
+    /// `None` in v1, whose names the handlers use.
+    names: Option<Names>,
 }
+
+/// The parameters of a route: each name as clients send it, and as the handler reads it.
+pub(crate) type Names = Arc<[(&'static str, &'static str)]>;
 
 /// Parameters that were read before the request came to its handler.
 #[derive(Clone, Debug)]
@@ -76,6 +83,8 @@ impl Parameters {
             user: None,
             is_of_operator: false,
             interface: Interface::V1,
+            style: Style::Bare,
+            names: None,
             headers: mem::take(&mut head.headers),
             body: Vec::new(),
         };
@@ -131,11 +140,21 @@ impl Parameters {
         })
     }
 
-    /// Gives each parameter the name that `rename` returns, or drops it.
-    pub(crate) fn rename(&mut self, rename: impl Fn(&str) -> Option<&'static str>) {
+    /// Gives the parameters the names that their handler reads, and drops all others.
+    pub(crate) fn rename(&mut self, names: &Names) {
+        let rename = |name: &str| Some(names.iter().find(|(sent, _)| *sent == name)?.1);
         let values = mem::take(&mut self.values).into_iter();
         let renamed = values.filter_map(|(name, value)| Some((rename(&name)?.to_owned(), value)));
         self.values = renamed.collect();
+        self.names = Some(names.clone());
+    }
+
+    /// The name by which the client knows a parameter.
+    pub(crate) fn sent_name<'a>(&self, name: &'a str) -> &'a str {
+        let mut names = self.names.as_deref().unwrap_or_default().iter();
+        names
+            .find(|(_, read)| *read == name)
+            .map_or(name, |(sent, _)| sent)
     }
 
     /// Replaces the values of a parameter.
@@ -146,7 +165,8 @@ impl Parameters {
 
     /// A parameter that has to be there.
     pub(crate) fn required(&self, name: &str) -> Result<Cow<'_, str>, Refusal> {
-        self.get(name).ok_or_else(|| Refusal::missing(name))
+        self.get(name)
+            .ok_or_else(|| Refusal::missing(self.sent_name(name)))
     }
 
     /// The memory of the values and the body.

@@ -1,12 +1,16 @@
 //! Answers to clients in Nacos's forms.
 
+use std::convert::Infallible;
 use std::io::{self, Write};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use axum::body::{Body, Bytes};
-use axum::http::header;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use common::budget::Charge;
+use hyper::body::{Frame, SizeHint};
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::BorrowedFormatItem;
@@ -14,6 +18,7 @@ use time::macros::format_description;
 
 use crate::app::App;
 use crate::app::cost;
+use crate::app::spliced::Spliced;
 use crate::error::Refusal;
 
 /// Shorter answers are not counted.
@@ -77,12 +82,12 @@ impl Held {
         Ok(())
     }
 
-    fn into_body(mut self) -> Result<Body, Refusal> {
+    fn into_bytes(mut self) -> Result<Bytes, Refusal> {
         if self.bytes.capacity() <= SMALL {
             return Ok(self.bytes.into());
         }
         self.charge(self.bytes.capacity())?;
-        Ok(Bytes::from_owner(self).into())
+        Ok(Bytes::from_owner(self))
     }
 }
 
@@ -120,6 +125,26 @@ impl AsRef<[u8]> for Text {
     }
 }
 
+/// A body in parts, which are sent without a copy.
+struct Parts([Bytes; 3]);
+
+impl HttpBody for Parts {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let next = self.0.iter_mut().find(|part| !part.is_empty());
+        Poll::Ready(next.map(|part| Ok(Frame::data(std::mem::take(part)))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.iter().map(|part| part.len() as u64).sum())
+    }
+}
+
 impl App {
     /// See [`json`].
     pub(crate) fn json(&self, value: &impl Serialize) -> Result<Response, Refusal> {
@@ -136,8 +161,23 @@ pub(crate) fn json(value: &impl Serialize) -> Result<Response, Refusal> {
     if let Err(error) = serde_json::to_writer(&mut held, value) {
         return Err(held.refusal.unwrap_or_else(|| Refusal::internal(error)));
     }
-    let content_type = [(header::CONTENT_TYPE, "application/json;charset=UTF-8")];
-    Ok((content_type, held.into_body()?).into_response())
+    Ok(as_json(held.into_bytes()?.into()))
+}
+
+/// An answer in JSON, of which only the parts that it does not share are charged.
+pub(super) fn spliced(json: Spliced) -> Result<Response, Refusal> {
+    let (before, shared, after) = json.into_parts();
+    let before = Held::new(before).into_bytes()?;
+    if shared.is_empty() {
+        return Ok(as_json(before.into()));
+    }
+    let after = Held::new(after).into_bytes()?;
+    Ok(as_json(Body::new(Parts([before, shared, after]))))
+}
+
+fn as_json(body: Body) -> Response {
+    let json = const { HeaderValue::from_static("application/json;charset=UTF-8") };
+    ([(header::CONTENT_TYPE, json)], body).into_response()
 }
 
 /// The body of an answer. A long one is charged until its client has it.
@@ -145,7 +185,7 @@ pub(crate) fn json(value: &impl Serialize) -> Result<Response, Refusal> {
 /// # Errors
 /// There is no memory for it now.
 pub(crate) fn body(bytes: Vec<u8>) -> Result<Body, Refusal> {
-    Held::new(bytes).into_body()
+    Held::new(bytes).into_bytes().map(Body::from)
 }
 
 /// The body of an answer that is part of the state, without a copy.

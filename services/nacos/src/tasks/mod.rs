@@ -4,6 +4,7 @@ mod announce;
 mod connection_registrations;
 mod dispatch;
 mod empty_services;
+mod encodings;
 mod health;
 mod incarnations;
 mod leases;
@@ -25,5 +26,6 @@ pub(crate) async fn run(app: Arc<App>) {
     tokio::spawn(push::run(app.clone()));
     tokio::spawn(health::keep(app.clone()));
     tokio::spawn(empty_services::keep(app.clone()));
+    tokio::spawn(encodings::run(app.clone()));
     leases::keep(app).await;
 }

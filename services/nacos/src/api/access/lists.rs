@@ -9,7 +9,8 @@ use serde_json::json;
 
 use crate::api::config::search::Page;
 use crate::app::App;
-use crate::error::Refusal;
+use crate::error::{Code, Refusal};
+use crate::http::envelope::Style;
 use crate::http::parameters::Parameters;
 use crate::store::access::state::Permission;
 use crate::store::pattern::Like;
@@ -28,8 +29,10 @@ fn filter<'a>(parameters: &'a Parameters, name: &str) -> impl Fn(&str) -> bool +
 /// The number and the size of a page.
 fn page(parameters: &Parameters) -> Result<(usize, usize), Refusal> {
     let number = |name| {
-        let missing =
-            || Refusal::internal(format!("Required int parameter '{name}' is not present"));
+        let missing = || {
+            Refusal::internal(format!("Required int parameter '{name}' is not present"))
+                .with_code(Code::Missing)
+        };
         let number: usize = parameters.number(name)?.ok_or_else(missing)?;
         match number {
             0 => Err(Refusal::illegal(format!("{name} must be greater than 0"))),
@@ -58,7 +61,9 @@ pub(super) async fn users(
     let is_login = parameters.given("password").is_some();
     let is_wanted = filter(&parameters, "username");
     let wanted = users.keys().filter(|name| is_login || is_wanted(name));
-    app.json(&Page::new(wanted, page(&parameters)?, show))
+    parameters
+        .style
+        .json(&Page::new(wanted, page(&parameters)?, show))
 }
 
 pub(super) async fn roles(
@@ -71,7 +76,9 @@ pub(super) async fn roles(
         .iter()
         .filter(|(user, role)| has_user(user) && has_role(role));
     let show = |(user, role): &(Arc<str>, Arc<str>)| json!({ "role": role, "username": user });
-    app.json(&Page::new(wanted, page(&parameters)?, show))
+    parameters
+        .style
+        .json(&Page::new(wanted, page(&parameters)?, show))
 }
 
 pub(super) async fn permissions(
@@ -85,7 +92,9 @@ pub(super) async fn permissions(
     let permissions = app.shared.state().access.permissions.clone();
     let wanted = permissions.iter().filter(|it| has_role(&it.role));
     let show = |permission: &Permission| permission.clone();
-    app.json(&Page::new(wanted, page(&parameters)?, show))
+    parameters
+        .style
+        .json(&Page::new(wanted, page(&parameters)?, show))
 }
 
 /// Answers whether a role has a permission already, in the envelope of v2.
@@ -97,7 +106,7 @@ fn has_permission(app: &App, parameters: &Parameters) -> Result<Response, Refusa
     let exists = permissions.iter().any(|it| {
         *it.role == *role && *it.resource == *resource && [&*action, "rw"].contains(&&*it.action)
     });
-    app.json(&json!({ "code": 0, "message": "success", "data": exists }))
+    Style::Enveloped.json(&exists)
 }
 
 /// The names that contain a text.
@@ -111,7 +120,9 @@ pub(super) async fn search_users(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let users = app.shared.state().access.users.clone();
-    app.json(&containing(users.keys(), &parameters.required("username")?))
+    parameters
+        .style
+        .json(&containing(users.keys(), &parameters.required("username")?))
 }
 
 pub(super) async fn search_roles(
@@ -125,5 +136,5 @@ pub(super) async fn search_roles(
     );
     names.sort();
     names.dedup();
-    app.json(&names)
+    parameters.style.json(&names)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use axum::Extension;
 use axum::extract::{FromRequest, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
@@ -13,7 +14,7 @@ use serde::Serialize;
 
 use super::rights::{Need, is_of_client, is_open, need};
 use crate::app::App;
-use crate::error::{Denied, Refusal};
+use crate::error::Refusal;
 use crate::http::parameters::Parameters;
 use crate::http::responses::json_date;
 use crate::http::user::User;
@@ -31,9 +32,9 @@ pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: N
     match check(&app, request).await {
         Ok(request) => {
             let answer = next.run(request).await;
-            match answer.extensions().get::<Denied>() {
-                Some(Denied) => page(&app, &Refusal::denied(), &path),
-                None => answer,
+            match answer.extensions().get::<Refusal>() {
+                Some(refusal) if refusal.is_denied => page(&app, refusal, &path),
+                _ => answer,
             }
         }
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN => page(&app, &refusal, &path),
@@ -76,7 +77,7 @@ fn page(app: &App, refusal: &Refusal, path: &str) -> Response {
         message: &refusal.text,
         path,
     };
-    (refusal.status, app.json(&page)).into_response()
+    (refusal.status, Extension(refusal.clone()), app.json(&page)).into_response()
 }
 
 async fn check(app: &Arc<App>, request: Request) -> Result<Request, Refusal> {

@@ -13,6 +13,7 @@ use super::lists::{permissions, roles, search_roles, search_users, users};
 use super::middleware::refused;
 use crate::app::App;
 use crate::error::Refusal;
+use crate::http::envelope::Style;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
 use crate::store::access::state::{Answer, Change, FIRST_USER, Permission, Secret};
@@ -41,10 +42,15 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 }
 
 impl App {
-    async fn change_access(&self, change: Change, text: &str) -> Result<Response, Refusal> {
+    async fn change_access(
+        &self,
+        style: Style,
+        change: Change,
+        text: &str,
+    ) -> Result<Response, Refusal> {
         match self.propose(change).await? {
             // Nacos 1 has the text in `message`, and Nacos 2 in `data`.
-            Answer::Done => self.json(&RestResult::new(200, Some(text), Some(text))),
+            Answer::Done => style.result(&RestResult::new(200, Some(text), Some(text))),
             Answer::Refused(reason) => Err(Refusal::illegal(reason)),
         }
     }
@@ -104,9 +110,9 @@ fn login_without_need(app: &App, user: &str) -> Result<Response, Refusal> {
 }
 
 /// Answers with the server's version and login settings, which a console reads before anybody has logged in.
-async fn state(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+async fn state(State(app): State<Arc<App>>, style: Style) -> Result<Response, Refusal> {
     let has_admin = app.shared.state().access.has_admin();
-    app.json(&json!({
+    style.json(&json!({
         "version": env!("CARGO_PKG_VERSION"),
         "auth_enabled": app.options.auth.to_string(),
         "login_page_enabled": app.operators_log_in.to_string(),
@@ -133,7 +139,7 @@ async fn add_first_user(
         false => Change::AddAdmin(hash),
     };
     match app.propose(change).await? {
-        Answer::Done => app.json(&json!({ "username": FIRST_USER })),
+        Answer::Done => parameters.style.json(&json!({ "username": FIRST_USER })),
         Answer::Refused(reason) => Err(Refusal::new(StatusCode::CONFLICT, reason)),
     }
 }
@@ -148,8 +154,12 @@ async fn add_user(
             .hash(&parameters.required("password")?)
             .await?,
     );
-    app.change_access(Change::AddUser { name, password }, "create user ok!")
-        .await
+    app.change_access(
+        parameters.style,
+        Change::AddUser { name, password },
+        "create user ok!",
+    )
+    .await
 }
 
 /// For administrators, and for the user.
@@ -166,8 +176,12 @@ async fn set_password(
     }
     let password = parameters.required("newPassword")?;
     let password = Secret(app.passwords.hash(&password).await?);
-    app.change_access(Change::SetPassword { name, password }, "update user ok!")
-        .await
+    app.change_access(
+        parameters.style,
+        Change::SetPassword { name, password },
+        "update user ok!",
+    )
+    .await
 }
 
 async fn remove_user(
@@ -180,7 +194,8 @@ async fn remove_user(
         Ok(()) => Change::RetireUser(name),
         Err(_) => Change::RemoveUser(name),
     };
-    app.change_access(change, "delete user ok!").await
+    app.change_access(parameters.style, change, "delete user ok!")
+        .await
 }
 
 async fn add_role(
@@ -188,8 +203,12 @@ async fn add_role(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let (role, user) = (name(&parameters, "role")?, name(&parameters, "username")?);
-    app.change_access(Change::AddRole { role, user }, "add role ok!")
-        .await
+    app.change_access(
+        parameters.style,
+        Change::AddRole { role, user },
+        "add role ok!",
+    )
+    .await
 }
 
 async fn remove_role(
@@ -203,7 +222,7 @@ async fn remove_role(
         user.as_deref().unwrap_or_default()
     );
     let user = user.map(|user| user.trim().into());
-    app.change_access(Change::RemoveRole { role, user }, &text)
+    app.change_access(parameters.style, Change::RemoveRole { role, user }, &text)
         .await
 }
 
@@ -228,8 +247,12 @@ async fn add_permission(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let permission = permission(&parameters)?;
-    app.change_access(Change::AddPermission(permission), "add permission ok!")
-        .await
+    app.change_access(
+        parameters.style,
+        Change::AddPermission(permission),
+        "add permission ok!",
+    )
+    .await
 }
 
 async fn remove_permission(
@@ -238,6 +261,6 @@ async fn remove_permission(
 ) -> Result<Response, Refusal> {
     let permission = permission(&parameters)?;
     let text = "delete permission ok!";
-    app.change_access(Change::RemovePermission(permission), text)
+    app.change_access(parameters.style, Change::RemovePermission(permission), text)
         .await
 }

@@ -15,6 +15,7 @@ use crate::app::App;
 use crate::app::cost;
 use crate::error::Refusal;
 use crate::http::charset::Charset;
+use crate::http::envelope::{Style, enveloped};
 use crate::http::parameters::Parameters;
 use crate::http::responses::{RestResult, body, file_date};
 use crate::store::access::permission::Action;
@@ -97,24 +98,31 @@ impl Failed {
         }
     }
 
-    fn answer(self, app: &App) -> Result<Response, Refusal> {
+    fn answer(self, style: Style) -> Result<Response, Refusal> {
         let (code, message) = self.code();
         let data = serde_json::json!({ "succCount": 0 });
-        app.json(&RestResult::new(code, Some(message), Some(data)))
+        answer(style, &RestResult::new(code, Some(message), Some(data)))
     }
 }
 
+/// Answers an import or a copy. A failure has the same code in all versions.
+fn answer(style: Style, result: &RestResult<impl Serialize>) -> Result<Response, Refusal> {
+    if style == Style::Enveloped && result.code != 200 {
+        return enveloped(result.code, "nothing was imported", &result.data);
+    }
+    style.result(result)
+}
+
 /// Nacos has no code of its own for an archive beyond the limits. The answers of v3 and the console show only `data`.
-fn too_large(app: &App) -> Result<Response, Refusal> {
+fn too_large(style: Style) -> Result<Response, Refusal> {
     let limit = format!(
         "an archive has at most {MAX_FILES} configurations with {MAX_BYTES} bytes: import it in parts"
     );
     let data = serde_json::json!({ "succCount": 0, "limit": limit });
-    app.json(&RestResult::new(
-        Failed::Unreadable.code().0,
-        Some(&limit),
-        Some(data),
-    ))
+    answer(
+        style,
+        &RestResult::new(Failed::Unreadable.code().0, Some(&limit), Some(data)),
+    )
 }
 
 #[derive(Serialize)]
@@ -291,20 +299,20 @@ fn skip_unfit(unpacked: &mut Unpacked, namespace: &str) {
 pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response, Refusal> {
     parameters.authorize_some(Action::Write)?;
     if parameters.body.is_empty() {
-        return Failed::Empty.answer(app);
+        return Failed::Empty.answer(parameters.style);
     }
     let Some(namespace) = namespace(app, &parameters, "namespace")? else {
-        return Failed::NoNamespace.answer(app);
+        return Failed::NoNamespace.answer(parameters.style);
     };
     cost::go_apart().await;
     cost::reduce_to(parameters.bytes()); // The form around the file is gone.
     let charset = Charset(parameters.first("charset"));
     let mut unpacked = match unpack(&parameters.body, charset) {
         Ok(unpacked) => unpacked,
-        Err(Damage::Archive) => return Failed::Unreadable.answer(app),
-        Err(Damage::TooLarge) => return too_large(app),
+        Err(Damage::Archive) => return Failed::Unreadable.answer(parameters.style),
+        Err(Damage::TooLarge) => return too_large(parameters.style),
         Err(Damage::Refused(refusal)) => return Err(refusal),
-        Err(Damage::Metadata) => return Failed::Metadata.answer(app),
+        Err(Damage::Metadata) => return Failed::Metadata.answer(parameters.style),
     };
     skip_unfit(&mut unpacked, &namespace);
     let contents = unpacked.items.iter().map(|it| it.content.capacity());
@@ -326,7 +334,10 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
     )
     .await?;
     let outcome = outcome.with_unrecognized(unpacked.unrecognized);
-    app.json(&RestResult::new(code, Some(message), Some(outcome)))
+    answer(
+        parameters.style,
+        &RestResult::new(code, Some(message), Some(outcome)),
+    )
 }
 
 /// Copies configurations, also under other names.
@@ -354,10 +365,10 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
         )));
     }
     if selected.is_empty() {
-        return Failed::NothingSelected.answer(app);
+        return Failed::NothingSelected.answer(parameters.style);
     }
     let Some(namespace) = namespace(app, &parameters, "tenant")? else {
-        return Failed::NoNamespace.answer(app);
+        return Failed::NoNamespace.answer(parameters.style);
     };
     let (state, all_data_keys) = copy_state(app);
     let (mut originals, mut copies, mut bytes) = (Vec::new(), Unpacked::default(), 0);
@@ -390,7 +401,7 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
         copies.items.push(item);
     }
     if copies.items.is_empty() {
-        return Failed::Empty.answer(app);
+        return Failed::Empty.answer(parameters.style);
     }
     let outcome = publish(app, &parameters, &namespace, copies.items, data_keys).await?;
     let message = Some(match copies.unrecognized.is_empty() {
@@ -398,5 +409,8 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
         false => "Clone incomplete: unrecognizedData names the ids that do not exist",
     });
     let outcome = outcome.with_unrecognized(copies.unrecognized);
-    app.json(&RestResult::new(200, message, Some(outcome)))
+    answer(
+        parameters.style,
+        &RestResult::new(200, message, Some(outcome)),
+    )
 }

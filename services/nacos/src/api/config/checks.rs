@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::error::Refusal;
+use crate::error::{Code, Refusal};
 use crate::http::parameters::{MAX_CONTENT, Parameters};
 use crate::store::access::permission::{Action, Resource};
 use crate::store::config::key::{Key, normal_tenant};
@@ -46,7 +46,7 @@ pub(crate) fn lengths(key: &Key) -> Result<(), Refusal> {
         if value.chars().count() > most {
             return Err(Refusal::internal(format!(
                 "A truncation error was encountered trying to shrink VARCHAR '{value}' to length {most}."
-            )));
+            )).with_code(Code::Invalid));
         }
     }
     Ok(())

@@ -4,28 +4,47 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use serde::Serialize;
 
-use super::checks;
 use super::search::Page;
+use super::{checks, v3};
 use crate::app::App;
-use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::error::{Code, Refusal};
+use crate::http::parameters::{Interface, Parameters};
 use crate::http::responses::json_date;
 use crate::store::access::permission::Action;
 use crate::store::config::history::{Operation, Record};
 
 #[derive(Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+enum Shown<'a> {
+    /// Also for v2.
+    V1 {
+        id: String,
+        last_id: i64,
+        data_id: &'a str,
+        group: &'a str,
+        tenant: &'a str,
+        app_name: &'a str,
+        md5: Option<String>,
+        #[serde(flatten)]
+        change: Change,
+        created_time: String,
+        last_modified_time: String,
+    },
+    V3 {
+        #[serde(flatten)]
+        basic: v3::Basic<'a>,
+        #[serde(flatten)]
+        change: Change,
+    },
+}
+
+/// The fields that all versions have.
+#[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown {
-    id: String,
-    last_id: i64,
-    data_id: String,
-    group: String,
-    tenant: String,
-    app_name: Arc<str>,
-    md5: Option<String>,
+struct Change {
     content: Option<Arc<str>>,
     src_ip: Arc<str>,
     src_user: Option<Arc<str>>,
@@ -36,22 +55,14 @@ struct Shown {
     /// A record has neither the earlier description nor the earlier data key.
     ext_info: Option<()>,
     encrypted_data_key: Option<()>,
-    created_time: String,
-    last_modified_time: String,
 }
 
-impl Shown {
+impl<'a> Shown<'a> {
     /// Lists leave out the content.
-    fn new(number: u64, record: &Record, with_content: bool) -> Self {
+    fn new(interface: Interface, number: u64, record: &'a Record, with_content: bool) -> Self {
         let content = with_content.then(|| record.content.clone());
-        Self {
-            id: number.to_string(),
-            last_id: -1,
-            data_id: record.key.data_id().into(),
-            group: record.key.group().into(),
-            tenant: record.key.tenant().into(),
-            app_name: record.app_name.clone().unwrap_or_default(),
-            md5: content.as_ref().map(|content| content.md5.to_string()),
+        let md5 = content.as_ref().map(|content| content.md5.to_string());
+        let change = Change {
             content: content.map(|content| content.text),
             src_ip: record.source.ip.clone(),
             src_user: record.source.user.clone(),
@@ -65,6 +76,20 @@ impl Shown {
             gray_name: "",
             ext_info: None,
             encrypted_data_key: None,
+        };
+        if interface == Interface::V3 {
+            let basic = v3::Basic::of_record(number, record, md5);
+            return Self::V3 { basic, change };
+        }
+        Self::V1 {
+            id: number.to_string(),
+            last_id: -1,
+            data_id: record.key.data_id(),
+            group: record.key.group(),
+            tenant: record.key.tenant(),
+            app_name: record.app_name.as_deref().unwrap_or_default(),
+            md5,
+            change,
             created_time: json_date(record.time_ms),
             last_modified_time: json_date(record.time_ms),
         }
@@ -80,16 +105,26 @@ pub(super) async fn read(
         let number = parameters.number::<usize>("pageNo")?.unwrap_or(1).max(1);
         let size = parameters.number::<usize>("pageSize")?.unwrap_or(100);
         let state = app.shared.state().config.clone();
-        let show = |(number, record): (u64, &Arc<Record>)| Shown::new(number, record, false);
-        let records = state.changes_of(&key);
-        return app.json(&Page::new(records, (number, size.clamp(1, 500)), show));
+        let show = |(number, record)| Shown::new(parameters.interface, number, record, false);
+        let records = state
+            .changes_of(&key)
+            .map(|(number, record)| (number, &**record));
+        return parameters
+            .style
+            .json(&Page::new(records, (number, size.clamp(1, 500)), show));
     }
-    let missing = || Refusal::internal("Required Long parameter 'nid' is not present");
+    let missing = || {
+        Refusal::internal("Required Long parameter 'nid' is not present").with_code(Code::Missing)
+    };
     let number = parameters.number("nid")?.ok_or_else(missing)?;
     let record = app.shared.state().config.history().get(number).cloned();
     match record {
-        None => Ok(().into_response()),
-        Some(record) if record.key == key => app.json(&Shown::new(number, &record, true)),
+        None => parameters.style.nothing(),
+        Some(record) if record.key == key => {
+            parameters
+                .style
+                .json(&Shown::new(parameters.interface, number, &record, true))
+        }
         Some(_) => {
             let text = "Please check dataId and group.";
             Err(Refusal::new(StatusCode::FORBIDDEN, text))
@@ -103,7 +138,9 @@ pub(super) async fn previous(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let key = checks::key(&parameters, Action::Read)?;
-    let missing = || Refusal::internal("Required Long parameter 'id' is not present");
+    let missing = || {
+        Refusal::internal("Required Long parameter 'id' is not present").with_code(Code::Missing)
+    };
     let id: u64 = parameters.number("id")?.ok_or_else(missing)?;
     let found = {
         let state = app.shared.state();
@@ -112,7 +149,11 @@ pub(super) async fn previous(
         found.map(|(number, record)| (number, record.clone()))
     };
     match found {
-        None => Ok(().into_response()),
-        Some((number, record)) => app.json(&Shown::new(number, &record, true)),
+        None => parameters.style.nothing(),
+        Some((number, record)) => {
+            parameters
+                .style
+                .json(&Shown::new(parameters.interface, number, &record, true))
+        }
     }
 }

@@ -15,6 +15,7 @@ use crate::app::App;
 use crate::app::cost::{self, WAITER_BYTES};
 use crate::app::turns::{Deadline, share_core};
 use crate::error::Refusal;
+use crate::http::envelope::Style;
 use crate::http::parameters::Parameters;
 use crate::http::responses::body;
 use crate::store::access::permission::Action;
@@ -165,12 +166,35 @@ pub(super) async fn wait(
     }
 }
 
-/// The status of listeners in Nacos's form. The misspelled field name is Nacos's.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Status {
-    collect_status: u32,
-    lisenters_groupkey_status: BTreeMap<String, String>,
+/// Answers with the digests that listeners have. The misspelled field name is Nacos's.
+fn show_status(
+    style: Style,
+    query_type: &'static str,
+    digests: BTreeMap<String, String>,
+) -> Result<Response, Refusal> {
+    #[derive(Serialize)]
+    #[serde(untagged, rename_all_fields = "camelCase")]
+    enum Status {
+        V1 {
+            collect_status: u32,
+            lisenters_groupkey_status: BTreeMap<String, String>,
+        },
+        V3 {
+            listeners_status: BTreeMap<String, String>,
+            query_type: &'static str,
+        },
+    }
+
+    style.json(&match style {
+        Style::Bare => Status::V1 {
+            collect_status: 200,
+            lisenters_groupkey_status: digests,
+        },
+        Style::Enveloped => Status::V3 {
+            listeners_status: digests,
+            query_type,
+        },
+    })
 }
 
 /// The clients that wait on this server for a configuration.
@@ -181,10 +205,7 @@ pub(super) async fn of_config(
     let key = checks::key(&parameters, Action::Read)?;
     let mut clients = app.shared.listeners.of(&key);
     clients.extend(app.connections.listeners_of(&key));
-    app.json(&Status {
-        collect_status: 200,
-        lisenters_groupkey_status: clients.into_iter().collect(),
-    })
+    show_status(parameters.style, "config", clients.into_iter().collect())
 }
 
 /// The configurations for which a client waits on this server.
@@ -202,10 +223,7 @@ pub(super) async fn of_client(
         .chain(app.connections.listened_by(&ip))
         .filter(|known| is_all || known.key.tenant() == tenant);
     let status = known.map(|known| (known.key.to_string(), known.md5));
-    app.json(&Status {
-        collect_status: 200,
-        lisenters_groupkey_status: status.collect(),
-    })
+    show_status(parameters.style, "ip", status.collect())
 }
 
 #[cfg(test)]

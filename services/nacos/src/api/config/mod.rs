@@ -9,34 +9,33 @@ mod listen;
 mod namespaces;
 pub(super) mod search;
 mod unzip;
+mod v3;
 mod zip;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Extension, Router};
 
 use crate::app::App;
 use crate::app::cost;
-use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::error::{Code, Refusal};
+use crate::http::envelope::Style;
+use crate::http::parameters::{Interface, Parameters};
 use crate::http::responses::{RestResult, http_date, text};
 use crate::store::access::permission::Action;
 use crate::store::conditional::PublishIf;
 use crate::store::config::content::{Content, Kind};
+use crate::store::config::key::Key;
 use crate::store::config::source::Source;
 use crate::store::config::state::{
     Answer, Change, Description, Policy, Publish, Published, Selected, Target,
 };
 use crate::store::version::Version;
-
-/// When the content of an answer was published. Its header has only seconds.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ModifiedMs(pub(super) u64);
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     let namespaces = get(namespaces::list)
@@ -66,9 +65,9 @@ impl App {
         }
     }
 
-    async fn change(&self, change: Change) -> Result<Response, Refusal> {
+    async fn change(&self, style: Style, change: Change) -> Result<Response, Refusal> {
         let answer = self.propose(change).await?;
-        self.json(&(answer == Answer::Done))
+        style.json(&(answer == Answer::Done))
     }
 }
 
@@ -126,10 +125,11 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     let md5 = md5.map(str::trim).filter(|md5| !md5.is_empty());
     let md5 = md5.map(str::to_ascii_lowercase);
     let data_key = described("encryptedDataKey", 1_024)?.filter(|key| !key.is_empty());
+    let style = parameters.style;
     drop(parameters); // The memory of a long content.
     let publish = Box::new(publish);
     if md5.is_none() && data_key.is_none() {
-        return app.change(Change::Publish(publish)).await;
+        return app.change(style, Change::Publish(publish)).await;
     }
     let (has_md5, data_key) = (md5.is_some(), data_key.map(Arc::from));
     match app
@@ -142,8 +142,9 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
     {
         Answer::Refused if has_md5 => Err(Refusal::internal(
             "Cas publish fail, server md5 may have changed.",
-        )),
-        answer => app.json(&(answer == Answer::Done)),
+        )
+        .with_code(Code::Conflict)),
+        answer => style.json(&(answer == Answer::Done)),
     }
 }
 
@@ -170,18 +171,59 @@ async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Res
     }
     let key = checks::key(&parameters, Action::Read)?;
     let tag = checks::tag(&parameters)?;
+    if parameters.style == Style::Enveloped {
+        // Boxed, so that the future of a plain read stays small.
+        return Box::pin(read_as_json(&app, &parameters, &key, tag.as_deref())).await;
+    }
     let state = app.shared.state();
-    let published = state.config.get(&key);
-    let selected = published.and_then(|it| select(it, &parameters, tag.as_deref()));
+    let (selected, kind) = find(&state.config, &parameters, &key, tag.as_deref())?;
+    let data_key = state.data_keys.get(&key, selected.content());
+    Ok((
+        headers(selected, kind, data_key),
+        text(&selected.content().text),
+    )
+        .into_response())
+}
+
+async fn read_as_json(
+    app: &App,
+    parameters: &Parameters,
+    key: &Key,
+    tag: Option<&str>,
+) -> Result<Response, Refusal> {
+    let (configs, data_keys) = search::copy_state(app);
+    let (selected, kind) = find(&configs, parameters, key, tag)?;
+    let data_key = data_keys.get(key, selected.content());
+    let content = app.encodings.content(key, selected).await?;
+    let answer = parameters.style.spliced(|json| {
+        if parameters.interface == Interface::V3 {
+            json.push(r#"{"content":"#);
+            json.push_content(content);
+            json.end_with_fields(&v3::Queried::new(selected, kind, data_key));
+        } else {
+            json.push_content(content);
+        }
+    })?;
+    let mut headers = headers(selected, kind, data_key);
+    headers.remove(header::CONTENT_TYPE);
+    Ok((headers, answer).into_response())
+}
+
+/// Finds a client's content, and its type.
+fn find<'a>(
+    configs: &'a crate::store::config::State,
+    parameters: &Parameters,
+    key: &Key,
+    tag: Option<&str>,
+) -> Result<(Selected<'a>, Kind), Refusal> {
+    let published = configs.get(key);
+    let selected = published.and_then(|it| select(it, parameters, tag));
     let (Some(published), Some(selected)) = (published, selected) else {
         let text = "config data not exist\n";
         return Err(Refusal::new(StatusCode::NOT_FOUND, text));
     };
     let kind = published.main.as_ref().map_or(Kind::Text, |main| main.kind);
-    let data_key = state.data_keys.get(&key, selected.content());
-    let headers = headers(selected, kind, data_key);
-    let modified = Extension(ModifiedMs(selected.modified_ms()));
-    Ok((headers, modified, text(&selected.content().text)).into_response())
+    Ok((selected, kind))
 }
 
 /// Selects a client's content: the one for the tag that it asks for, and no other; or else the one for its address, the tag in its header,
@@ -239,7 +281,7 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
         let ids = ids(&parameters.required("ids")?)?;
         let ids = removable(&app, &parameters, ids).await?;
         app.propose(Change::RemoveIds { ids, source }).await?;
-        return app.json(&RestResult::success(true));
+        return parameters.style.result(&RestResult::success(true));
     }
     let key = checks::key(&parameters, Action::Write)?;
     if parameters.is("beta", "true") {
@@ -250,7 +292,9 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
             source,
         };
         app.propose(change).await?;
-        return app.json(&RestResult::new(200, Some("stop beta ok"), Some(true)));
+        return parameters
+            .style
+            .result(&RestResult::new(200, Some("stop beta ok"), Some(true)));
     }
     let target = match checks::tag(&parameters)? {
         Some(tag) => Target::Tag(tag),
@@ -261,7 +305,7 @@ async fn remove(State(app): State<Arc<App>>, parameters: Parameters) -> Result<R
         target,
         source,
     };
-    app.change(change).await
+    app.change(parameters.style, change).await
 }
 
 /// The ids that go into the log, if the sender may remove all of them.

@@ -7,12 +7,14 @@ use axum::response::Response;
 use serde::Serialize;
 
 use crate::app::App;
-use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::error::{Code, Refusal};
+use crate::http::envelope::Style;
+use crate::http::parameters::{Interface, Parameters};
 use crate::http::responses::RestResult;
 use crate::store::config::index::Index;
 use crate::store::config::key::normal_tenant;
-use crate::store::config::state::{Change, Namespace};
+use crate::store::config::state::{Answer, Change, Namespace};
+use crate::store::naming::names::DEFAULT_NAMESPACE;
 
 const QUOTA: u32 = 200;
 
@@ -23,20 +25,26 @@ struct Shown {
     namespace_show_name: String,
     quota: u32,
     config_count: usize,
-    /// 0 for the default, 2 for others.
+    /// 0 for the default, 2 for others, or 1 in v3.
     #[serde(rename = "type")]
     kind: u32,
     namespace_desc: Option<String>,
 }
 
 impl Shown {
-    fn new(index: &Index, id: &Arc<str>, namespace: &Namespace) -> Self {
+    fn new(interface: Interface, index: &Index, id: &Arc<str>, namespace: &Namespace) -> Self {
+        let (shown_id, kind) = match (interface, &**id) {
+            (Interface::V3, "") => (DEFAULT_NAMESPACE, 0),
+            (Interface::V3, id) => (id, 1),
+            (_, "") => ("", 0),
+            (_, id) => (id, 2),
+        };
         Self {
-            namespace: id.clone(),
+            namespace: shown_id.into(),
             namespace_show_name: namespace.name.clone(),
             quota: QUOTA,
             config_count: index.count(id),
-            kind: if id.is_empty() { 0 } else { 2 },
+            kind,
             namespace_desc: namespace.description.clone(),
         }
     }
@@ -56,7 +64,11 @@ pub(super) async fn list(
     let state = app.shared.state().config.clone();
     if parameters.is("checkNamespaceIdExist", "true") {
         let id = parameters.required("customNamespaceId")?;
-        return app.json(&state.namespaces().contains_key(&*id));
+        let exists = state.namespaces().contains_key(&*id);
+        if parameters.interface == Interface::V3 {
+            return parameters.style.json(&u8::from(exists));
+        }
+        return parameters.style.json(&exists);
     }
     if parameters.is("show", "all") {
         let id: Arc<str> = normal_tenant(&parameters.required("namespaceId")?).into();
@@ -64,22 +76,27 @@ pub(super) async fn list(
             "" => default_namespace("Public", Some("Public Namespace")),
             id => {
                 let namespace = state.namespaces().get(id).cloned();
-                namespace.ok_or_else(|| Refusal::internal(format!("no namespace {id}")))?
+                namespace.ok_or_else(|| {
+                    Refusal::internal(format!("no namespace {id}")).with_code(Code::NoNamespace)
+                })?
             }
         };
-        let mut shown = Shown::new(state.index(), &id, &namespace);
+        let mut shown = Shown::new(parameters.interface, state.index(), &id, &namespace);
         shown.namespace_desc = Some(namespace.description.unwrap_or_default());
-        return app.json(&shown);
+        return parameters.style.json(&shown);
     }
     let index = state.index();
     let mut shown = vec![Shown::new(
+        parameters.interface,
         index,
         &"".into(),
         &default_namespace("public", None),
     )];
     let others = state.namespaces().iter();
-    shown.extend(others.map(|(id, namespace)| Shown::new(index, id, namespace)));
-    app.json(&RestResult::success(shown))
+    shown.extend(
+        others.map(|(id, namespace)| Shown::new(parameters.interface, index, id, namespace)),
+    );
+    parameters.style.result(&RestResult::success(shown))
 }
 
 /// The name and the description, which Nacos's database has room for.
@@ -105,11 +122,22 @@ pub(super) async fn add(
     let id: Arc<str> = match id.trim() {
         "" => random_id()?.into(),
         id if id.len() > 128 || !id.chars().all(is_valid) || normal_tenant(id).is_empty() => {
-            return app.json(&false);
+            return not_added(parameters.style);
         }
         id => id.into(),
     };
-    app.change(Change::AddNamespace { id, namespace }).await
+    match app.propose(Change::AddNamespace { id, namespace }).await? {
+        Answer::Done => parameters.style.json(&true),
+        Answer::Refused => not_added(parameters.style),
+    }
+}
+
+fn not_added(style: Style) -> Result<Response, Refusal> {
+    let why = "its id is in use, or has other characters than letters, digits, - and _";
+    match style {
+        Style::Bare => style.json(&false),
+        Style::Enveloped => Err(Refusal::illegal(why).with_code(Code::BadNamespace)),
+    }
 }
 
 /// In the form of a random UUID.
@@ -130,7 +158,7 @@ pub(super) async fn edit(
     let id = parameters.required("namespace")?.trim().into();
     let namespace = namespace(&parameters, "namespaceShowName")?;
     app.propose(Change::EditNamespace { id, namespace }).await?;
-    app.json(&true) // Also if there is none, as in Nacos.
+    parameters.style.json(&true) // Also if there is none, as in Nacos.
 }
 
 pub(super) async fn remove(
@@ -138,7 +166,8 @@ pub(super) async fn remove(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     let id = parameters.required("namespaceId")?.trim().into();
-    app.change(Change::RemoveNamespace { id }).await
+    app.change(parameters.style, Change::RemoveNamespace { id })
+        .await
 }
 
 #[cfg(test)]

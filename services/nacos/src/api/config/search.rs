@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
 use serde::Serialize;
 
-use super::checks;
+use super::{checks, v3};
 use crate::app::App;
 use crate::app::cost;
 use crate::app::turns::Deadline;
-use crate::error::Refusal;
-use crate::http::parameters::Parameters;
+use crate::error::{Code, Refusal};
+use crate::http::parameters::{Interface, Parameters};
 use crate::http::responses::RestResult;
 use crate::store::access::permission::{Action, Resource};
 use crate::store::conditional::DataKeys;
@@ -36,6 +37,24 @@ pub(crate) struct Page<T> {
 }
 
 impl<T> Page<T> {
+    /// The page that a request asks for, with its items.
+    pub(crate) fn asked(parameters: &Parameters, page_items: Vec<T>, total_count: usize) -> Self {
+        let number = |name| {
+            parameters
+                .number(name)
+                .ok()
+                .flatten()
+                .unwrap_or(1_usize)
+                .max(1)
+        };
+        Self {
+            total_count,
+            page_number: number("pageNo"),
+            pages_available: total_count.div_ceil(number("pageSize")),
+            page_items,
+        }
+    }
+
     /// A page of items whose number is known. Those after the page are not looked at.
     fn of_counted<U>(
         items: impl Iterator<Item = U>,
@@ -315,19 +334,24 @@ pub(super) fn page(app: &App, parameters: &Parameters, is_blur: bool) -> Result<
         parameters.required("group")?,
     );
     let number = |name| {
-        let missing =
-            || Refusal::internal(format!("Required int parameter '{name}' is not present"));
+        let missing = || {
+            Refusal::internal(format!("Required int parameter '{name}' is not present"))
+                .with_code(Code::Missing)
+        };
         parameters.number::<i32>(name)?.ok_or_else(missing)
     };
     let (number, size) = (number("pageNo")?, number("pageSize")?);
     if number <= 0 || size <= 0 {
         return Err(Refusal::internal(format!(
             "serialize page error, dataId={data_id}, group={group};caused: pageNo and pageSize must be greater than zero"
-        )));
+        )).with_code(Code::Invalid));
     }
     let (state, data_keys) = copy_state(app);
     let filter = Filter::new(parameters, is_blur, &state)?;
     let page = (number as usize, size as usize);
+    if parameters.interface == Interface::V3 {
+        return parameters.style.json(&filter.page(page, v3::Basic::new)?);
+    }
     if parameters.is("withContent", "false") {
         return app.json(&filter.page(page, Brief::new)?);
     }
@@ -358,14 +382,18 @@ pub(super) async fn of_namespace(
 
     checks::tenant(&parameters.required("tenant")?)?;
     let state = app.shared.state().config.clone();
-    let all =
-        Filter::new(&parameters, false, &state)?.page((1, usize::MAX), |key, config| Listed {
-            brief: Brief::new(key, config),
-            last_modified: config.modified_ms,
-            content: None,
-            encrypted_data_key: None,
-        })?;
-    app.json(&all.page_items)
+    let filter = Filter::new(&parameters, false, &state)?;
+    if parameters.interface == Interface::V3 {
+        let all = filter.page((1, usize::MAX), v3::Basic::new)?;
+        return parameters.style.json(&all.page_items);
+    }
+    let all = filter.page((1, usize::MAX), |key, config| Listed {
+        brief: Brief::new(key, config),
+        last_modified: config.modified_ms,
+        content: None,
+        encrypted_data_key: None,
+    })?;
+    parameters.style.json(&all.page_items)
 }
 
 #[derive(Serialize)]
@@ -415,9 +443,15 @@ pub(super) async fn detail(app: &App, parameters: &Parameters) -> Result<Respons
     let key = checks::key(parameters, Action::Read)?;
     let (configs, data_keys) = copy_state(app);
     let Some(config) = configs.config(&key) else {
-        return Ok(().into_response());
+        return parameters.style.nothing();
     };
     cost::prepare(4 * config.content.text.len()).await?;
+    if parameters.interface == Interface::V3 {
+        let data_key = data_key(&data_keys, &key, &config.content);
+        return parameters
+            .style
+            .json(&v3::Detail::new(&key, config, data_key));
+    }
     app.json(&Detail {
         item: Item::new(&key, config, &data_keys),
         advanced: Advanced::new(config),
@@ -458,6 +492,14 @@ pub(super) async fn beta(app: &App, parameters: &Parameters) -> Result<Response,
     let (configs, data_keys) = copy_state(app);
     let beta = configs.get(&key).and_then(|it| it.beta.as_ref());
     cost::prepare(beta.map_or(0, |it| 4 * it.variant.content.text.len())).await?;
+    if parameters.interface == Interface::V3 {
+        let missing = || Refusal::new(StatusCode::NOT_FOUND, "the configuration has no beta");
+        let beta = beta.ok_or_else(missing)?;
+        let data_key = data_key(&data_keys, &key, &beta.variant.content);
+        return parameters
+            .style
+            .json(&v3::Detail::of_beta(&key, beta, data_key));
+    }
     let shown = beta.map(|beta| Shown {
         item: Item {
             id: "0".into(),

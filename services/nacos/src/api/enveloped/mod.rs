@@ -1,11 +1,10 @@
 //! Nacos's interfaces v2 and v3, whose answers have the envelope `{code, message, data}`.
 //!
-//! Each request is one of v1 with other names, and is passed on to that route. So all versions have the same checks and permissions.
-//! `v2.rs` and `v3.rs` have the routes, `shapes.rs` the answers, and `failure.rs` the codes of refusals.
+//! A request gets the parameter names of v1, and goes to the same handler. So all versions have the
+//! same checks and permissions. The handler encodes its result once, in the form of the request's
+//! version (`http/envelope.rs`). `v2.rs` and `v3.rs` have the routes.
 
-mod failure;
 mod route;
-mod shapes;
 mod v2;
 mod v3;
 
@@ -13,21 +12,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::to_bytes;
 use axum::extract::{FromRequest, Request, State};
-use axum::http::{Method, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
 use axum::routing::any;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use serde_json::json;
 
-use self::failure::Failure;
-use self::shapes::{Asked, Reply};
-use self::v2::Route;
+use self::route::Route;
 use crate::app::App;
-use crate::app::cost;
 use crate::error::Refusal;
+use crate::http::envelope::refuse;
 use crate::http::parameters::Parameters;
 
 type V1 = TowerToHyperService<Router>;
@@ -46,7 +41,7 @@ pub(crate) fn routes(app: &Arc<App>, v1: Router<Arc<App>>) -> Router<Arc<App>> {
         let target = Arc::new((v1.clone(), routes));
         let handler = |State(app): State<Arc<App>>, request| async move {
             let answer = serve(&app, &target.0, &target.1, request).await;
-            answer.unwrap_or_else(|failure| failure.answer(&app))
+            answer.unwrap_or_else(|refusal| refuse(&refusal))
         };
         router.route(&path, any(handler))
     };
@@ -59,43 +54,21 @@ async fn serve(
     v1: &V1,
     routes: &[Route],
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, Refusal> {
     let method: Method = request.method().clone();
     let mut parameters = Parameters::from_request(request, app).await?;
     let Some(route) = routes.iter().find(|it| it.fits(&method, &parameters)) else {
         let text = format!("{method} is not supported at this path");
-        return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text).into());
+        return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text));
     };
     let head = route.translate(&mut parameters)?;
-    let asked = Asked::of(&parameters);
     let Ok(answer) = v1.call(parameters.attach_to(head)).await;
-    let shape = match route.shape {
-        None if answer.status().is_success() => return Ok(answer),
-        shape => shape,
+    let Some(refusal) = answer.extensions().get::<Refusal>() else {
+        return Ok(answer);
     };
-    let (head, body) = answer.into_parts();
-    // The route of v1 has bounded it.
-    let body = to_bytes(body, usize::MAX)
-        .await
-        .map_err(Refusal::internal)?;
-    match shape.filter(|_| head.status.is_success()) {
-        Some(shape) => {
-            cost::prepare(4 * body.len()).await?;
-            let reply = Reply { asked, head, body };
-            let data = shape(&reply)?;
-            let mut envelope = json!({ "code": 0, "message": "success" });
-            envelope["data"] = data; // The macro would copy it.
-            // The other headers describe a content: its type, its digest, its data key.
-            let mut headers = reply.head.headers;
-            headers.remove(header::CONTENT_TYPE);
-            headers.remove(header::CONTENT_LENGTH);
-            Ok((headers, app.json(&envelope)?).into_response())
-        }
-        None => Err(Failure::of_v1(head.status, &body, route)),
+    let mut answer = refuse(refusal);
+    if route.is_for_clients() && refusal.status == StatusCode::NOT_FOUND {
+        *answer.status_mut() = StatusCode::OK;
     }
-}
-
-/// A refusal in the envelope, for a route that has no counterpart in v1.
-pub(super) fn refuse(app: &App, refusal: Refusal) -> Response {
-    Failure::from(refusal).answer(app)
+    Ok(answer)
 }

@@ -5,13 +5,13 @@ use axum::http::Method;
 use axum::http::request::Parts;
 
 use crate::error::Refusal;
-use crate::http::parameters::{Interface, Parameters};
+use crate::http::envelope::Style;
+use crate::http::parameters::{Interface, Names, Parameters};
 
 /// Every route passes these on.
 const CREDENTIALS: &str = "accessToken username password";
 
-/// `S` makes the `data` of the answer.
-pub(super) struct Route<S> {
+pub(super) struct Route {
     method: &'static str,
     pub(super) path: &'static str,
     /// A parameter with the value that the request must have.
@@ -20,19 +20,18 @@ pub(super) struct Route<S> {
     v1_path: &'static str,
     defaults: Vec<(&'static str, &'static str)>,
     /// The parameters that are passed on, each with its name in v1.
-    names: Vec<(&'static str, &'static str)>,
-    /// `None`: a success is answered as in v1.
-    pub(super) shape: Option<S>,
+    names: Names,
+    style: Style,
 }
 
-impl<S> Route<S> {
+impl Route {
     /// `request` and `v1` are written `METHOD path?name=value&…`. The parameter of the first is a condition, and those of the second
     /// are defaults. Each of `names` has names of parameters with spaces between them, as `name` or `name>name_in_v1`.
     pub(super) fn new(
         request: &'static str,
         v1: &'static str,
         names: &[&'static str],
-        shape: Option<S>,
+        style: Style,
     ) -> Self {
         let parts = |line: &'static str| {
             let (method, rest) = line.split_once(' ').unwrap_or_default();
@@ -54,7 +53,7 @@ impl<S> Route<S> {
             names: names
                 .map(|it| it.split_once('>').unwrap_or((it, it)))
                 .collect(),
-            shape,
+            style,
         }
     }
 
@@ -68,7 +67,8 @@ impl<S> Route<S> {
 
     /// Makes the parameters those of v1, and returns the head of the request for them.
     pub(super) fn translate(&self, parameters: &mut Parameters) -> Result<Parts, Refusal> {
-        parameters.rename(|name| Some(self.names.iter().find(|(is, _)| *is == name)?.1));
+        parameters.rename(&self.names);
+        parameters.style = self.style;
         for (name, value) in &self.defaults {
             if parameters.given(name).is_none() {
                 parameters.set(name, *value);
@@ -79,23 +79,15 @@ impl<S> Route<S> {
             Some("admin" | "client" | "auth") => Interface::V3,
             _ => Interface::V2,
         };
-        let request = Request::builder().method(self.v1_method);
+        let request = Request::builder()
+            .method(self.v1_method)
+            .extension(self.style);
         let request = request.uri(format!("/{}", self.v1_path)).body(());
         Ok(request.map_err(Refusal::internal)?.into_parts().0)
     }
 
     pub(super) fn is_for_clients(&self) -> bool {
         self.path.starts_with("client/")
-    }
-
-    /// A text of v1 with the names of parameters that the client knows.
-    pub(super) fn with_own_names(&self, text: &str) -> String {
-        let found = self.names.iter().find_map(|(own, in_v1)| {
-            let quoted = format!("'{in_v1}'");
-            let is_named = text.contains(&quoted);
-            is_named.then(|| text.replace(&quoted, &format!("'{own}'")))
-        });
-        found.unwrap_or_else(|| text.into())
     }
 }
 

@@ -1,8 +1,7 @@
 //! The routes below `/nacos/v2`. `route.rs` explains their notation.
 
-use super::shapes::{self as to, Shape};
-
-pub(super) type Route = super::route::Route<Shape>;
+use super::route::Route;
+use crate::http::envelope::Style;
 
 const CONFIG: &str = "dataId group namespaceId>tenant";
 pub(super) const PUBLICATION: &str = "content tag type appName desc use effect schema configTags>config_tags srcUser>src_user encryptedDataKey";
@@ -16,66 +15,61 @@ pub(super) const NEW_NAMESPACE: &str = "namespaceId>customNamespaceId namespaceN
 pub(super) const NAMESPACE: &str =
     "namespaceId>namespace namespaceName>namespaceShowName namespaceDesc";
 
-pub(super) fn route(
-    request: &'static str,
-    v1: &'static str,
-    names: &[&'static str],
-    shape: Shape,
-) -> Route {
-    Route::new(request, v1, names, Some(shape))
+pub(super) fn route(request: &'static str, v1: &'static str, names: &[&'static str]) -> Route {
+    Route::new(request, v1, names, Style::Enveloped)
 }
 
 /// A route whose success has no envelope.
 pub(super) fn bare(request: &'static str, v1: &'static str, names: &[&'static str]) -> Route {
-    Route::new(request, v1, names, None)
+    Route::new(request, v1, names, Style::Bare)
 }
 
 #[rustfmt::skip]
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        route("GET cs/config", "GET cs/configs", &[CONFIG, "tag"], to::text),
-        route("POST cs/config", "POST cs/configs", &[CONFIG, PUBLICATION], to::same),
-        route("DELETE cs/config", "DELETE cs/configs", &[CONFIG, "tag"], to::same),
+        route("GET cs/config", "GET cs/configs", &[CONFIG, "tag"]),
+        route("POST cs/config", "POST cs/configs", &[CONFIG, PUBLICATION]),
+        route("DELETE cs/config", "DELETE cs/configs", &[CONFIG, "tag"]),
         bare("GET cs/config/searchDetail?search=accurate", "GET cs/configs?search=accurate", &[SEARCH, PAGE]),
         bare("GET cs/config/searchDetail", "GET cs/configs?search=blur", &[SEARCH, PAGE]),
-        route("GET cs/history/configs", "GET cs/history/configs", &["namespaceId>tenant"], to::same),
-        route("GET cs/history", "GET cs/history", &[CONFIG, "nid"], to::same),
-        route("GET cs/history/list", "GET cs/history?search=accurate", &[CONFIG, PAGE], to::same),
-        route("GET cs/history/previous", "GET cs/history/previous", &[CONFIG, "id"], to::same),
+        route("GET cs/history/configs", "GET cs/history/configs", &["namespaceId>tenant"]),
+        route("GET cs/history", "GET cs/history", &[CONFIG, "nid"]),
+        route("GET cs/history/list", "GET cs/history?search=accurate", &[CONFIG, PAGE]),
+        route("GET cs/history/previous", "GET cs/history/previous", &[CONFIG, "id"]),
 
-        route("GET ns/instance", "GET ns/instance", &[SERVICE, INSTANCE], to::instance),
-        route("POST ns/instance", "POST ns/instance", &[SERVICE, INSTANCE], to::text),
-        route("PUT ns/instance", "PUT ns/instance", &[SERVICE, INSTANCE], to::text),
-        route("DELETE ns/instance", "DELETE ns/instance", &[SERVICE, INSTANCE], to::text),
+        route("GET ns/instance", "GET ns/instance", &[SERVICE, INSTANCE]),
+        route("POST ns/instance", "POST ns/instance", &[SERVICE, INSTANCE]),
+        route("PUT ns/instance", "PUT ns/instance", &[SERVICE, INSTANCE]),
+        route("DELETE ns/instance", "DELETE ns/instance", &[SERVICE, INSTANCE]),
         bare("PATCH ns/instance", "PATCH ns/instance", &[SERVICE, INSTANCE, "cluster"]),
         bare("PUT ns/instance/beat", "PUT ns/instance/beat", &[SERVICE, INSTANCE, "beat"]),
-        route("GET ns/instance/list", "GET ns/instance/list", &[SERVICE, "clusterName>clusters healthyOnly ip>clientIP port>udpPort app"], to::service_info),
-        route("PUT ns/instance/metadata/batch", "PUT ns/instance/metadata/batch", &[SERVICE, BATCH], to::same),
-        route("DELETE ns/instance/metadata/batch", "DELETE ns/instance/metadata/batch", &[SERVICE, BATCH], to::same),
-        route("GET ns/catalog/instances", "GET ns/catalog/instances", &[SERVICE, PAGE, "clusterName healthyOnly enabledOnly"], to::counted_instances),
-        route("PUT ns/health", "PUT ns/health/instance", &[SERVICE, INSTANCE], to::text),
-        route("PUT ns/health/instance", "PUT ns/health/instance", &[SERVICE, INSTANCE], to::text),
-        route("GET ns/service", "GET ns/catalog/service", &[SERVICE], to::same),
-        route("POST ns/service", "POST ns/service", &[SERVICE, SETTINGS], to::text),
-        route("PUT ns/service", "PUT ns/service?protectThreshold=0", &[SERVICE, SETTINGS], to::text),
-        route("DELETE ns/service", "DELETE ns/service", &[SERVICE], to::text),
-        route("GET ns/service/list", "GET ns/service/list?pageNo=1&pageSize=20", &[SERVICE, PAGE, "selector"], to::service_names),
-        route("GET ns/operator/metrics", "GET ns/operator/metrics", &["onlyStatus"], to::same),
-        route("GET ns/operator/switches", "GET ns/operator/switches", &[], to::same),
-        route("PUT ns/operator/switches", "PUT ns/operator/switches", &["entry value debug"], to::text),
-        route("GET ns/ops/metrics", "GET ns/operator/metrics", &["onlyStatus"], to::same),
-        route("GET ns/ops/switches", "GET ns/operator/switches", &[], to::same),
-        route("PUT ns/ops/switches", "PUT ns/operator/switches", &["entry value debug"], to::text),
+        route("GET ns/instance/list", "GET ns/instance/list", &[SERVICE, "clusterName>clusters healthyOnly ip>clientIP port>udpPort app"]),
+        route("PUT ns/instance/metadata/batch", "PUT ns/instance/metadata/batch", &[SERVICE, BATCH]),
+        route("DELETE ns/instance/metadata/batch", "DELETE ns/instance/metadata/batch", &[SERVICE, BATCH]),
+        route("GET ns/catalog/instances", "GET ns/catalog/instances", &[SERVICE, PAGE, "clusterName healthyOnly enabledOnly"]),
+        route("PUT ns/health", "PUT ns/health/instance", &[SERVICE, INSTANCE]),
+        route("PUT ns/health/instance", "PUT ns/health/instance", &[SERVICE, INSTANCE]),
+        route("GET ns/service", "GET ns/catalog/service", &[SERVICE]),
+        route("POST ns/service", "POST ns/service", &[SERVICE, SETTINGS]),
+        route("PUT ns/service", "PUT ns/service?protectThreshold=0", &[SERVICE, SETTINGS]),
+        route("DELETE ns/service", "DELETE ns/service", &[SERVICE]),
+        route("GET ns/service/list", "GET ns/service/list?pageNo=1&pageSize=20", &[SERVICE, PAGE, "selector"]),
+        route("GET ns/operator/metrics", "GET ns/operator/metrics", &["onlyStatus"]),
+        route("GET ns/operator/switches", "GET ns/operator/switches", &[]),
+        route("PUT ns/operator/switches", "PUT ns/operator/switches", &["entry value debug"]),
+        route("GET ns/ops/metrics", "GET ns/operator/metrics", &["onlyStatus"]),
+        route("GET ns/ops/switches", "GET ns/operator/switches", &[]),
+        route("PUT ns/ops/switches", "PUT ns/operator/switches", &["entry value debug"]),
 
-        route("GET console/namespace", "GET console/namespaces?show=all", &["namespaceId"], to::same),
-        route("POST console/namespace", "POST console/namespaces?customNamespaceId=", &[NEW_NAMESPACE], to::namespace_added),
-        route("PUT console/namespace", "PUT console/namespaces", &[NAMESPACE], to::same),
-        route("DELETE console/namespace", "DELETE console/namespaces", &["namespaceId"], to::same),
-        route("GET console/namespace/list", "GET console/namespaces", &[], to::data),
-        route("GET console/health/liveness", "GET console/health/liveness", &[], to::ok),
-        route("GET console/health/readiness", "GET console/health/readiness", &[], to::ok),
-        route("GET core/cluster/node/list", "GET core/cluster/nodes", &["address>keyword state"], to::data),
-        route("GET core/cluster/node/self", "GET core/cluster/self", &[], to::data),
-        route("GET core/cluster/node/self/health", "GET core/cluster/health", &[], to::data),
+        route("GET console/namespace", "GET console/namespaces?show=all", &["namespaceId"]),
+        route("POST console/namespace", "POST console/namespaces?customNamespaceId=", &[NEW_NAMESPACE]),
+        route("PUT console/namespace", "PUT console/namespaces", &[NAMESPACE]),
+        route("DELETE console/namespace", "DELETE console/namespaces", &["namespaceId"]),
+        route("GET console/namespace/list", "GET console/namespaces", &[]),
+        route("GET console/health/liveness", "GET console/health/liveness", &[]),
+        route("GET console/health/readiness", "GET console/health/readiness", &[]),
+        route("GET core/cluster/node/list", "GET core/cluster/nodes", &["address>keyword state"]),
+        route("GET core/cluster/node/self", "GET core/cluster/self", &[]),
+        route("GET core/cluster/node/self/health", "GET core/cluster/health", &[]),
     ]
 }

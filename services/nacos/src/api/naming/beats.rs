@@ -11,6 +11,7 @@ use super::fields::Fields;
 use super::{json, loose};
 use crate::app::App;
 use crate::error::Refusal;
+use crate::http::envelope::{Style, enveloped};
 use crate::http::parameters::Parameters;
 use crate::store::access::permission::Action;
 use crate::store::naming::names::{
@@ -23,6 +24,7 @@ use crate::store::naming::state::{Answer, Change, Description};
 const OK: u32 = 10_200;
 /// Nacos's code for an unknown instance, which the client has to register.
 const NOT_FOUND: u32 = 20_404;
+const NOT_FOUND_IN_V3: u32 = 21_003;
 
 /// The description of an instance that clients send until they are told to leave it out.
 #[derive(Deserialize)]
@@ -89,15 +91,18 @@ pub(super) async fn take(
     let light = app.shared.state().naming.switches.light_beat_enabled;
     match (known, &beat) {
         (Known::No, None) => {
-            return json(&Reply {
-                client_beat_interval: interval,
-                code: NOT_FOUND,
-                light_beat_enabled: light,
-            });
+            return answer(
+                parameters.style,
+                &Reply {
+                    client_beat_interval: interval,
+                    code: NOT_FOUND,
+                    light_beat_enabled: light,
+                },
+            );
         }
         (Known::No, Some(beat)) => {
             let change = registration(service, cluster, port, beat)?;
-            app.change_naming(change).await?;
+            app.propose_naming(change).await?;
         }
         (Known::Healthy(registration) | Known::Unhealthy(registration), _) => {
             if !app.naming.beats.take(registration) {
@@ -106,11 +111,22 @@ pub(super) async fn take(
         }
         (Known::IsPersistent, _) => {}
     }
-    json(&Reply {
-        client_beat_interval: interval,
-        code: OK,
-        light_beat_enabled: light,
-    })
+    answer(
+        parameters.style,
+        &Reply {
+            client_beat_interval: interval,
+            code: OK,
+            light_beat_enabled: light,
+        },
+    )
+}
+
+fn answer(style: Style, reply: &Reply) -> Result<Response, Refusal> {
+    match style {
+        Style::Bare => json(reply),
+        Style::Enveloped if reply.code == OK => style.text("ok"),
+        Style::Enveloped => enveloped(NOT_FOUND_IN_V3, "instance not found", ()),
+    }
 }
 
 pub(super) fn read(text: &str) -> Result<Beat, Rejection> {

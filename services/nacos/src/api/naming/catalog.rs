@@ -10,8 +10,9 @@ use serde::Serialize;
 use super::fields::Fields;
 use super::json;
 use super::services::{find, page, search};
+use crate::api::config::search::Page;
 use crate::app::App;
-use crate::error::Refusal;
+use crate::error::{Code, Refusal};
 use crate::http::parameters::{Interface, Parameters};
 use crate::store::access::permission::Action;
 use crate::store::naming::names::{Rejection, group_name, short_name};
@@ -34,7 +35,7 @@ pub(super) async fn service(
     let (key, service) = find(&app, &parameters)?;
     if !Fields(&parameters).is_v1() {
         let state = app.shared.state().naming.clone();
-        return json(&Described::new(
+        return parameters.style.json(&Described::new(
             &state,
             &key.namespace,
             (&key.name, &service),
@@ -54,9 +55,11 @@ pub(super) async fn instances(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     #[derive(Serialize)]
-    struct Page<'a> {
-        list: Vec<InstanceView<'a>>,
-        count: usize,
+    #[serde(untagged)]
+    enum Instances<T> {
+        V1 { list: T, count: usize },
+        V2 { count: usize, instances: T },
+        V3(T),
     }
 
     let fields = Fields(&parameters);
@@ -66,10 +69,14 @@ pub(super) async fn instances(
         (key, service.unwrap_or_default(), fields.get("clusterName"))
     } else {
         let cluster = fields.required("clusterName")?;
-        let (key, service) = find(&app, &parameters)?;
+        let (key, service) = find(&app, &parameters).map_err(|refusal| match refusal.code {
+            // Nacos has another code on this route.
+            Some(Code::NoService) => refusal.with_code(Code::OtherNotFound),
+            _ => refusal,
+        })?;
         if !service.clusters.contains_key(cluster) {
             let why = format!("cluster {cluster} is not found!");
-            return Err(Rejection::failed(why).into());
+            return Err(Rejection::failed(why).with_code(Code::OtherNotFound).into());
         }
         (key, service, Some(cluster))
     };
@@ -88,9 +95,15 @@ pub(super) async fn instances(
     let list = page
         .iter()
         .map(|(instance, of)| InstanceView::new(&key.name, instance, of));
-    json(&Page {
-        list: list.collect(),
-        count: all.len(),
+    let list: Vec<_> = list.collect();
+    let count = all.len();
+    parameters.style.json(&match parameters.interface {
+        Interface::V1 => Instances::V1 { list, count },
+        Interface::V2 => Instances::V2 {
+            count,
+            instances: list,
+        },
+        Interface::V3 => Instances::V3(list),
     })
 }
 
@@ -100,7 +113,7 @@ pub(super) async fn services(
 ) -> Result<Response, Refusal> {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
-    struct Page<T> {
+    struct Services<T> {
         service_list: Vec<T>,
         count: usize,
     }
@@ -128,7 +141,12 @@ pub(super) async fn services(
     let page = page.iter();
     if !fields.is_on("withInstances")? {
         let service_list = page.map(|it| Line::new(it, fields.is_v1())).collect();
-        return json(&Page {
+        if !fields.is_v1() {
+            return parameters
+                .style
+                .json(&Page::asked(&parameters, service_list, count));
+        }
+        return json(&Services {
             service_list,
             count,
         });
@@ -137,12 +155,12 @@ pub(super) async fn services(
     let described =
         page.map(|it| Described::new(&state, namespace, *it, fields.is_v1()).with_hosts(*it));
     let service_list: Vec<_> = described.collect();
-    match fields.is_v1() {
-        true => json(&service_list),
-        false => json(&Page {
-            service_list,
-            count,
-        }),
+    if fields.is_v1() {
+        json(&service_list)
+    } else {
+        parameters
+            .style
+            .json(&Page::asked(&parameters, service_list, count))
     }
 }
 

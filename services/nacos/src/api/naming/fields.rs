@@ -1,6 +1,6 @@
 //! The parameters of a naming request. Nacos takes the first value of each, and treats an empty one like none.
 
-use crate::error::Refusal;
+use crate::error::{Code, Refusal};
 use crate::http::parameters::{Interface, Parameters};
 use crate::store::access::permission::{Action, Resource};
 use crate::store::naming::names::{
@@ -27,8 +27,9 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn required(self, name: &str) -> Result<&'a str, Rejection> {
-        self.get(name)
-            .ok_or_else(|| Rejection::invalid(format_args!("Param '{name}' is required.")))
+        self.get(name).ok_or_else(|| {
+            Rejection::invalid(format_args!("Param '{name}' is required.")).with_code(Code::Missing)
+        })
     }
 
     /// Whether a parameter is `true`, in any case.
@@ -54,7 +55,8 @@ impl<'a> Fields<'a> {
                 Ok(false)
             }
             _ => Err(Rejection::invalid(format_args!(
-                "Param '{name}' is illegal, the value should be true or false."
+                "Param '{}' is illegal, the value should be true or false.",
+                self.0.sent_name(name)
             ))),
         };
         self.unless_null(name).map(read).transpose()

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::State;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
 use super::json;
 use super::loose::{self, metadata};
 use crate::app::App;
+use crate::app::lists::Reader;
 use crate::app::subscribers::Subscriber;
-use crate::error::Refusal;
+use crate::error::{Code, Refusal};
 use crate::http::parameters::{Interface, Parameters};
-use crate::http::responses::body;
 use crate::store::access::permission::Action;
 use crate::store::naming::clock::now_ms;
-use crate::store::naming::hosts::{HostsCache, Query};
+use crate::store::naming::hosts::{Format, Query};
 use crate::store::naming::names::{
     DEFAULT_CLUSTER, DEFAULT_NAMESPACE, Rejection, check_cluster, check_ip, check_weight,
     full_name, number,
@@ -31,7 +31,7 @@ use crate::store::naming::views::{InstanceView, ListRequest, instance_id};
 pub(super) async fn register(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let service = fields.service(Action::Write)?;
     let (instance, description) = (key(&app, fields)?, description(fields)?);
@@ -53,14 +53,14 @@ pub(super) async fn register(
             moves: !fields.is_v1(),
         },
     };
-    app.change_naming(change).await
+    app.change_naming(parameters.style, change).await
 }
 
 /// Replaces the operator's values. In v1, clients other than Java's also register in this way.
 pub(super) async fn update(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let change = Change::Update {
         service: fields.service(Action::Write)?,
@@ -72,7 +72,7 @@ pub(super) async fn update(
             false => IfMissing::Ignore,
         },
     };
-    app.change_naming(change).await
+    app.change_naming(parameters.style, change).await
 }
 
 fn description(fields: Fields<'_>) -> Result<Description, Rejection> {
@@ -118,7 +118,7 @@ fn is_java(parameters: &Parameters) -> bool {
 pub(super) async fn patch(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let weight = fields.unless_null("weight").map(number).transpose()?;
     weight.map_or(Ok(()), check_weight)?;
@@ -141,13 +141,13 @@ pub(super) async fn patch(
                 .map(|it| (merge, it)),
         },
     };
-    app.change_naming(change).await
+    app.change_naming(parameters.style, change).await
 }
 
 pub(super) async fn deregister(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let (service, instance) = (fields.service(Action::Write)?, key(&app, fields)?);
     let names_cluster = fields
@@ -158,7 +158,7 @@ pub(super) async fn deregister(
         true => Change::Deregister { service, instance },
         false => Change::DeregisterAddress { service, instance },
     };
-    app.change_naming(change).await
+    app.change_naming(parameters.style, change).await
 }
 
 pub(super) async fn read(
@@ -168,7 +168,11 @@ pub(super) async fn read(
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
     struct Detail<'a> {
-        service: &'a str,
+        /// v1 has this field, and v2 the next one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        service: Option<&'a str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        service_name: Option<&'a str>,
         ip: &'a str,
         port: i32,
         cluster_name: &'a str,
@@ -187,20 +191,26 @@ pub(super) async fn read(
     let (ip, port) = (fields.required("ip")?, fields.port()?);
     let name = &*service.name;
     let of_service = app.shared.state().naming.services.get(&service).cloned();
-    let of_service =
-        of_service.ok_or_else(|| Rejection::failed(format_args!("no service {name} found!")))?;
+    let of_service = of_service.ok_or_else(|| {
+        Rejection::failed(format_args!("no service {name} found!")).with_code(Code::NotFound)
+    })?;
     if of_service.of_clusters(&[cluster]).is_empty() {
         let why = format!("no ips found for cluster {cluster} in service {name}");
-        return Err(Rejection::failed(why).into());
+        return Err(Rejection::failed(why).with_code(Code::NotFound).into());
     }
     let Some((key, instance)) = of_service.find(cluster, ip, port) else {
-        return Err(Rejection::failed("no matched ip found!").into());
+        return Err(Rejection::failed("no matched ip found!")
+            .with_code(Code::NotFound)
+            .into());
     };
     if parameters.interface == Interface::V3 {
-        return json(&InstanceView::new(name, &key, instance));
+        return parameters
+            .style
+            .json(&InstanceView::new(name, &key, instance));
     }
-    json(&Detail {
-        service: name,
+    parameters.style.json(&Detail {
+        service: fields.is_v1().then_some(name),
+        service_name: (!fields.is_v1()).then_some(name),
         ip,
         port,
         cluster_name: cluster,
@@ -217,7 +227,6 @@ pub(super) async fn list(
 ) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let service = fields.service(Action::Read)?;
-    app.prepare_list(&service).await?;
     let request = ListRequest {
         namespace: service.namespace.to_string(),
         service: service.name.to_string(),
@@ -249,16 +258,24 @@ pub(super) async fn list(
             cache_millis = state.switches.default_push_cache_millis;
         }
     }
-    if fields.is_v1() {
-        return json(&request.answer(&state, cache_millis, now_ms()));
-    }
+    drop(state); // A copy makes changes copy what they touch.
     let query = Query {
-        service: &service,
-        clusters: &request.clusters,
+        service,
+        clusters: request.clusters.as_str().into(),
         healthy_only: request.healthy_only,
+        format: if fields.is_v1() {
+            Format::V1
+        } else {
+            Format::V2
+        },
     };
-    let list = query.answer(&state, &HostsCache::default(), now_ms());
-    Ok(body(list.into_bytes())?.into_response())
+    let list = app.list(&query, Reader::Lookup, now_ms).await?;
+    parameters.style.spliced(|json| match parameters.interface {
+        Interface::V1 => list.write_v1(json, &request, cache_millis),
+        // Unlike by gRPC, the name includes the group.
+        Interface::V2 => list.write_info(json, &query, &query.service.name),
+        Interface::V3 => json.push_encoded(list.hosts),
+    })
 }
 
 /// Where a client wants to hear of changes. It may name another address than that of its connection.
@@ -298,11 +315,12 @@ pub(super) async fn statuses(
 pub(super) async fn set_health(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let is_healthy = fields.flag("healthy")?.or(fields.flag("valid")?);
-    let is_healthy =
-        is_healthy.ok_or_else(|| Rejection::invalid("Param 'healthy' is required."))?;
+    let is_healthy = is_healthy.ok_or_else(|| {
+        Rejection::invalid("Param 'healthy' is required.").with_code(Code::Missing)
+    })?;
     let (service, cluster) = (fields.service(Action::Write)?, fields.cluster()?);
     let (ip, port) = (fields.required("ip")?, fields.port()?);
     let of_service = app.shared.state().naming.services.get(&service).cloned();
@@ -316,16 +334,17 @@ pub(super) async fn set_health(
             None => format!("service or cluster not found: {name}, {cluster}"),
             Some(_) => format!("health check is still working, service: {name}"),
         };
-        return Err(Rejection::invalid(why).into());
+        return Err(Rejection::invalid(why).with_code(Code::OtherInvalid).into());
     }
     let found = of_service
         .as_ref()
         .and_then(|of| of.find(cluster, ip, port));
     let Some((_, instance)) = found.filter(|(key, _)| fields.is_v1() || !key.is_ephemeral) else {
-        return Ok("ok");
+        return parameters.style.text("ok");
     };
     let health = vec![(instance.registration, is_healthy)];
-    app.change_naming(Change::SetHealth(health)).await
+    app.change_naming(parameters.style, Change::SetHealth(health))
+        .await
 }
 
 pub(super) async fn set_metadata(
@@ -378,7 +397,7 @@ async fn change_metadata(
         };
         format!("{}:{}:unknown:{}:{kind}", key.ip, key.port, key.cluster)
     });
-    json(&Updated {
+    parameters.style.json(&Updated {
         updated: updated.collect(),
     })
 }

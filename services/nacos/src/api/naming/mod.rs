@@ -14,11 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::response::Response;
 use axum::routing::{any, get, put};
 use tokio::time::timeout;
 
 use crate::app::App;
 use crate::error::Refusal;
+use crate::http::envelope::Style;
 use crate::http::responses::json;
 use crate::store::naming::names::Rejection;
 use crate::store::naming::state::{Answer, Change};
@@ -77,14 +79,18 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 impl From<Rejection> for Refusal {
     fn from(rejection: Rejection) -> Self {
         let status = rejection.status.try_into();
-        Self::new(status.unwrap_or_default(), rejection.text)
+        Self {
+            code: rejection.code,
+            ..Self::new(status.unwrap_or_default(), rejection.text)
+        }
     }
 }
 
 impl App {
     /// Makes a change whose success is all that its client wants to know.
-    async fn change_naming(&self, change: Change) -> Result<&'static str, Refusal> {
-        self.propose_naming(change).await.map(|_| "ok")
+    async fn change_naming(&self, style: Style, change: Change) -> Result<Response, Refusal> {
+        self.propose_naming(change).await?;
+        style.text("ok")
     }
 
     /// Makes a change, or during a rolling upgrade the nearest one that all members apply.

@@ -13,6 +13,7 @@ use super::json;
 use crate::app::App;
 use crate::app::subscribers::Totals;
 use crate::error::Refusal;
+use crate::http::envelope::Style;
 use crate::http::parameters::Parameters;
 use crate::options::Address;
 use crate::store::naming::service::HealthChecker;
@@ -64,9 +65,9 @@ pub(super) async fn metrics(
     };
     let only_status = Fields(&parameters).flag("onlyStatus")?;
     if only_status == Some(true) {
-        return json(&BTreeMap::from([("status", shown)]));
+        return parameters.style.json(&BTreeMap::from([("status", shown)]));
     }
-    json(&Metrics {
+    parameters.style.json(&Metrics {
         status: shown,
         clients: only_status.map(|_| Clients::count(&app, &state, is_leader)),
         reason: status.why_not_member(),
@@ -109,15 +110,18 @@ impl Clients {
     }
 }
 
-pub(super) async fn switches(State(app): State<Arc<App>>) -> Result<Response, Refusal> {
+pub(super) async fn switches(
+    State(app): State<Arc<App>>,
+    style: Style,
+) -> Result<Response, Refusal> {
     let switches = app.shared.state().naming.switches.clone();
-    json(&SwitchesView::new(&switches))
+    style.json(&SwitchesView::new(&switches))
 }
 
 pub(super) async fn set_switch(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     if !fields.is_v1() && fields.is_on("debug")? && app.node.status().members.list.len() > 1 {
         let why = "a switch cannot be set on one server alone: leave out 'debug' to set it on all";
@@ -125,7 +129,8 @@ pub(super) async fn set_switch(
     }
     let entry = fields.required("entry")?.to_owned();
     let value = switches::plain_value(&entry, fields.text("value"))?.to_owned();
-    app.change_naming(Change::SetSwitch { entry, value }).await
+    app.change_naming(parameters.style, Change::SetSwitch { entry, value })
+        .await
 }
 
 /// All servers, for clients that look for another one.
@@ -224,7 +229,7 @@ pub(super) async fn hello(State(app): State<Arc<App>>) -> Result<Response, Refus
 }
 
 /// The kinds of health checks, each with its defaults.
-pub(super) async fn checkers() -> Result<Response, Refusal> {
+pub(super) async fn checkers(style: Style) -> Result<Response, Refusal> {
     let http = HealthChecker::Http {
         path: String::new(),
         headers: String::new(),
@@ -235,7 +240,7 @@ pub(super) async fn checkers() -> Result<Response, Refusal> {
         ("NONE", &HealthChecker::None),
         ("TCP", &HealthChecker::Tcp),
     ];
-    json(&BTreeMap::from(
+    style.json(&BTreeMap::from(
         all.map(|(name, checker)| (name, HealthCheckerView(checker))),
     ))
 }

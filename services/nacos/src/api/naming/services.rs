@@ -10,10 +10,12 @@ use serde::Serialize;
 use super::fields::Fields;
 use super::json;
 use super::loose::metadata;
+use crate::api::config::search::Page;
 use crate::app::App;
 use crate::app::cost;
 use crate::app::subscribers::SubscriberView;
-use crate::error::Refusal;
+use crate::error::{Code, Refusal};
+use crate::http::envelope::Style;
 use crate::http::parameters::Parameters;
 use crate::http::responses::RestResult;
 use crate::store::access::permission::Action;
@@ -26,7 +28,7 @@ use crate::store::pattern::Like;
 pub(super) async fn create(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let service = fields.service(Action::Write)?;
     let settings = settings(fields, fields.get("protectThreshold").unwrap_or("0"))?;
@@ -34,18 +36,21 @@ pub(super) async fn create(
         true => Change::CreateEphemeralService { service, settings },
         false => Change::CreateService { service, settings },
     };
-    app.change_naming(change).await
+    app.change_naming(parameters.style, change).await
 }
 
 pub(super) async fn update(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let service = fields.service(Action::Write)?;
     let settings = settings(fields, fields.required("protectThreshold")?)?;
-    app.change_naming(Change::UpdateService { service, settings })
-        .await
+    app.change_naming(
+        parameters.style,
+        Change::UpdateService { service, settings },
+    )
+    .await
 }
 
 fn settings(fields: Fields<'_>, protect_threshold: &str) -> Result<Settings, Rejection> {
@@ -77,20 +82,23 @@ fn selector(text: &str) -> Result<Option<String>, Rejection> {
     match selector["type"].as_str() {
         Some("none") => Ok(None),
         Some("label") => Ok(Some(expression.to_owned())),
-        _ => Err(Rejection::invalid("not match any type of selector!")),
+        _ => {
+            Err(Rejection::invalid("not match any type of selector!").with_code(Code::BadSelector))
+        }
     }
 }
 
-pub(super) async fn selector_types() -> Result<Response, Refusal> {
-    json(&RestResult::success(["none", "label"]))
+pub(super) async fn selector_types(style: Style) -> Result<Response, Refusal> {
+    style.result(&RestResult::success(["none", "label"]))
 }
 
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let service = Fields(&parameters).service(Action::Write)?;
-    app.change_naming(Change::RemoveEmptyService(service)).await
+    app.change_naming(parameters.style, Change::RemoveEmptyService(service))
+        .await
 }
 
 /// The service that a request names, and its key.
@@ -102,7 +110,11 @@ pub(super) fn find(
     let service = app.shared.state().naming.services.get(&key).cloned();
     match service {
         Some(service) => Ok((key, service)),
-        None => Err(Rejection::failed(format_args!("service {} is not found!", key.name)).into()),
+        None => Err(
+            Rejection::failed(format_args!("service {} is not found!", key.name))
+                .with_code(Code::NoService)
+                .into(),
+        ),
     }
 }
 
@@ -125,7 +137,7 @@ pub(super) async fn checksum(
 
     let (_, service) = find(&app, &parameters)?;
     json(&Checksum {
-        checksum: views::checksum(&service),
+        checksum: views::checksum(service.revision),
     })
 }
 
@@ -157,9 +169,16 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     #[derive(Serialize)]
-    struct Names<'a> {
-        doms: &'a [&'a str],
-        count: usize,
+    #[serde(untagged)]
+    enum Names<'a> {
+        V1 {
+            doms: Vec<&'a str>,
+            count: usize,
+        },
+        V2 {
+            count: usize,
+            services: Vec<&'a str>,
+        },
     }
 
     let fields = Fields(&parameters);
@@ -190,9 +209,16 @@ pub(super) async fn list(
     let names = page
         .iter()
         .map(|(name, _)| group.map_or(*name, |_| short_name(name)));
-    json(&Names {
-        doms: &names.collect::<Vec<_>>(),
-        count,
+    parameters.style.json(&if fields.is_v1() {
+        Names::V1 {
+            doms: names.collect(),
+            count,
+        }
+    } else {
+        Names::V2 {
+            count,
+            services: names.collect(),
+        }
     })
 }
 
@@ -281,27 +307,41 @@ pub(super) async fn subscribers(
     parameters: Parameters,
 ) -> Result<Response, Refusal> {
     #[derive(Serialize)]
-    struct Page<'a> {
+    struct Subscribers<'a> {
         subscribers: &'a [SubscriberView],
         count: usize,
         /// False if other servers may have further subscribers, which Nacos adds for `aggregation`.
         complete: bool,
     }
 
+    #[derive(Serialize)]
+    struct InV3<T> {
+        #[serde(flatten)]
+        page: Page<T>,
+        complete: bool,
+    }
+
     let fields = Fields(&parameters);
     let all = app.subscribers_of(&fields.service(Action::Read)?);
-    json(&Page {
-        subscribers: &all[fields.page(all.len())?],
-        count: all.len(),
-        complete: app.node.status().members.list.len() == 1,
-    })
+    let subscribers = &all[fields.page(all.len())?];
+    let complete = app.node.status().members.list.len() == 1;
+    if fields.is_v1() {
+        return json(&Subscribers {
+            subscribers,
+            count: all.len(),
+            complete,
+        });
+    }
+    let items = subscribers.iter().map(SubscriberView::in_v3).collect();
+    let page = Page::asked(&parameters, items, all.len());
+    parameters.style.json(&InV3 { page, complete })
 }
 
 /// Sets how the persistent instances of a cluster are checked.
 pub(super) async fn put_cluster(
     State(app): State<Arc<App>>,
     parameters: Parameters,
-) -> Result<&'static str, Refusal> {
+) -> Result<Response, Refusal> {
     let fields = Fields(&parameters);
     let service = fields.service(Action::Write)?;
     let name = fields.required("clusterName")?;
@@ -320,5 +360,5 @@ pub(super) async fn put_cluster(
         name,
         cluster,
     };
-    app.change_naming(change).await
+    app.change_naming(parameters.style, change).await
 }

@@ -14,13 +14,16 @@ use crate::store::access::state::Login;
 use crate::store::config::key::Key;
 use crate::store::config::listeners::{Client, Known};
 use crate::store::machine::State;
-use crate::store::naming::hosts::HostsCache;
 use crate::store::naming::service::ServiceKey;
 
 /// The least time between two pushes of one service.
 const SPACING: Duration = Duration::from_millis(500);
 /// A list without an acknowledgement is pushed again after this time.
 const ACK_LIMIT: Duration = Duration::from_secs(5);
+/// A list that has left the server may still be in the network, and has to be parsed. For that it
+/// gets a further second for so many bytes, up to [`MAX_TRANSIT`].
+const TRANSIT_BYTES_PER_SECOND: usize = 64 << 10;
+const MAX_TRANSIT: Duration = Duration::from_secs(30);
 /// The change of a configuration that was not read is pushed again after this time, times the number of tries.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 /// Most pushes of one change.
@@ -76,12 +79,13 @@ pub(super) struct Listener {
 
 #[derive(Debug)]
 pub(super) struct Subscription {
-    cache: Arc<HostsCache>,
     is_due: bool,
     /// Lists are repeated until then. A client that comes from a server whose clock is ahead drops the first ones.
     settles_at: Instant,
     pushed_at: Option<Instant>,
     awaited: Option<u64>,
+    /// The time at which the last push counts as unanswered.
+    overdue_at: Instant,
     /// Pushes since the last acknowledgement.
     tries: u32,
     /// The last `lastRefTime`. Clients drop a list unless it has a greater one.
@@ -102,7 +106,7 @@ pub(super) struct Watch {
 #[derive(Debug)]
 pub(crate) enum Push {
     Config(Listened),
-    Service(Subscribed, Arc<HostsCache>, u64),
+    Service(Subscribed),
     /// Names that a watch lacks.
     Sync {
         pattern: Pattern,
@@ -233,17 +237,17 @@ impl Interests {
     pub(super) fn subscribe(
         &mut self,
         subscribed: Subscribed,
-        cache: Arc<HostsCache>,
+
         now: Instant,
         charge: Option<Charge>,
     ) {
         let entry = self.subscriptions.entry(subscribed.clone());
         let subscription = entry.or_insert(Subscription {
-            cache,
             is_due: true,
             settles_at: now + ACK_LIMIT,
             pushed_at: None,
             awaited: None,
+            overdue_at: now,
             tries: 0,
             time_ms: 0,
             _charge: charge,
@@ -260,13 +264,25 @@ impl Interests {
         self.schedule.remove(&Topic::Service(subscribed));
     }
 
-    /// The `lastRefTime` of a list that is made now, and the cache of its subscription.
-    pub(crate) fn stamp(&mut self, subscribed: &Subscribed, now_ms: u64) -> (u64, Arc<HostsCache>) {
+    /// The `lastRefTime` of a list that is made now.
+    pub(crate) fn stamp(&mut self, subscribed: &Subscribed, now_ms: u64) -> u64 {
         let Some(subscription) = self.subscriptions.get_mut(subscribed) else {
-            return (now_ms, Arc::default());
+            return now_ms;
         };
         subscription.time_ms = now_ms.max(subscription.time_ms + 1);
-        (subscription.time_ms, subscription.cache.clone())
+        subscription.time_ms
+    }
+
+    pub(crate) fn is_subscribed(&self, subscribed: &Subscribed) -> bool {
+        self.subscriptions.contains_key(subscribed)
+    }
+
+    /// Starts the wait for an acknowledgement, after the last byte of a list has left.
+    pub(crate) fn note_sent(&mut self, subscribed: &Subscribed, bytes: usize, now: Instant) {
+        if let Some(subscription) = self.subscriptions.get_mut(subscribed) {
+            let transit = Duration::from_secs((bytes / TRANSIT_BYTES_PER_SECOND) as u64);
+            subscription.overdue_at = now + ACK_LIMIT + transit.min(MAX_TRANSIT);
+        }
     }
 
     /// Adds or renews a watch. From now on changes are pushed; [`sync`](Self::sync) brings what was there before.
@@ -345,7 +361,7 @@ impl Interests {
         &mut self,
         client: &Client,
         state: &State,
-        (now, now_ms): (Instant, u64),
+        now: Instant,
     ) -> Result<Option<(u64, Push)>, &'static str> {
         if self.schedule.len() > MAX_DUE {
             return Err("it does not keep up with its pushes");
@@ -359,7 +375,7 @@ impl Interests {
             let id = self.next_id();
             let push = match topic {
                 Topic::Config(listened) => self.config_push(listened, client, state, now),
-                Topic::Service(subscribed) => self.service_push(subscribed, id, now, now_ms)?,
+                Topic::Service(subscribed) => self.service_push(subscribed, id, now)?,
                 Topic::Pattern(pattern) => self.sync_push(pattern, state, now),
                 Topic::Finish(pattern) => Some(Push::Finish(pattern)),
                 Topic::Match(name) => self.match_push(name, state),
@@ -398,30 +414,32 @@ impl Interests {
         subscribed: Subscribed,
         id: u64,
         now: Instant,
-        now_ms: u64,
     ) -> Result<Option<Push>, &'static str> {
         let subscription = self.subscriptions.get_mut(&subscribed);
         let Some(subscription) = subscription.filter(|it| it.is_due || it.awaited.is_some()) else {
             return Ok(None);
         };
+        let is_overdue = subscription.overdue_at <= now;
+        if !subscription.is_due && !is_overdue {
+            self.schedule
+                .add(Topic::Service(subscribed), subscription.overdue_at);
+            return Ok(None);
+        }
         if let Some(earlier) = subscription.awaited.replace(id) {
             self.awaited.remove(&earlier);
         }
         // Only a push that had its full time counts as unanswered.
-        if subscription
-            .pushed_at
-            .is_none_or(|at| at + ACK_LIMIT <= now)
-        {
+        if is_overdue {
             subscription.tries += 1;
         }
         if subscription.tries > MAX_TRIES {
             return Err("it acknowledges no push");
         }
         (subscription.is_due, subscription.pushed_at) = (now < subscription.settles_at, Some(now));
+        subscription.overdue_at = now + ACK_LIMIT;
         self.awaited.insert(id, subscribed.clone());
         (self.schedule).add(Topic::Service(subscribed.clone()), now + ACK_LIMIT);
-        let (time_ms, cache) = self.stamp(&subscribed, now_ms);
-        Ok(Some(Push::Service(subscribed, cache, time_ms)))
+        Ok(Some(Push::Service(subscribed)))
     }
 
     fn sync_push(&mut self, pattern: Pattern, state: &State, now: Instant) -> Option<Push> {
@@ -483,9 +501,8 @@ mod tests {
             self.1 + Duration::from_millis(ms)
         }
 
-        /// The wall clock stands still.
         fn push(&mut self, ms: u64) -> Result<Option<(u64, Push)>, &'static str> {
-            let now = (self.at(ms), 1);
+            let now = self.at(ms);
             self.0.take_push(&Client::default(), &State::default(), now)
         }
 
@@ -499,17 +516,17 @@ mod tests {
 
         fn subscribe(&mut self) -> ServiceKey {
             let key = ServiceKey::new("public", "g@@s");
-            (self.0).subscribe((key.clone(), "".into()), Arc::default(), self.1, None);
+            (self.0).subscribe((key.clone(), "".into()), self.1, None);
             key
         }
 
         /// The `lastRefTime` of the list that is due, which is acknowledged.
         fn list(&mut self, ms: u64) -> Option<u64> {
-            let (id, Push::Service(_, _, time_ms)) = self.push(ms).unwrap()? else {
+            let (id, Push::Service(subscribed)) = self.push(ms).unwrap()? else {
                 panic!("no list");
             };
             self.0.acknowledge(id);
-            Some(time_ms)
+            Some(self.0.stamp(&subscribed, 1)) // The wall clock stands still.
         }
     }
 
@@ -553,6 +570,30 @@ mod tests {
             assert_eq!(play.list(ms), expected);
         }
         assert_eq!([20_500, 60_000].map(|ms| play.list(ms)), [Some(4), None]);
+    }
+
+    #[test]
+    fn a_long_list_is_not_repeated_while_it_may_be_on_its_way() {
+        let mut play = Play::new();
+        let subscribed = (play.subscribe(), "".into());
+        assert!(play.push(10_000).unwrap().is_some());
+        play.0
+            .note_sent(&subscribed, 10 * TRANSIT_BYTES_PER_SECOND, play.at(30_000));
+        let pushes = [30_000, 44_999, 45_000].map(|ms| play.push(ms).unwrap().is_some());
+        assert_eq!(pushes, [false, false, true]);
+    }
+
+    #[test]
+    fn a_slow_reader_of_a_changing_service_is_not_given_up() {
+        let mut play = Play::new();
+        let subscribed = (play.subscribe(), "".into());
+        for round in 1..=2 * u64::from(MAX_TRIES) {
+            let (id, _) = play.push(round * 20_000).unwrap().expect("a list");
+            play.0.acknowledge(id - 1);
+            let end = play.at((round + 1) * 20_000);
+            play.0.service_changed(&subscribed.0, end);
+            play.0.note_sent(&subscribed, 2 << 20, end);
+        }
     }
 
     #[test]

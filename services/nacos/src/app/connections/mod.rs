@@ -27,7 +27,6 @@ use crate::store::config::listeners::{Client, Known};
 use crate::store::feed::Changed;
 use crate::store::machine::Shared;
 use crate::store::naming::connection_registrations::Incarnation;
-use crate::store::naming::hosts::HostsCache;
 use crate::store::naming::service::ServiceKey;
 
 /// Most listeners and subscriptions of one connection, and of all.
@@ -50,7 +49,7 @@ struct Registry {
     by_number: HashMap<u64, Arc<Connection>>,
     last: u64,
     listeners: HashMap<Key, HashSet<u64>>,
-    subscribers: HashMap<ServiceKey, (HashSet<u64>, Arc<HostsCache>)>,
+    subscribers: HashMap<ServiceKey, HashSet<u64>>,
     watchers: HashSet<u64>,
     interest_count: usize,
     watch_count: usize,
@@ -65,9 +64,13 @@ pub(crate) enum Notice {
     Proposed,
 }
 
-/// A limit is reached, or the connection has ended.
-#[derive(Debug)]
-pub(crate) struct Full;
+/// The owner of a limit that is reached.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Full {
+    /// Also for a connection that has ended.
+    Connection,
+    Server,
+}
 
 impl Connections {
     pub(crate) fn new(incarnation: Incarnation) -> Self {
@@ -124,7 +127,7 @@ impl Connections {
     /// The number of connections, and of their subscriptions to services.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let registry = self.registry();
-        let subscriptions = registry.subscribers.values().map(|(all, _)| all.len());
+        let subscriptions = registry.subscribers.values().map(HashSet::len);
         (registry.by_number.len(), subscriptions.sum())
     }
 
@@ -162,7 +165,10 @@ impl Connections {
         edit: impl FnOnce(&mut Registry, &mut Interests) -> Result<T, Full>,
     ) -> Result<T, Full> {
         let mut registry = self.registry();
-        registry.by_number.get(&connection.number).ok_or(Full)?;
+        registry
+            .by_number
+            .get(&connection.number)
+            .ok_or(Full::Connection)?;
         let mut interests = connection.interests();
         let before = (count(&interests), interests.watches.len());
         let result = edit(&mut registry, &mut interests);
@@ -213,17 +219,15 @@ impl Connections {
         self.edit(connection, |registry, interests| {
             let mut kept = None;
             if !interests.subscriptions.contains_key(&subscribed) {
-                // The cache of the service has the clusters too.
                 kept = Some(charge(
                     connection,
-                    subscribed.0.name.len() + 2 * subscribed.1.len(),
+                    subscribed.0.name.len() + subscribed.1.len(),
                 )?);
                 registry.check_room(interests)?;
             }
             let subscribers = registry.subscribers.entry(subscribed.0.clone());
-            let (numbers, cache) = subscribers.or_default();
-            numbers.insert(connection.number);
-            interests.subscribe(subscribed, cache.clone(), Instant::now(), kept);
+            subscribers.or_default().insert(connection.number);
+            interests.subscribe(subscribed, Instant::now(), kept);
             connection.wake.notify_one();
             Ok(())
         })
@@ -254,10 +258,8 @@ impl Connections {
         let texts = 2 * pattern.text.len() + known.iter().map(Name::bytes).sum::<usize>();
         let kept = charge(connection, texts + 3 * MAX_MATCHES * size_of::<Name>())?;
         self.edit(connection, |registry, interests| {
-            let is_full =
-                interests.watches.len() >= MAX_WATCHES.0 || registry.watch_count >= MAX_WATCHES.1;
-            if is_full && !interests.watches.contains_key(&pattern) {
-                return Err(Full);
+            if !interests.watches.contains_key(&pattern) {
+                check_counts(interests.watches.len(), registry.watch_count, MAX_WATCHES)?;
             }
             registry.watchers.insert(connection.number);
             interests.watch(pattern, known, is_initializing, kept);
@@ -326,7 +328,7 @@ impl Connections {
 
     pub(crate) fn subscribed_to(&self, key: &ServiceKey) -> Vec<Arc<Connection>> {
         let registry = self.registry();
-        registry.resolve(registry.subscribers.get(key).map(|(numbers, _)| numbers))
+        registry.resolve(registry.subscribers.get(key))
     }
 
     /// The addresses of the clients that listen to a configuration, with the MD5 digests of what they have.
@@ -354,7 +356,23 @@ fn charge(connection: &Connection, bytes: usize) -> Result<Charge, Full> {
         .budgets
         .waiting
         .charge(WAITER_BYTES + bytes)
-        .map_err(|_| Full)
+        .map_err(|it| {
+            if it.is_server {
+                Full::Server
+            } else {
+                Full::Connection
+            }
+        })
+}
+
+fn check_counts(own: usize, all: usize, (max_own, max_all): (usize, usize)) -> Result<(), Full> {
+    if own >= max_own {
+        Err(Full::Connection)
+    } else if all >= max_all {
+        Err(Full::Server)
+    } else {
+        Ok(())
+    }
 }
 
 fn count(interests: &Interests) -> usize {
@@ -363,8 +381,7 @@ fn count(interests: &Interests) -> usize {
 
 impl Registry {
     fn check_room(&self, interests: &Interests) -> Result<(), Full> {
-        let has_room = count(interests) < MAX_INTERESTS.0 && self.interest_count < MAX_INTERESTS.1;
-        has_room.then_some(()).ok_or(Full)
+        check_counts(count(interests), self.interest_count, MAX_INTERESTS)
     }
 
     fn resolve(&self, numbers: Option<&HashSet<u64>>) -> Vec<Arc<Connection>> {
@@ -383,7 +400,7 @@ impl Registry {
     }
 
     fn remove_subscriber(&mut self, key: &ServiceKey, number: u64) {
-        if let Some((numbers, _)) = self.subscribers.get_mut(key) {
+        if let Some(numbers) = self.subscribers.get_mut(key) {
             numbers.remove(&number);
             if numbers.is_empty() {
                 self.subscribers.remove(key);

@@ -1,30 +1,29 @@
-//! The instances of a service as clients of gRPC, v2 and v3 see them: Nacos's `serviceInfo`.
+//! Encodes the hosts of a service: the part of a list that is the same for all its readers.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use serde::Serialize;
-use serde_json::Value;
 
-use super::names::{group_name, short_name};
 use super::service::{Metadata, ServiceKey};
 use super::state::State;
-use super::views::instance_id;
+use super::views::{self, Summary, instance_id};
 
-/// Most lists of one service that are kept, each for other clusters.
-const MAX_CACHED: usize = 8;
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Query<'a> {
-    pub(crate) service: &'a ServiceKey,
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Query {
+    pub(crate) service: ServiceKey,
     /// With commas between them; empty for all.
-    pub(crate) clusters: &'a str,
+    pub(crate) clusters: Arc<str>,
     pub(crate) healthy_only: bool,
+    pub(crate) format: Format,
 }
 
-/// The lists of one revision of a service, by their clusters. All its subscribers share them.
-#[derive(Debug, Default)]
-pub(crate) struct HostsCache(Mutex<(u64, HashMap<String, Arc<str>>)>);
+/// The versions differ in the fields and the order of hosts, and in the rule of protection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Format {
+    V1,
+    /// Also for v3 and gRPC.
+    V2,
+}
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -44,37 +43,41 @@ struct Host<'a> {
     ip_delete_timeout: u64,
 }
 
-impl Query<'_> {
-    /// The JSON of `serviceInfo`, with `time_ms` as its `lastRefTime`.
-    pub(crate) fn answer(self, state: &State, cache: &HostsCache, time_ms: u64) -> String {
-        let name = &self.service.name;
-        let [name, group, clusters] =
-            [short_name(name), group_name(name), self.clusters].map(Value::from);
-        let hosts = self.cached_hosts(state, cache);
-        format!(
-            r#"{{"name":{name},"groupName":{group},"clusters":{clusters},"cacheMillis":10000,"lastRefTime":{time_ms},"checksum":"","allIps":false,"allIPs":false,"valid":true,{hosts}}}"#
-        )
+impl Query {
+    /// The query of a subscriber by gRPC.
+    pub(crate) fn subscribed((service, clusters): (ServiceKey, Arc<str>)) -> Self {
+        Self {
+            service,
+            clusters,
+            healthy_only: false,
+            format: Format::V2,
+        }
     }
 
-    fn cached_hosts(self, state: &State, cache: &HostsCache) -> Arc<str> {
-        let revision = state.services.get(self.service).map_or(0, |it| it.revision);
-        if self.healthy_only {
-            return self.hosts(state).into();
+    /// Appends the hosts to `json`, as an array.
+    pub(crate) fn encode(&self, state: &State, json: &mut Vec<u8>) -> Summary {
+        match self.format {
+            Format::V1 => self.encode_v1(state, json),
+            Format::V2 => self.encode_v2(state, json),
         }
-        // Held while the list is made: the other subscribers would only make the same one.
-        let mut cache = cache.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.0 != revision || cache.1.len() > MAX_CACHED {
-            *cache = (revision, HashMap::new());
-        }
-        let hosts = cache.1.entry(self.clusters.into());
-        hosts.or_insert_with(|| self.hosts(state).into()).clone()
     }
 
-    /// The fields `reachProtectionThreshold` and `hosts`.
-    fn hosts(self, state: &State) -> String {
+    fn encode_v1(&self, state: &State, json: &mut Vec<u8>) -> Summary {
+        let service = state.services.get(&self.service).map(|it| &**it);
+        let (hosts, summary) = views::hosts(
+            &self.service.name,
+            service,
+            &self.clusters,
+            self.healthy_only,
+        );
+        serde_json::to_writer(json, &hosts).expect("texts and numbers");
+        summary
+    }
+
+    fn encode_v2(&self, state: &State, json: &mut Vec<u8>) -> Summary {
         let service = state
             .services
-            .get(self.service)
+            .get(&self.service)
             .cloned()
             .unwrap_or_default();
         let clusters = self.clusters.split(',').filter(|name| !name.is_empty());
@@ -107,7 +110,11 @@ impl Query<'_> {
                 ip_delete_timeout: instance.delete_timeout().as_millis() as u64,
             }
         });
-        let hosts = serde_json::to_string(&hosts.collect::<Vec<_>>()).expect("texts and numbers");
-        format!(r#""reachProtectionThreshold":{is_protected},"hosts":{hosts}"#)
+        serde_json::to_writer(json, &hosts.collect::<Vec<_>>()).expect("texts and numbers");
+        Summary {
+            revision: service.revision,
+            is_protected,
+            ..Summary::default()
+        }
     }
 }

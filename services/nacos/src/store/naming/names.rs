@@ -7,6 +7,8 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::error::Code;
+
 pub(crate) const DEFAULT_NAMESPACE: &str = "public";
 pub(crate) const DEFAULT_GROUP: &str = "DEFAULT_GROUP";
 pub(crate) const DEFAULT_CLUSTER: &str = "DEFAULT";
@@ -27,23 +29,37 @@ pub(crate) const MAX_METADATA: usize = 64 << 10;
 pub(crate) struct Rejection {
     pub(crate) status: u16,
     pub(crate) text: String,
+    pub(crate) code: Option<Code>,
 }
 
 impl Rejection {
+    pub(crate) fn with_code(mut self, code: Code) -> Self {
+        self.code = Some(code);
+        self
+    }
+
     pub(crate) fn no_instance() -> Self {
-        Self::invalid("instance not found")
+        Self::invalid("instance not found").with_code(Code::NotFound)
     }
 
     /// The request itself is wrong. In Nacos an `IllegalArgumentException`.
     pub(crate) fn invalid(why: impl Display) -> Self {
         let text = format!("caused: {why};");
-        Self { status: 400, text }
+        Self {
+            status: 400,
+            text,
+            code: None,
+        }
     }
 
     /// The request does not fit the state. In Nacos a `NacosException`, which its console turns into status 500.
     pub(crate) fn failed(why: impl Display) -> Self {
         let text = format!("caused: {why};");
-        Self { status: 500, text }
+        Self {
+            status: 500,
+            text,
+            code: None,
+        }
     }
 }
 
@@ -116,7 +132,8 @@ pub(crate) fn check_ip(ip: &str) -> Result<(), Rejection> {
     if is_number && ip.parse::<Ipv4Addr>().is_err() {
         return Err(Rejection::failed(
             "instance format invalid: Your IP address is spelled incorrectly",
-        ));
+        )
+        .with_code(Code::Invalid));
     }
     Ok(())
 }
@@ -126,7 +143,8 @@ pub(crate) fn check_weight(weight: f64) -> Result<(), Rejection> {
         true => Ok(()),
         false => Err(Rejection::failed(
             "instance format invalid: The weights range from 0.0 to 10000.0",
-        )),
+        )
+        .with_code(Code::BadWeight)),
     }
 }
 
@@ -172,7 +190,10 @@ pub(crate) fn metadata(text: &str) -> Result<BTreeMap<String, String>, Rejection
         (!value.is_empty() && !value.contains('=')).then(|| (key.to_owned(), value.to_owned()))
     });
     let pairs: Option<_> = pairs.collect();
-    pairs.ok_or_else(|| Rejection::failed(format_args!("metadata format incorrect:{text}")))
+    pairs.ok_or_else(|| {
+        Rejection::failed(format_args!("metadata format incorrect:{text}"))
+            .with_code(Code::BadMetadata)
+    })
 }
 
 /// Metadata from a JSON object. Values that are no text become their JSON.

@@ -227,16 +227,16 @@ impl Service {
         healthy.filter(|instance| instance.is_healthy).count()
     }
 
-    /// Estimates the memory to make the list of instances. A first instance of the usual size stands for all: the list may be cached,
-    /// and then takes less time than a look at each.
+    /// Estimates the length of the encoded list. A first instance of the usual size stands for all:
+    /// a list that is encoded already takes less time than a look at each.
     pub(crate) fn list_bytes(&self) -> usize {
-        const USUAL_BYTES: usize = 8 << 10;
+        const USUAL_BYTES: usize = 4 << 10;
         let mut sizes = self.instances.values().map(|instance| {
             let texts = instance
                 .metadata
                 .iter()
                 .map(|(key, value)| key.len() + value.len());
-            1_000 + 3 * texts.sum::<usize>()
+            500 + 3 * texts.sum::<usize>() / 2
         });
         match sizes.next().unwrap_or(0) {
             first @ ..=USUAL_BYTES => first * self.instances.len(),

@@ -20,6 +20,7 @@ use super::service::{Cluster, Instance, InstanceKey, Metadata, Service, ServiceK
 pub(crate) use super::service::{Description, InstanceAddress};
 use super::switches::Switches;
 use crate::digest::{Sum, hash};
+use crate::error::Code;
 use crate::store::indexed_map::Named;
 use crate::store::version::Version;
 
@@ -437,7 +438,8 @@ impl State {
                     return Err(Rejection::invalid(format_args!(
                         "specified service already exists, serviceName : {}",
                         service.name
-                    )));
+                    ))
+                    .with_code(Code::ServiceExists));
                 }
                 self.edit(service, |of| settings.set(of));
             }
@@ -454,7 +456,7 @@ impl State {
             Change::UpdateService { service, settings } => {
                 if !self.services.contains_key(&service) {
                     let why = format!("service {} not found!", service.name);
-                    return Err(Rejection::failed(why));
+                    return Err(Rejection::failed(why).with_code(Code::NoService));
                 }
                 self.edit(service, |of| settings.set(of));
             }
@@ -463,7 +465,8 @@ impl State {
                     return Err(Rejection::invalid(format_args!(
                         "specified service not exist, serviceName : {}",
                         service.name
-                    )));
+                    ))
+                    .with_code(Code::NoService));
                 }
                 let mut keys = self
                     .services
@@ -495,7 +498,7 @@ impl State {
             } => {
                 if !self.services.contains_key(&service) {
                     let why = format!("service not found:{}", service.name);
-                    return Err(Rejection::failed(why));
+                    return Err(Rejection::failed(why).with_code(Code::OtherInvalid));
                 }
                 self.edit(service, |of| {
                     of.clusters.insert(name.into(), Arc::new(cluster));
@@ -663,7 +666,8 @@ impl State {
             Some(it) if !it.instances.is_empty() => Err(Rejection::invalid(format_args!(
                 "Service {} is not empty, can't be delete. Please unregister instance first",
                 service.name
-            ))),
+            ))
+            .with_code(Code::ServiceInUse)),
             _ => Ok(()),
         }
     }
@@ -678,13 +682,15 @@ impl State {
         let Some(of_service) = self.services.get(service) else {
             return Err(Rejection::failed(format_args!(
                 "service not found, namespace: {namespace}, service: {name}"
-            )));
+            ))
+            .with_code(Code::BadInstance));
         };
         match of_service.instances.contains_key(instance) {
             true => Ok(()),
-            false => Err(Rejection::failed(format_args!(
-                "instance not exist: {ip}:{port}"
-            ))),
+            false => Err(
+                Rejection::failed(format_args!("instance not exist: {ip}:{port}"))
+                    .with_code(Code::NotFound),
+            ),
         }
     }
 

@@ -26,21 +26,30 @@ pub(crate) struct ListRequest {
     pub(crate) is_check: bool,
 }
 
+/// The facts that a list has beside its hosts, from the same state.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    /// 0 if there is no such service.
+    pub(crate) revision: u64,
+    pub(crate) is_protected: bool,
+    /// The service's metadata. Only v1 needs this field and the next.
+    pub(super) metadata: Option<Metadata>,
+    pub(super) has_instances: bool,
+}
+
 /// The answer to a [`ListRequest`].
 #[derive(Debug)]
 pub(crate) struct List<'a> {
     request: &'a ListRequest,
-    service: Option<&'a Service>,
-    hosts: Vec<Host<'a>>,
-    has_instances: bool,
-    is_protected: bool,
+    pub(crate) hosts: Vec<Host<'a>>,
+    summary: Summary,
     cache_millis: u64,
     now_ms: u64,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Host<'a> {
+pub(crate) struct Host<'a> {
     ip: &'a str,
     port: i32,
     valid: bool,
@@ -67,47 +76,68 @@ impl ListRequest {
         now_ms: u64,
     ) -> List<'a> {
         let service = state.service(&self.namespace, &self.service);
-        let service = service.map(|service| &**service);
-        let clusters: Vec<&str> = self.clusters.split(',').filter(|c| !c.is_empty()).collect();
-        let all = service.map(|service| service.of_clusters(&clusters));
-        let all = all.unwrap_or_default();
-        let healthy = all.iter().filter(|(_, one)| one.is_healthy).count();
-        let is_protected = service.is_some_and(|service| service.is_protected(healthy, all.len()));
-        let mut hosts = Vec::with_capacity(all.len());
-        for shows_healthy in [false, true] {
-            if self.healthy_only && !shows_healthy {
-                continue;
-            }
-            let shown = all.iter().filter(|(_, one)| {
-                one.is_enabled && (one.is_healthy || is_protected) == shows_healthy
-            });
-            hosts.extend(shown.map(|(key, instance)| Host {
-                ip: &key.ip,
-                port: key.port,
-                valid: shows_healthy,
-                healthy: shows_healthy,
-                marked: false,
-                instance_id: instance_id(&self.service, key, instance),
-                metadata: &instance.metadata,
-                enabled: instance.is_enabled,
-                weight: instance.weight,
-                cluster_name: &key.cluster,
-                service_name: &self.service,
-                ephemeral: key.is_ephemeral,
-                instance_heart_beat_interval: instance.beat_interval().unwrap_or(5000),
-                instance_heart_beat_time_out: instance.beat_timeout().as_millis() as u64,
-                ip_delete_timeout: instance.delete_timeout().as_millis() as u64,
-            }));
-        }
+        let (hosts, summary) = hosts(
+            &self.service,
+            service.map(|it| &**it),
+            &self.clusters,
+            self.healthy_only,
+        );
         List {
             request: self,
-            service,
             hosts,
-            has_instances: !all.is_empty(),
-            is_protected,
+            summary,
             cache_millis,
             now_ms,
         }
+    }
+
+    /// The fields of the answer that follow its hosts. `None`: the answer is an empty object.
+    pub(crate) fn other_fields<'a>(
+        &'a self,
+        summary: &'a Summary,
+        cache_millis: u64,
+        now_ms: u64,
+    ) -> Option<impl Serialize> {
+        #[derive(Serialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Fields<'a> {
+            dom: &'a str,
+            name: &'a str,
+            cache_millis: u64,
+            last_ref_time: u64,
+            checksum: String,
+            #[serde(rename = "useSpecifiedURL")]
+            use_specified_url: bool,
+            clusters: &'a str,
+            env: &'a str,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            metadata: Option<&'a Metadata>,
+            group_name: &'a str,
+            #[serde(rename = "allIPs")]
+            all_ips: bool,
+            reach_protection_threshold: bool,
+            valid: bool,
+        }
+
+        if summary.has_instances && self.is_check {
+            return None;
+        }
+        let metadata = summary.metadata.as_ref();
+        Some(Fields {
+            dom: self.shown_name(),
+            name: &self.service,
+            cache_millis,
+            last_ref_time: now_ms,
+            checksum: metadata.map_or_else(String::new, |_| checksum(summary.revision)),
+            use_specified_url: false,
+            clusters: &self.clusters,
+            env: &self.env,
+            metadata,
+            group_name: group_name(&self.service),
+            all_ips: false,
+            reach_protection_threshold: summary.is_protected,
+            valid: true,
+        })
     }
 
     fn shown_name(&self) -> &str {
@@ -120,34 +150,74 @@ impl ListRequest {
 
 impl Serialize for List<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let request = self.request;
-        let mut map = to.serialize_map(None)?;
-        if self.has_instances && request.is_check {
-            return map.end();
+        #[derive(Serialize)]
+        struct Whole<'a, T> {
+            hosts: &'a [Host<'a>],
+            #[serde(flatten)]
+            others: T,
         }
-        map.serialize_entry("hosts", &self.hosts)?;
-        map.serialize_entry("dom", request.shown_name())?;
-        map.serialize_entry("name", &request.service)?;
-        map.serialize_entry("cacheMillis", &self.cache_millis)?;
-        map.serialize_entry("lastRefTime", &self.now_ms)?;
-        map.serialize_entry("checksum", &self.service.map(checksum).unwrap_or_default())?;
-        map.serialize_entry("useSpecifiedURL", &false)?;
-        map.serialize_entry("clusters", &request.clusters)?;
-        map.serialize_entry("env", &request.env)?;
-        if let Some(service) = self.service {
-            map.serialize_entry("metadata", &service.metadata)?;
+
+        let hosts = &self.hosts;
+        match self
+            .request
+            .other_fields(&self.summary, self.cache_millis, self.now_ms)
+        {
+            Some(others) => Whole { hosts, others }.serialize(to),
+            None => to.serialize_map(None)?.end(),
         }
-        map.serialize_entry("groupName", group_name(&request.service))?;
-        map.serialize_entry("allIPs", &false)?;
-        map.serialize_entry("reachProtectionThreshold", &self.is_protected)?;
-        map.serialize_entry("valid", &true)?;
-        map.end()
     }
 }
 
+/// The hosts of a list of v1, the unhealthy ones first.
+pub(super) fn hosts<'a>(
+    name: &'a str,
+    service: Option<&'a Service>,
+    clusters: &str,
+    healthy_only: bool,
+) -> (Vec<Host<'a>>, Summary) {
+    let clusters: Vec<&str> = clusters.split(',').filter(|c| !c.is_empty()).collect();
+    let all = service.map(|service| service.of_clusters(&clusters));
+    let all = all.unwrap_or_default();
+    let healthy = all.iter().filter(|(_, one)| one.is_healthy).count();
+    let is_protected = service.is_some_and(|service| service.is_protected(healthy, all.len()));
+    let mut hosts = Vec::with_capacity(all.len());
+    for shows_healthy in [false, true] {
+        if healthy_only && !shows_healthy {
+            continue;
+        }
+        let shown = all
+            .iter()
+            .filter(|(_, one)| one.is_enabled && (one.is_healthy || is_protected) == shows_healthy);
+        hosts.extend(shown.map(|(key, instance)| Host {
+            ip: &key.ip,
+            port: key.port,
+            valid: shows_healthy,
+            healthy: shows_healthy,
+            marked: false,
+            instance_id: instance_id(name, key, instance),
+            metadata: &instance.metadata,
+            enabled: instance.is_enabled,
+            weight: instance.weight,
+            cluster_name: &key.cluster,
+            service_name: name,
+            ephemeral: key.is_ephemeral,
+            instance_heart_beat_interval: instance.beat_interval().unwrap_or(5000),
+            instance_heart_beat_time_out: instance.beat_timeout().as_millis() as u64,
+            ip_delete_timeout: instance.delete_timeout().as_millis() as u64,
+        }));
+    }
+    let summary = Summary {
+        revision: service.map_or(0, |it| it.revision),
+        is_protected,
+        metadata: service.map(|it| it.metadata.clone()),
+        has_instances: !all.is_empty(),
+    };
+    (hosts, summary)
+}
+
 /// Differs after each change. In Nacos it is an MD5 hash, and clients only compare it.
-pub(crate) fn checksum(service: &Service) -> String {
-    format!("{:032x}", service.revision)
+pub(crate) fn checksum(revision: u64) -> String {
+    format!("{revision:032x}")
 }
 
 pub(crate) fn instance_id(service: &str, key: &InstanceKey, instance: &Instance) -> String {
