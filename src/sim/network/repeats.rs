@@ -128,6 +128,9 @@ impl Repeats {
     pub(super) fn note_sent(&mut self, frame: &Frame) -> Option<Repeat> {
         let whole = whole_of(frame);
         let span = Span::of(frame).filter(|_| whole.offset == 0)?;
+        if let Source::Snapshot(id) = span.source {
+            self.skip_compacted(span.group, id.index);
+        }
         let stream = self.0.entry((span.group, span.source)).or_default();
         let Range { start, end } = span.positions;
         let is_lacked = stream.lacked.take_if(|lacked| start <= *lacked).is_some();
@@ -140,6 +143,14 @@ impl Repeats {
             bytes: whole.total * known / (end - start),
             was_requested: is_lacked || continues,
         })
+    }
+
+    /// A receiver that gets a snapshot up to `index` lacks only the entries after it.
+    fn skip_compacted(&mut self, group: u32, index: u64) {
+        let log = |term| (group, Source::Log { term });
+        for (_, stream) in self.0.range_mut(log(0)..=log(u64::MAX)) {
+            stream.lacked = stream.lacked.map(|lacked| lacked.max(index + 1));
+        }
     }
 
     pub(super) fn note_arrival(&mut self, frame: &Frame) {
