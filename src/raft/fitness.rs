@@ -73,6 +73,8 @@ struct Lag {
     waited_us: u64,
     /// The same for the item before; 0 once the queue was empty.
     previous_us: u64,
+    /// For so long before the mark, items may have arrived unseen.
+    unseen_us: u64,
     /// The items up to the followed one: when it was marked, and at the last sample.
     marked_count: u64,
     waiting_count: u64,
@@ -97,6 +99,7 @@ impl Lag {
             marked_us: now_us,
             waited_us: 0,
             previous_us: self.waited_us,
+            unseen_us: 0,
             marked_count: last - done,
             waiting_count: last - done,
             is_waiting: true,
@@ -107,11 +110,24 @@ impl Lag {
     /// Estimates the wait of the oldest item. The items before the followed one have arrived during
     /// the previous wait, so that counts less as they leave.
     fn delay_us(&self) -> u64 {
-        let earlier_us =
-            self.previous_us.saturating_mul(self.waiting_count) / self.marked_count.max(1);
+        let oldest_us = |span_us: u64| {
+            let earlier_us = span_us.saturating_mul(self.waiting_count) / self.marked_count.max(1);
+            self.waited_us.saturating_add(earlier_us)
+        };
         let longest_us = self.waited_us.max(self.previous_us);
-        longest_us.min(self.waited_us.saturating_add(earlier_us))
+        let seen_us = longest_us.min(oldest_us(self.previous_us));
+        seen_us.max(oldest_us(self.unseen_us))
     }
+}
+
+/// A follower whose disk acknowledges nothing soon gets no appends, and hears of no more commits.
+/// It falls behind during that time, and not only from the next append on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Silence {
+    /// The commit index of the last append.
+    commit: u64,
+    /// How long writes have been outstanding since that index was new.
+    writing_us: u64,
 }
 
 /// The waits in progress on a node. The default: there is none.
@@ -124,6 +140,7 @@ struct Waits {
     reads: Lag,
     /// From committed on the leader to applied here.
     behind: Lag,
+    silence: Option<Silence>,
     commit_stall: Stopwatch,
     leaderless: Stopwatch,
     catching_up: Stopwatch,
@@ -158,7 +175,10 @@ impl Fitness {
     }
 
     pub(super) fn release_memory(&mut self) {
-        self.waits.take_if(|waits| **waits == Waits::default());
+        self.waits.take_if(|waits| {
+            waits.silence = None;
+            **waits == Waits::default()
+        });
     }
 }
 
@@ -252,8 +272,8 @@ impl Core {
         if self.role == Role::Leader {
             self.fitness.leader_commit = Some((self.id(), self.commit));
         }
-        let is_disk_late = self.role != Role::Leader
-            && self.writes.stalled_us(self.now_us) >= self.config.election_timeout_us;
+        let passed_us = before_us.map_or(0, |at_us| self.now_us.saturating_sub(at_us));
+        let unseen_us = self.measure_silence(&mut waits.silence, passed_us);
         let own = &mut self.fitness;
         if sample.awaits_snapshot || was_suspended {
             own.has_caught_up = false;
@@ -261,22 +281,39 @@ impl Core {
         let is_known = has_leader && !sample.awaits_snapshot && (is_current || own.has_caught_up);
         match own.leader_commit.filter(|_| is_known) {
             Some((_, commit)) => {
-                // A follower that acknowledges nothing soon hears of no more commits. So the
-                // entries that wait for its disk count as committed, until they are applied or cut.
-                let assumed = if is_disk_late && own.has_caught_up {
-                    self.log.last()
-                } else {
-                    self.log.last().min(waits.behind.mark)
-                };
-                let goal = commit.max(self.commit).max(assumed);
-                waits.behind.mark = waits.behind.mark.min(goal);
+                let goal = commit.max(self.commit);
                 own.has_caught_up |= waits.behind.observe(self.now_us, sample.applied, goal);
+                if waits.behind.is_waiting && waits.behind.mark == goal {
+                    waits.behind.unseen_us += unseen_us;
+                }
             }
             None => waits.behind = Lag::default(),
         }
         let is_catching_up = has_leader && !own.has_caught_up;
         let catching_up_us = waits.catching_up.observe(self.now_us, is_catching_up);
         waits.behind.delay_us().max(catching_up_us)
+    }
+
+    /// Returns the length of the [`Silence`] that has ended since the last sample, or 0.
+    fn measure_silence(&self, silence: &mut Option<Silence>, passed_us: u64) -> u64 {
+        let is_idle = self.writes.idle_us(self.now_us) >= self.fitness_limit_us();
+        let follows = self.role != Role::Leader && !is_idle;
+        let Some((_, commit)) = self.fitness.leader_commit.filter(|_| follows) else {
+            *silence = None;
+            return 0;
+        };
+        if let Some(ended) = silence.take_if(|it| it.commit != commit) {
+            return ended.writing_us;
+        }
+        let stalled_us = self.writes.stalled_us(self.now_us);
+        if stalled_us > 0 {
+            let begun = Silence {
+                commit,
+                writing_us: 0,
+            };
+            silence.get_or_insert(begun).writing_us += stalled_us.min(passed_us);
+        }
+        0
     }
 
     /// This node's notable delays.
