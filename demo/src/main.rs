@@ -77,7 +77,7 @@ fn run() -> Result<()> {
     }
     nodes.iter().try_for_each(Node::shutdown)?;
     say!("every increment was counted exactly once");
-    say!("to see the speed: cargo run --release --example counter");
+    say!("to see the speed: cargo run --release -p ringraft-counter");
     Ok(())
 }
 

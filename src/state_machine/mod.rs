@@ -159,7 +159,7 @@ pub trait StateMachine: Send + 'static {
     /// The first bytes of each kind of command that the application proposes by itself, such as the address of a server at its start.
     ///
     /// A group with only such commands, and without a snapshot, counts as unused: it yields to a group with data that has one of its
-    /// seats, and never stops one (`docs/life-cycle.md`). Called when the group opens. Default: none, so every command is a client's.
+    /// seats, and never stops one (`docs/life-cycle-rules.md`). Called when the group opens. Default: none, so every command is a client's.
     fn housekeeping(&self) -> Vec<Vec<u8>> {
         Vec::new()
     }

@@ -280,7 +280,7 @@ fn report(
         say!("flush backend         {}", status.flush_backend);
     }
     if !SHOWS_SPEED {
-        say!("to see the speed: cargo run --release --example counter");
+        say!("to see the speed: cargo run --release -p ringraft-counter");
         return Ok(());
     }
     say!(

@@ -1,6 +1,6 @@
 //! The checks of a site, and what each one exempts.
 //!
-//! Each exemption is counted under a name that begins with `exempt:`, and is a limit in `docs/design.md`.
+//! Each exemption is counted under a name that begins with `exempt:`, and is a limit in `docs/life-cycle-rules.md`.
 //!
 //! | check | exempt, and why |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The promises for a meeting of two histories (`docs/design.md`), checked by what the clients were told and what the operator has done.
+//! The promises for a meeting of two histories (`docs/life-cycle-rules.md`), checked by what the clients were told and what the operator has done.
 //!
 //! | check | exempt, and why |
 //! |---|---|
