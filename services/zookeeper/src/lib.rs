@@ -68,6 +68,7 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
     if audits && !audit::is_shown() {
         return Err("audit.enable: the log leaves out the lines of the audit. Add `audit=info` to --log or RUST_LOG".into());
     }
+    setup.check_ensemble()?;
     for option in &config.ignored {
         tracing::warn!("option {option} has no effect on this server");
     }

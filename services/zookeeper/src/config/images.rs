@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use common::properties;
+use common::service_links::is_service_link;
 
 use super::Setup;
 use super::options::{Setting, letters};
@@ -25,6 +26,13 @@ const FOR_SASL: [&str; 7] = [
     "ZOOKEEPER_JAAS_AUTH",
 ];
 
+/// The name of the option that a variable stands for. Any other name stays as it is.
+pub(super) fn option_of(name: &str) -> &str {
+    let option = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix));
+    // Bitnami's image takes the value of a variable from such a file.
+    option.unwrap_or(name).trim_end_matches("_FILE")
+}
+
 /// Adds the variables without an effect to the unread settings.
 pub(super) fn check(sources: &Sources, found: &mut Found, setup: &mut Setup) -> Result<(), String> {
     let has_file = matches!(found.base, Base::File(_));
@@ -33,7 +41,7 @@ pub(super) fn check(sources: &Sources, found: &mut Found, setup: &mut Setup) -> 
         let Some(option) = option.or((name == ANONYMOUS).then_some(name)) else {
             continue;
         };
-        if value.is_empty() || Sources::reads(name, &found.base) || is_of_service(name, value) {
+        if value.is_empty() || Sources::reads(name, &found.base) || is_service_link(name, value) {
             continue;
         }
         let is_met = match name.trim_end_matches("_FILE") {
@@ -97,16 +105,4 @@ fn has_option(found: &Found, name: &str, value: &str) -> bool {
         .options
         .iter()
         .any(|(key, set)| letters(key) == letters(name) && set == value.trim())
-}
-
-/// Kubernetes sets such variables for a service with a name like `zookeeper-tls`.
-fn is_of_service(name: &str, value: &str) -> bool {
-    let marks = [
-        "_SERVICE_HOST",
-        "_SERVICE_PORT",
-        "_TCP_ADDR",
-        "_TCP_PORT",
-        "_TCP_PROTO",
-    ];
-    value.starts_with("tcp://") || marks.iter().any(|mark| name.contains(mark))
 }

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use common::timing::Timing;
-use net::TlsMode;
+use net::{HostCheck, TlsMode};
 use ringraft::Guard;
 
 pub use self::sources::Sources;
@@ -120,6 +120,8 @@ pub(crate) struct Settings {
     pub(crate) trusts_log_alone: bool,
     /// Entries between two snapshots of a small tree (`snapCount`).
     pub(crate) snap_count: u64,
+    /// A setting without an effect that asks for an ensemble, with its source.
+    pub(crate) unread_list: Option<String>,
 }
 
 impl Default for Settings {
@@ -138,6 +140,7 @@ impl Default for Settings {
             max_unused_container_ms: None,
             trusts_log_alone: false,
             snap_count: 100_000,
+            unread_list: None,
         }
     }
 }
@@ -158,6 +161,15 @@ pub(crate) struct TlsSettings {
     pub(crate) peer_passwords: [String; 2],
     /// The port for the other servers takes connections with TLS and without (`portUnification`).
     pub(crate) peer_mode: Option<TlsMode>,
+    /// `ssl.quorum.hostnameVerification` and `ssl.quorum.clientHostnameVerification`.
+    pub(crate) verified_hosts: Option<VerifiedHosts>,
+}
+
+/// The peers whose certificates have to name their hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VerifiedHosts {
+    Dialed,
+    All,
 }
 
 /// The options of the admin server, apart from its address.
@@ -222,7 +234,14 @@ impl Setup {
             versions: Versions::Only13,
             suites: self.settings.tls.peer_suites.clone(),
         };
-        protection.guard(self.settings.tls.peer_mode.unwrap_or(TlsMode::Required))
+        let guard = protection.guard(self.settings.tls.peer_mode.unwrap_or(TlsMode::Required))?;
+        if let Some(hosts) = self.settings.tls.verified_hosts {
+            guard.verify_hosts(HostCheck {
+                matches: crate::tls::host_name::matches,
+                includes_accepted: hosts == VerifiedHosts::All,
+            });
+        }
+        Ok(guard)
     }
 
     fn has_client_tls(&self) -> bool {

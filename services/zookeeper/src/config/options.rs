@@ -103,8 +103,25 @@ impl Options {
         Some(words.map(Into::into).collect())
     }
 
-    /// `true` or `false`, in any case. Another value is refused, and so is another spelling of the name unless it says `false`: neither
-    /// may pass for "off".
+    /// A switch that protects nothing. With another value than `true` or `false` it stays, and is
+    /// logged as ignored.
+    pub(super) fn flag(&mut self, key: &str, default: bool) -> bool {
+        let value = self
+            .get(key)
+            .and_then(|it| it.to_ascii_lowercase().parse().ok());
+        value.inspect(|_| drop(self.take(key))).unwrap_or(default)
+    }
+
+    /// As [`flag`](Self::flag), for a number.
+    pub(super) fn lenient_number(&mut self, key: &str) -> Option<u64> {
+        let value = self.get(key)?.to_owned();
+        self.number(key)
+            .inspect_err(|_| self.set(key, &value))
+            .ok()?
+    }
+
+    /// The switch of a protection: `true` or `false`, in any case. Another value is refused, and so
+    /// is another spelling of the name unless it says `false`: neither may pass for "off".
     pub(super) fn switch(&mut self, key: &str) -> Result<Option<bool>, String> {
         let value = self.take(key).map(|value| {
             let word = value.to_ascii_lowercase();

@@ -7,7 +7,7 @@ use common::properties;
 
 use super::options::Options;
 use super::sources::{Base, Sources};
-use super::{Config, DEFAULT_NAME, Settings, Setup, images, refused, security, unread};
+use super::{Config, DEFAULT_NAME, Settings, Setup, images, security, unread};
 use crate::auth::jaas;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
 use crate::tls::Versions;
@@ -50,7 +50,7 @@ impl Setup {
         let mut setup = Self::from(Config::from_options(options, base)?);
         setup.follows_list = options.switch("followServerList")? != Some(false);
         setup.cluster_name = options.take_or("clusterName", DEFAULT_NAME);
-        setup.listens_on_all_addresses = options.is_on("quorumListenOnAllIPs")?;
+        setup.listens_on_all_addresses = options.flag("quorumListenOnAllIPs", false);
         setup.settings.take(options)?;
         if let Some(bytes) = options.number::<usize>("maxClientMemory")? {
             // Less would leave no room for the longest request beside the watches.
@@ -63,7 +63,19 @@ impl Setup {
             setup.settings.client_memory = bytes;
         }
         security::take(options, &mut setup)?;
-        refused::check(options, &setup)?;
+        for prefix in ["group.", "weight."] {
+            // Kafka's `group.id` and the like have no number.
+            let is_numbered = |key: &str| {
+                let key = key.to_ascii_lowercase();
+                key.strip_prefix(prefix)
+                    .is_some_and(|it| it.parse::<u64>().is_ok())
+            };
+            if let Some((key, _)) = options.iter().find(|(key, _)| is_numbered(key)) {
+                return Err(format!(
+                    "{key}: every server has one vote here. Remove it; an observer has none"
+                ));
+            }
+        }
         let config = &mut setup.config;
         for (key, value) in options.take_prefixed("server.") {
             let line = format!("{}={value}", key.to_ascii_lowercase());
@@ -156,6 +168,10 @@ impl Config {
             ),
             (settings.audits, "audit.enable"),
             (
+                settings.tls.verified_hosts.is_some(),
+                "ssl.quorum.hostnameVerification",
+            ),
+            (
                 settings.tls.versions == Versions::Only13,
                 "ssl.enabledProtocols",
             ),
@@ -210,7 +226,7 @@ impl Config {
             config.data_dir = dir.ok_or("dataDir is missing")?.into();
         }
         config.admin_addr = options.addr("admin.serverPort", "admin.serverAddress", Some(8080))?;
-        if options.switch("admin.enableServer")? == Some(false) {
+        if !options.flag("admin.enableServer", true) {
             config.admin_addr = None;
         }
         let has_prometheus =
@@ -237,10 +253,10 @@ impl Config {
         let words = options.list("4lw.commands.whitelist");
         let words = words.map(|words| words.iter().map(|word| word.to_ascii_lowercase()).collect());
         config.words = words.unwrap_or_else(|| vec!["srvr".into()]);
-        config.read_only_mode = options.is_on("readonlymode.enabled")?;
-        config.may_reconfigure = options.is_on("reconfigEnabled")?;
-        config.enforces_quotas = options.is_on("enforceQuota")?;
-        config.has_time_limits = options.is_on("extendedTypesEnabled")?;
+        config.read_only_mode = options.flag("readonlymode.enabled", false);
+        config.may_reconfigure = options.flag("reconfigEnabled", false);
+        config.enforces_quotas = options.flag("enforceQuota", false);
+        config.has_time_limits = options.flag("extendedTypesEnabled", false);
         config.super_digest = options.take("DigestAuthenticationProvider.superDigest");
         config.super_certificate = options.take("X509AuthenticationProvider.superUser");
         Ok(config)
@@ -275,20 +291,20 @@ impl Config {
 
 impl Settings {
     fn take(&mut self, options: &mut Options) -> Result<(), String> {
-        self.may_stand_alone = options.switch("standaloneEnabled")? != Some(false);
-        if let Some(ms) = options.number("nio.sessionlessCnxnTimeout")? {
+        self.may_stand_alone = options.flag("standaloneEnabled", true);
+        if let Some(ms) = options.lenient_number("nio.sessionlessCnxnTimeout") {
             self.silence = Duration::from_millis(ms);
         }
-        let unused_ms = options.number::<u64>("znode.container.maxNeverUsedIntervalMs")?;
+        let unused_ms = options.lenient_number("znode.container.maxNeverUsedIntervalMs");
         self.max_unused_container_ms = unused_ms.filter(|ms| *ms > 0).map(|ms| ms as i64);
-        self.trusts_log_alone = options.is_on("snapshot.trust.empty")?;
+        self.trusts_log_alone = options.flag("snapshot.trust.empty", false);
         // Releases have started with any value, so one that is no count is only logged as ignored.
         if let Some(count) = options.get("snapCount").and_then(|it| it.parse().ok()) {
             self.snap_count = count;
             options.take("snapCount");
         }
         self.audits = options.is_on("audit.enable")?;
-        self.prefers_ipv4 = options.is_on("java.net.preferIPv4Stack")?;
+        self.prefers_ipv4 = options.flag("java.net.preferIPv4Stack", false);
         self.limits = ["initLimit", "syncLimit"].map(|key| {
             let ticks = options.get(key).and_then(|ticks| ticks.parse().ok());
             ticks.unwrap_or(0)
@@ -308,7 +324,7 @@ impl Settings {
         admin.restores = options.switch("admin.restore.enabled")?;
         admin.interval = Duration::from_millis(
             options
-                .number("admin.rateLimiterIntervalInMS")?
+                .lenient_number("admin.rateLimiterIntervalInMS")
                 .unwrap_or(0),
         );
         Ok(())

@@ -2,12 +2,12 @@
 //!
 //! Assignments, quotes, `$NAME`, `${NAME:-TEXT}`, `${NAME:+TEXT}` and `source` work as in a shell. The output of a command is [`UNKNOWN`].
 //! A `-D` property under a condition, after a `return`, or in another command or its here-document, is *doubtful*: it has no effect, and
-//! `unread.rs` logs or refuses it.
+//! `unread.rs` logs or refuses it. The log also names each part that only a shell could follow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::iter::{Peekable, from_fn};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::Chars;
 
 use common::{java, properties};
@@ -17,6 +17,8 @@ use super::options::Setting;
 /// Stands for text that only a shell could compute.
 pub(super) const UNKNOWN: &str = "\0";
 const MAX_NESTED_FILES: usize = 8;
+/// Far more than a system has in `/etc/profile.d`.
+const MAX_INCLUDED_FILES: usize = 256;
 const MAX_NESTED_VARIABLES: usize = 32;
 /// Linux passes no longer variable to a program.
 const MAX_WORD_BYTES: usize = 128 << 10;
@@ -31,6 +33,9 @@ pub(super) struct Shell {
     /// Conditions, loops and functions around the present command.
     open_blocks: usize,
     open_files: usize,
+    included_files: usize,
+    /// The files that the last `for` goes through.
+    loop_items: Vec<PathBuf>,
 }
 
 impl Shell {
@@ -43,7 +48,7 @@ impl Shell {
     }
 
     /// Java's arguments in a variable, after those that the environment had in it: an assignment never drops a protection.
-    pub(super) fn arguments(&self, name: &str) -> Result<Vec<String>, String> {
+    pub(super) fn arguments(&mut self, name: &str) -> Result<Vec<String>, String> {
         let mut arguments = Vec::new();
         for text in [&self.inherited, &self.variables]
             .iter()
@@ -51,31 +56,44 @@ impl Shell {
         {
             arguments.extend(java::arguments(text)?);
         }
-        let is_hidden = |argument: &String| {
+        let is_computed = |argument: &mut String| {
             argument.starts_with(UNKNOWN)
                 || java::property(argument).is_some_and(|(name, _)| name.contains(UNKNOWN))
         };
-        match arguments.iter().any(is_hidden) {
-            true => Err("a script such as java.env computes flags. Write them out there".into()),
-            false => Ok(arguments),
+        for argument in arguments.extract_if(.., is_computed) {
+            self.skip(name, "flags that a script computes");
+            self.doubt(&argument, &format!("{name} of a script such as java.env"));
         }
+        Ok(arguments)
     }
 
     /// Reads a script, if it exists.
     pub(super) fn read(&mut self, file: &Path) -> Result<(), String> {
         let name = file.display().to_string();
-        let read = match properties::read_text(file) {
-            Ok(text) => self.run(&text, &name),
-            Err(error) if error.kind() == ErrorKind::NotFound || file.is_dir() => Ok(()),
-            Err(error) => Err(error.to_string()),
+        let text = match properties::read_text(file) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::NotFound || file.is_dir() => return Ok(()),
+            Err(error) => return Err(format!("{name}: {error}")),
         };
-        read.map_err(|why| format!("{name}: {why}"))
+        let outer_blocks = self.open_blocks;
+        if let Err(why) = self.run(&text, &name) {
+            self.skip(&name, &format!("the end of the script: {why}"));
+            self.doubt(&computed(&text), &name);
+        }
+        self.open_blocks = outer_blocks;
+        Ok(())
+    }
+
+    /// Records a part that only a shell could follow, for the log.
+    fn skip(&mut self, source: &str, part: &str) {
+        self.doubtful
+            .push(Setting::new(source, &format!("in {source} ({part})"), ""));
     }
 
     fn run(&mut self, script: &str, file: &str) -> Result<(), String> {
         let script = script.replace("\r\n", "\n").replace('\r', "\n");
         let (text, mut is_chained) = (&mut script.chars().peekable(), false);
-        let (mut command, mut delimiter, outer_blocks) = (None, None, self.open_blocks);
+        let (mut command, mut delimiter) = (None, None);
         while let Some(&next) = text.peek() {
             if next == '#' {
                 while text.next_if(|char| *char != '\n').is_some() {}
@@ -90,41 +108,50 @@ impl Shell {
                     delimiter = Some(name.trim_start_matches('-').to_owned());
                 }
                 self.open_blocks += usize::from(is_chained);
-                self.take(word, &mut command, file)?;
+                self.take(word, &mut command, file);
                 self.open_blocks = self.open_blocks.saturating_sub(is_chained.into());
             } else if "\n;&|".contains(next) {
                 // A command may follow its `&&` on the next line.
                 is_chained = "&|".contains(next) || is_chained && command.is_none();
                 command = None;
                 if let Some(delimiter) = delimiter.take_if(|_| next == '\n') {
-                    self.doubt(&here_document(text, &delimiter), file)?;
+                    self.doubt(&here_document(text, &delimiter), file);
                 }
             }
         }
-        self.open_blocks = outer_blocks;
         Ok(())
     }
 
     /// Takes the next word. `command` is the first one of its command, and empty for assignments.
-    fn take(
-        &mut self,
-        word: String,
-        command: &mut Option<String>,
-        file: &str,
-    ) -> Result<(), String> {
+    fn take(&mut self, word: String, command: &mut Option<String>, file: &str) {
         let is_first = command.is_none();
         let assignment = word
             .split_once('=')
             .filter(|(name, _)| name.trim_end_matches('+').chars().all(is_in_name));
         match (command.as_deref().unwrap_or_default(), &*word, assignment) {
-            ("." | "source", path, _) => self.include(path)?,
+            ("." | "source", path, _) => {
+                self.source(path, file);
+                *command = Some(word); // The script's arguments follow.
+            }
+            ("", "for", _) => {
+                self.open_blocks += 1;
+                self.loop_items.clear();
+                *command = Some(word);
+            }
+            ("for", name, _) => {
+                self.variables.insert(name.into(), UNKNOWN.into());
+                *command = Some("in".into());
+            }
+            ("in", item, _) => {
+                self.doubt(item, file);
+                self.loop_items.extend(matching_files(item));
+            }
             ("eval", text, _) if text.contains(UNKNOWN) => {
-                return Err("`eval` runs computed text. Write its assignments out".into());
+                self.skip(file, "an `eval` of computed text");
+                self.doubt(text, file);
             }
             (_, "", _) => {}
-            (_, "{", _) | ("", "if" | "case" | "for" | "while" | "until", _) => {
-                self.open_blocks += 1
-            }
+            (_, "{", _) | ("", "if" | "case" | "while" | "until", _) => self.open_blocks += 1,
             // The rest of the script may not run.
             ("", "return", _) => self.open_blocks += 1,
             ("", "}" | "fi" | "esac" | "done", _) => {
@@ -133,11 +160,11 @@ impl Shell {
             ("", "then" | "else" | "do" | "export" | "readonly" | "declare" | "-x", _) => {}
             ("", _, Some((name, value))) => {
                 *command = Some(String::new());
-                self.assign(name, value, file)?;
+                self.assign(name, value, file);
             }
             ("unset", name, _) if self.open_blocks == 0 => drop(self.variables.remove(name)),
             _ => {
-                self.doubt(&word, file)?;
+                self.doubt(&word, file);
                 // The head of a function, or a pattern of `case`, is followed by a command.
                 self.open_blocks += usize::from(word.ends_with("(){"));
                 if is_first && !word.ends_with([')', '{']) {
@@ -145,54 +172,99 @@ impl Shell {
                 }
             }
         }
-        Ok(())
     }
 
-    fn assign(&mut self, name: &str, value: &str, file: &str) -> Result<(), String> {
+    fn assign(&mut self, name: &str, value: &str, file: &str) {
         let (appends, name) = (name.ends_with('+'), name.trim_end_matches('+'));
         let before = self.variables.get(name).cloned().unwrap_or_default();
-        let begins_word = |sign: &str| value.split_whitespace().any(|word| word.starts_with(sign));
+        let has_flags = |text: &str| text.split_whitespace().any(|it| it.starts_with(['-', '@']));
+        if self.open_blocks > 0 {
+            self.doubt(value, file);
+        }
         let value = match self.open_blocks {
             0 if appends => before + value,
             0 => value.into(),
-            _ if value.is_empty() => before,
-            _ if (begins_word("-") || begins_word("@")) && !begins_word(UNKNOWN) => {
-                return self.doubt(value, file);
-            }
-            _ => UNKNOWN.into(),
+            _ if value.is_empty() || has_flags(value) && !value.contains(UNKNOWN) => before,
+            _ if has_flags(&before) => format!("{before} {UNKNOWN}"),
+            _ => computed(&before),
         };
         self.variables.insert(name.into(), value);
-        Ok(())
     }
 
-    fn doubt(&mut self, text: &str, file: &str) -> Result<(), String> {
+    fn doubt(&mut self, text: &str, file: &str) {
         let source = format!("{file}, under a condition, after `return` or in a command");
-        for argument in java::arguments(text)? {
+        // A word with `@` in a command need not be a file of options.
+        let words = |_| text.split_whitespace().map(Into::into).collect();
+        for argument in java::arguments(text).unwrap_or_else(words) {
             if let Some((name, value)) = argument
                 .find("-D")
                 .and_then(|at| java::property(&argument[at..]))
             {
-                self.doubtful.push(Setting::new(&source, name, value));
+                self.doubtful.push(Setting::new(
+                    &source,
+                    &name.replace(UNKNOWN, "$(...)"),
+                    value,
+                ));
             }
         }
-        Ok(())
     }
 
-    fn include(&mut self, path: &str) -> Result<(), String> {
-        let is_missing = path.is_empty() || self.open_blocks == 0 && !Path::new(path).exists();
-        if path.contains(UNKNOWN) || is_missing {
-            return Err(format!(
-                "the script {:?} is not found. Write its path out",
-                path.replace(UNKNOWN, "$(...)")
-            ));
+    /// Follows a `source` in `file`.
+    fn source(&mut self, path: &str, file: &str) {
+        let Some((_, end)) = path.rsplit_once(UNKNOWN) else {
+            return self.include(path.as_ref(), file);
+        };
+        self.skip(file, "a script with a computed path");
+        // Such a path is usually the item of a loop, or relative to the script.
+        let mut guesses = std::mem::take(&mut self.loop_items);
+        guesses.push(Path::new(file).with_file_name(end.trim_start_matches('/')));
+        self.open_blocks += 1;
+        for guess in guesses {
+            self.include(&guess, file);
         }
-        if self.open_files == MAX_NESTED_FILES {
-            return Err("scripts are nested too deeply".into());
+        self.open_blocks -= 1;
+    }
+
+    fn include(&mut self, path: &Path, file: &str) {
+        if !path.is_file() {
+            if self.open_blocks == 0 {
+                self.skip(file, &format!("{} is not found", path.display()));
+            }
+        } else if self.open_files == MAX_NESTED_FILES || self.included_files == MAX_INCLUDED_FILES {
+            self.skip(file, "too many scripts");
+        } else {
+            self.included_files += 1;
+            self.open_files += 1;
+            if let Err(why) = self.read(path) {
+                self.skip(file, &why);
+            }
+            self.open_files -= 1;
         }
-        self.open_files += 1;
-        self.read(path.as_ref())?;
-        self.open_files -= 1;
-        Ok(())
+    }
+
+    /// The output of a command, as [`computed`] text. That of `cat` has its file's properties.
+    fn output(&self, command: &str) -> String {
+        let operand = command
+            .trim()
+            .strip_prefix("cat ")
+            .or(command.trim().strip_prefix('<'));
+        let operand = operand.filter(|it| !it.contains(['(', '`']));
+        let file = operand.and_then(|it| self.word(&mut it.trim().chars().peekable()).ok());
+        let is_short = |it: std::fs::Metadata| it.is_file() && it.len() <= MAX_WORD_BYTES as u64;
+        let file = file.filter(|it| std::fs::metadata(it).is_ok_and(is_short));
+        let mut text = file
+            .and_then(|it| properties::read_text(it.as_ref()).ok())
+            .unwrap_or_default();
+        // A command such as `echo $JVMFLAGS | sed` passes the properties of a variable on.
+        let words = BTreeSet::from_iter(command.split(|char| !is_in_name(char)));
+        for value in words
+            .into_iter()
+            .filter_map(|name| self.variables.get(name))
+        {
+            text += "\n";
+            text += value;
+        }
+        computed(&format!("{command}\n{text}"))
     }
 
     fn word(&self, text: &mut Text<'_>) -> Result<String, String> {
@@ -210,8 +282,8 @@ impl Shell {
                 ('$', _) => word += &self.substitute(text),
                 // The second is an array.
                 ('`', _) | ('(', None) if char == '`' || word.ends_with('=') => {
-                    enclosed(text, char, if char == '(' { ')' } else { char });
-                    word += UNKNOWN;
+                    let close = if char == '(' { ')' } else { char };
+                    word += &self.output(&enclosed(text, char, close));
                 }
                 _ => word.push(char),
             }
@@ -228,14 +300,13 @@ impl Shell {
     fn substitute(&self, text: &mut Text<'_>) -> String {
         let inner = match text.next_if(|char| "{(".contains(*char)) {
             Some('{') => enclosed(text, '{', '}'),
-            Some(_) => format!("({}", enclosed(text, '(', ')')),
+            Some(_) => return self.output(&enclosed(text, '(', ')')),
             None => from_fn(|| text.next_if(|char| is_in_name(*char))).collect(),
         };
         if inner.is_empty() {
             return "$".into();
         }
-        // The text stays, so that a property in it is noticed.
-        let unknown = || [UNKNOWN, inner.find("-D").map_or("", |at| &inner[at..])].concat();
+        let unknown = || self.output(&format!("echo {inner}"));
         let (name, rest) =
             inner.split_at(inner.find(|char| !is_in_name(char)).unwrap_or(inner.len()));
         let value = self
@@ -257,6 +328,35 @@ impl Shell {
             _ => unknown(),
         }
     }
+}
+
+/// [`UNKNOWN`], followed by the properties in a text. Each is marked, so it can only be doubtful.
+fn computed(text: &str) -> String {
+    let lines = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
+    let words = lines.flat_map(|line| line.split(ends_word));
+    let properties = words.filter_map(|word| Some(&word[word.find("-D")?..]));
+    properties.fold(UNKNOWN.into(), |all: String, property| {
+        all + " " + UNKNOWN + &property.replace(['"', '\''], "")
+    })
+}
+
+/// The paths that a word stands for. Its last part may have one `*`.
+fn matching_files(word: &str) -> Vec<PathBuf> {
+    let (dir, name) = word.rsplit_once('/').unwrap_or((".", word));
+    let Some((before, after)) = name.split_once('*') else {
+        return vec![word.into()];
+    };
+    let entries = Path::new(dir).read_dir().into_iter().flatten().flatten();
+    let matching = entries.filter(|entry| {
+        let name = entry.file_name();
+        name.to_str()
+            .is_some_and(|it| it.starts_with(before) && it.ends_with(after))
+    });
+    let mut files = Vec::from_iter(matching.map(|entry| entry.path()));
+    files.sort();
+    files
 }
 
 /// The lines before the one with the delimiter.

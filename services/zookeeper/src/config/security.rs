@@ -5,11 +5,11 @@ use std::fs;
 use net::TlsMode;
 
 use super::options::Options;
-use super::{PeerTls, Setup};
+use super::{PeerTls, Setup, VerifiedHosts};
 use crate::auth;
 use crate::tls::{KeyStore, Protection, Suites, Tls, Versions};
 
-const PROVIDERS: &str = "org.apache.zookeeper.server.auth.";
+pub(super) const PROVIDERS: &str = "org.apache.zookeeper.server.auth.";
 const PEER_KEYS: &str = "ssl.quorum.keyStore.location";
 const SCHEMES: [&str; 4] = ["sasl", "digest", "x509", "ip"];
 
@@ -29,35 +29,41 @@ pub(super) fn take(options: &mut Options, setup: &mut Setup) -> Result<(), Strin
     {
         "yes" => setup.settings.auth.skips_acl = true,
         "no" | "false" => {}
-        "true" => setup
-            .config
-            .ignored
-            .push("skipACL=true (only `yes` turns it on)".into()),
-        other => return Err(format!("skipACL: {other:?} is neither yes nor no")),
+        other => {
+            let note = format!("skipACL={other} (only `yes` turns it on)");
+            setup.config.ignored.push(note);
+        }
     }
     Ok(())
 }
 
-/// The key store and the trust store below a prefix, as far as they are named.
+/// The key store and the trust store below a prefix, as far as they are named. An error counts
+/// only if its store is used.
 struct Stores {
     prefix: &'static str,
-    keys: Option<KeyStore>,
-    trusted: Option<KeyStore>,
+    keys: Result<Option<KeyStore>, String>,
+    trusted: Result<Option<KeyStore>, String>,
 }
 
 impl Stores {
-    fn take(options: &mut Options, prefix: &'static str) -> Result<Self, String> {
-        Ok(Self {
+    fn take(options: &mut Options, prefix: &'static str) -> Self {
+        Self {
             prefix,
-            keys: key_store(options, &format!("{prefix}.keyStore"))?,
-            trusted: key_store(options, &format!("{prefix}.trustStore"))?,
-        })
+            keys: key_store(options, &format!("{prefix}.keyStore")),
+            trusted: key_store(options, &format!("{prefix}.trustStore")),
+        }
+    }
+
+    /// Without keys, a unified port of ZooKeeper serves only plain text.
+    fn has_keys(&self) -> bool {
+        self.keys != Ok(None)
     }
 
     /// For the option `user`.
     fn protection(&self, user: &str, verifies: bool) -> Result<Protection, String> {
-        let need = |store: &Option<KeyStore>, name| {
-            (store.clone())
+        let need = |store: &Result<Option<KeyStore>, String>, name| {
+            store
+                .clone()?
                 .ok_or_else(|| format!("{user}: {}.{name}.location is missing", self.prefix))
         };
         Ok(Protection {
@@ -96,11 +102,14 @@ fn key_store(options: &mut Options, name: &str) -> Result<Option<KeyStore>, Stri
 
 fn take_for_clients(options: &mut Options, setup: &mut Setup) -> Result<(), String> {
     let addr = options.addr("secureClientPort", "secureClientPortAddress", None)?;
-    let is_unified = options.is_on("client.portUnification")?;
+    let has_keys = options
+        .get("ssl.keyStore.location")
+        .is_some_and(|it| !it.is_empty());
+    let is_unified = has_keys && options.is_on("client.portUnification")?;
     if addr.is_none() && !is_unified {
         return Ok(());
     }
-    let (stores, settings) = (Stores::take(options, "ssl")?, &mut setup.settings.tls);
+    let (stores, settings) = (Stores::take(options, "ssl"), &mut setup.settings.tls);
     let (verifies, is_optional) = match options
         .take_or("ssl.clientAuth", "need")
         .to_ascii_lowercase()
@@ -116,7 +125,7 @@ fn take_for_clients(options: &mut Options, setup: &mut Setup) -> Result<(), Stri
         }
     };
     (settings.is_certificate_optional, settings.versions) = (is_optional, versions(options)?);
-    settings.suites = suites(options, "ssl.ciphersuites", settings.versions)?;
+    settings.suites = suites(options, settings.versions)?;
     if is_unified {
         settings.unified = Some(Protection {
             is_certificate_optional: is_optional,
@@ -158,6 +167,11 @@ fn versions(options: &mut Options) -> Result<Versions, String> {
         (true, true) => Ok(Versions::Both),
         (true, false) => Ok(Versions::Only12),
         (false, true) => Ok(Versions::Only13),
+        // The server is stricter than these versions.
+        (false, false) if has("TLSv1") || has("TLSv1.1") => {
+            options.set("ssl.enabledProtocols", &names.join(","));
+            Ok(Versions::Both)
+        }
         (false, false) => Err(
             "ssl.enabledProtocols: this server has only TLSv1.2 and TLSv1.3; name one of them"
                 .into(),
@@ -165,7 +179,8 @@ fn versions(options: &mut Options) -> Result<Versions, String> {
     }
 }
 
-fn suites(options: &mut Options, key: &str, versions: Versions) -> Result<Suites, String> {
+fn suites(options: &mut Options, versions: Versions) -> Result<Suites, String> {
+    let key = "ssl.ciphersuites";
     let suites = Suites(options.list(key).unwrap_or_default());
     let example = match versions {
         Versions::Only12 => "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
@@ -181,10 +196,10 @@ fn suites(options: &mut Options, key: &str, versions: Versions) -> Result<Suites
 
 /// As in ZooKeeper, the admin server uses these stores too.
 fn take_for_peers(options: &mut Options, setup: &mut Setup) -> Result<(), String> {
-    let stores = Stores::take(options, "ssl.quorum")?;
+    let stores = Stores::take(options, "ssl.quorum");
     let (is_on, is_unified) = (
         options.is_on("sslQuorum")?,
-        options.is_on("portUnification")?,
+        stores.has_keys() && options.is_on("portUnification")?,
     );
     if is_on || is_unified {
         let protection = stores.protection(
@@ -208,8 +223,14 @@ fn take_for_peers(options: &mut Options, setup: &mut Setup) -> Result<(), String
         } else {
             TlsMode::Allowed
         };
-        setup.settings.tls.peer_suites =
-            suites(options, "ssl.quorum.ciphersuites", Versions::Only13)?;
+        let suites = Suites(options.list("ssl.quorum.ciphersuites").unwrap_or_default());
+        if suites.fit(Versions::Only13) {
+            setup.settings.tls.peer_suites = suites;
+        } else {
+            let note = "ssl.quorum.ciphersuites (it names no suite of TLS 1.3, which peers use)";
+            setup.config.ignored.push(note.into());
+        }
+        setup.settings.tls.verified_hosts = verified_hosts(options)?;
         setup.settings.tls.peer_mode = is_unified.then_some(mode);
         setup.settings.tls.peer_passwords = [keys.password, trusted.password];
     }
@@ -218,40 +239,49 @@ fn take_for_peers(options: &mut Options, setup: &mut Setup) -> Result<(), String
     }
     let admin = &mut setup.settings.admin;
     admin.is_https_forced = options.is_on("admin.forceHttps")?;
-    let (is_unified, verifies) = (
-        options.is_on("admin.portUnification")?,
-        options.is_on("admin.needClientAuth")?,
-    );
+    let is_unified = stores.has_keys() && options.is_on("admin.portUnification")?;
+    let verifies =
+        (admin.is_https_forced || is_unified) && options.is_on("admin.needClientAuth")?;
     if admin.is_https_forced {
         admin.https = Some(stores.protection("admin.forceHttps", verifies)?);
     } else if is_unified {
         admin.https = Some(stores.protection("admin.portUnification", verifies)?);
-    } else if verifies {
-        return Err(
-            "admin.needClientAuth: without TLS nobody is asked. Set admin.forceHttps=true".into(),
-        );
     }
     Ok(())
 }
 
+/// Unlike in ZooKeeper the default is off, since releases have accepted certificates of any host.
+fn verified_hosts(options: &mut Options) -> Result<Option<VerifiedHosts>, String> {
+    let any = options.switch("ssl.quorum.hostnameVerification")?;
+    let accepted = options.switch("ssl.quorum.clientHostnameVerification")?;
+    let hosts = if accepted == Some(false) {
+        VerifiedHosts::Dialed
+    } else {
+        VerifiedHosts::All
+    };
+    Ok((any.or(accepted) == Some(true)).then_some(hosts))
+}
+
+/// The file that a property names. Java takes a URL too, and a second `=` for "only this file".
+pub(super) fn java_path(value: &str) -> String {
+    let file = value.trim_start_matches('=');
+    file.strip_prefix("file://")
+        .or(file.strip_prefix("file:"))
+        .map_or(file.to_owned(), |path| path.replace("%20", " "))
+}
+
 fn logins(options: &mut Options) -> Result<auth::Options, String> {
     let jaas = options.take("java.security.auth.login.config");
-    let jaas = jaas.as_deref().map(|file| {
-        // Java takes a URL too, and a second `=` for "only this file".
-        let file = file.trim_start_matches('=');
-        file.strip_prefix("file://")
-            .or(file.strip_prefix("file:"))
-            .map_or(file.to_owned(), |path| path.replace("%20", " "))
-    });
+    let jaas = jaas.as_deref().map(java_path);
     let mut logins = auth::Options {
         jaas: jaas.filter(|file| !file.is_empty()).map(Into::into),
         section: options.take("sasl.serverconfig"),
-        removes_host: options.is_on("kerberos.removeHostFromPrincipal")?,
-        removes_realm: options.is_on("kerberos.removeRealmFromPrincipal")?,
+        removes_host: options.flag("kerberos.removeHostFromPrincipal", false),
+        removes_realm: options.flag("kerberos.removeRealmFromPrincipal", false),
         rules: options.take("security.auth_to_local"),
         super_password: options.take("SASLAuthenticationProvider.superPassword"),
         super_users: options.take("superUser").into_iter().collect(),
-        keeps_failed: options.is_on("allowSaslFailedClients")?,
+        keeps_failed: options.flag("allowSaslFailedClients", false),
         required: required_schemes(options)?,
         ..auth::Options::default()
     };

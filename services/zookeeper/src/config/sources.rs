@@ -169,7 +169,7 @@ impl Sources {
     }
 
     fn find_properties(&self, base: Base) -> Result<Found, String> {
-        let (shell, mut all) = (self.run_scripts(&base)?, BTreeMap::new());
+        let (mut shell, mut all) = (self.run_scripts(&base)?, BTreeMap::new());
         let sources = [
             &java::VARIABLES_BEFORE[..],
             &FLAGS,

@@ -1,6 +1,6 @@
 //! The line in the log that says what is protected.
 
-use super::Setup;
+use super::{Setup, VerifiedHosts};
 use crate::auth::Sasl;
 use crate::tls::Protection;
 
@@ -49,7 +49,11 @@ impl Setup {
         let peers = match (&config.peer_tls, settings.tls.peer_mode) {
             (None, _) => PLAIN,
             (Some(_), Some(_)) => UNIFIED,
-            (Some(_), None) => "with mutual TLS (host names not compared)",
+            (Some(_), None) => match settings.tls.verified_hosts {
+                None => "with mutual TLS (host names not compared)",
+                Some(VerifiedHosts::Dialed) => "with mutual TLS (host names compared when dialing)",
+                Some(VerifiedHosts::All) => "with mutual TLS (host names compared)",
+            },
         };
         let audit = if settings.audits { "on" } else { "off" };
         format!("{}, peers {peers}, audit {audit}", parts.join(", "))

@@ -190,11 +190,10 @@ fn what_is_wrong_is_named() {
             "dataDir=DIR\nclientPort=1\nsessionRequireClientSASLAuth=true",
             "Setup::read",
         ),
-        ("dataDir=DIR\nskipACL=on", "neither yes nor no"),
         ("dataDir=DIR\nserver.1=a:1:2|b:1:2", "multiAddress"),
         (
             "dataDir=DIR\nauthProvider.1=my.Provider",
-            "authProvider.1=my.Provider: this server runs no",
+            "authProvider.1 asks for a custom check",
         ),
         ("dataDir=DIR\nweight.1=2", "one vote"),
         ("dataDir=DIR\nserver.-1=a:1:2", "from 0 to"),
@@ -226,20 +225,12 @@ fn a_switch_that_is_not_understood_is_never_off() {
     assert_eq!((config.enforces_quotas, config.admin_addr), (true, None));
     let switches = [
         "sslQuorum",
-        "readonlymode.enabled",
-        "reconfigEnabled",
-        "enforceQuota",
-        "extendedTypesEnabled",
-        "admin.enableServer",
         "admin.forceHttps",
         "sessionRequireClientSASLAuth",
         "enforce.auth.enabled",
         "audit.enable",
     ];
-    for key in switches
-        .into_iter()
-        .chain(refused::SWITCHES.map(|(key, _)| key))
-    {
+    for key in switches {
         with(&format!("{key}=false")).expect(key);
         let values = ["yes", "1", "", "ture", "true # on", "${ON}"];
         let wrong = values.map(|value| format!("{key}={value}"));
@@ -469,18 +460,22 @@ fn the_variables_of_the_official_image_stand_for_a_file() {
 }
 
 #[test]
-fn the_readme_lists_each_option_that_is_refused_by_name() {
-    let switches = refused::SWITCHES.map(|(key, _)| (key, "true"));
-    for (key, value) in switches
-        .into_iter()
-        .chain(refused::VALUES.map(|(key, ..)| (key, "other")))
-    {
-        let error = read(&format!("dataDir=DIR\nclientPort=1\n{key}={value}"), &[]).expect_err(key);
-        assert!(error.contains(key), "{error}");
-        assert!(
-            include_str!("../../README.md").contains(&format!("`{key}`")),
-            "{key}"
-        );
+fn the_manual_lists_each_setting_that_is_refused() {
+    let manual = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/zookeeper/security.md"
+    );
+    let manual = fs::read_to_string(manual).expect("the manual");
+    for rule in refused::RULES {
+        for name in rule.names.split(' ') {
+            let is_its_row =
+                |row: &str| row.contains(&format!("`{name}")) && row.contains(rule.protection);
+            assert!(
+                manual.lines().any(is_its_row),
+                "{name}: {}",
+                rule.protection
+            );
+        }
     }
 }
 
@@ -528,15 +523,18 @@ fn a_protection_that_nothing_reads_stops_the_start() {
         assert!(error.contains(name) && !error.contains("hidden"), "{error}");
     };
     for (name, value) in [
-        ("ssl.quorum.hostnameVerification", "true"),
         ("ssl.clientHostnameVerification", "true"),
         ("ssl.ciphersuites", "TLS_RSA_WITH_AES_128_CBC_SHA"),
-        ("metricsProvider.ssl.keyStore.password", "hidden"),
-        ("admin.needClientAuth", "true"),
-        ("enforce.auth.schemes", "sasl"),
-        ("ensembleAuthName", "a"),
-        ("secreClientPort", "3"),
-        ("allowLoginsOfALaterVersion", "false"),
+        ("ssl.crl", "true"),
+        ("ssl.quorum.ocsp", "true"),
+        ("ssl.authProvider", "hidden"),
+        ("ssl.context.supplier.class", "hidden"),
+        ("ssl.quorum.context.supplier.class", "hidden"),
+        ("quorum.auth.serverRequireSasl", "true"),
+        ("quorum.auth.learnerRequireSasl", "ture"),
+        ("DigestAuthenticationProvider.digestAlg", "SHA3-256"),
+        ("DigestAuthenticationProvider.enabled", "false"),
+        ("IPAuthenticationProvider.usexforwardedfor", "true"),
     ] {
         refuses(
             load_with(&format!("{WITH_TLS}{name}={value}"), "", &[]),
@@ -555,25 +553,133 @@ fn a_protection_that_nothing_reads_stops_the_start() {
         ("JVMFLAGS", "-DsslQuorum=true"),
         ("ZOO_CFG_EXTRA", "sslQuorum=true"),
         ("ZOO_ENABLE_AUTH", "yes"),
-        ("ZOO_SERVER_PASSWORDS", "hidden"),
+        ("ZOO_ENABLE_QUORUM_AUTH", "yes"),
         ("ZOO_TLS_CLIENT_ENABLE", "true"),
         ("ALLOW_ANONYMOUS_LOGIN", "no"),
         ("ZOOKEEPER_SECURE_CLIENT_PORT", "2"),
     ] {
         refuses(load_with("", "", &[(name, value)]), name);
     }
-    let algorithms = [("JAVA_TOOL_OPTIONS", "-Djdk.tls.disabledAlgorithms=RSA")];
-    refuses(load_with(WITH_TLS, "", &algorithms), "JAVA_TOOL_OPTIONS");
-    load_with("", "", &algorithms).expect("no port has TLS");
-    for script in [
-        &format!("[ -f /a ] && JVMFLAGS={LOGIN}"),
-        "JVMFLAGS=$(cat flags)",
-        "eval $(cat flags)",
-        "for file in *.env; do . $file; done",
-        ". $(dirname $0)/more",
-        ". $ZOOCFGDIR/java.env",
+    for (before, name, value) in [
+        ("", "secreClientPort", "3"),
+        ("audit.enable=true", "audit.impl.class", "hidden"),
+        (
+            "metricsProvider.httpPort=3",
+            "metricsProvider.httpsPort",
+            "4",
+        ),
     ] {
-        refuses(load_with("", script, &[]), "java.env");
+        refuses(
+            load_with(&format!("{before}\n{name}={value}"), "", &[]),
+            name,
+        );
+    }
+    for (name, value) in [
+        ("enforce.auth.enabled", "true"),
+        ("ssl.clientAuth", "need"),
+        ("ssl.quorum.hostnameVerification", "true"),
+        ("ssl.enabledProtocols", "TLSv1.3"),
+        ("ssl.ciphersuites", "TLS_AES_256_GCM_SHA384"),
+        ("admin.forceHttps", "true"),
+        ("audit.enable", "$(hidden)"),
+    ] {
+        let script = format!("true && JVMFLAGS=-Dzookeeper.{name}={value}");
+        refuses(load_with(WITH_TLS, &script, &[]), name);
+    }
+}
+
+#[test]
+fn the_content_of_the_security_properties_decides() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let flags = format!("-Djava.security.properties=={}", file.path().display());
+    for (line, starts) in [
+        ("networkaddress.cache.ttl=5", [true, true]),
+        (
+            "jdk.tls.disabledAlgorithms=TLSv1, RC4, RSA keySize < 2048",
+            [true, true],
+        ),
+        ("jdk.tls.disabledAlgorithms=TLSv1, RSA", [true, false]),
+        (
+            "jdk.certpath.disabledAlgorithms=RSA keySize < 3072",
+            [true, false],
+        ),
+        ("login.config.url.1=file:/jaas", [false, false]),
+    ] {
+        fs::write(&file, line).expect("written");
+        let found =
+            ["", WITH_TLS].map(|lines| load_with(lines, "", &[("JVMFLAGS", &flags)]).is_ok());
+        assert_eq!(found, starts, "{line}");
+    }
+}
+
+#[test]
+fn a_script_that_needs_a_shell_stops_the_start_only_for_a_protection_in_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("zoo.cfg");
+    fs::write(&file, "dataDir=/none\nclientPort=1").expect("written");
+    for script in [
+        "[ -f /a ] && JVMFLAGS=PROPERTY",
+        "JVMFLAGS=$(cat $ZOOCFGDIR/more.sh)",
+        "JVMFLAGS=`test -f /a && echo -Da PROPERTY`",
+        "JVMFLAGS=PROPERTY; JVMFLAGS=$(echo $JVMFLAGS | sort)",
+        "JVMFLAGS=PROPERTY; JVMFLAGS=${JVMFLAGS/a/b}",
+        "if true; then JVMFLAGS=\"$(heap) PROPERTY\"; fi",
+        "eval $(cat $ZOOCFGDIR/more.sh)",
+        "for file in $ZOOCFGDIR/*.sh; do . $file >/dev/null; done",
+        "for flag in PROPERTY; do JVMFLAGS=$flag; done",
+        ". $(dirname $0)/more.sh",
+        ". $ZOOCFGDIR/java.env; . $ZOOCFGDIR/java.env; . /none; echo @all PROPERTY",
+        "echo it's\nJVMFLAGS=PROPERTY",
+    ] {
+        let load = |property| {
+            for (name, text) in [("java.env", script), ("more.sh", "JVMFLAGS='PROPERTY'")] {
+                fs::write(dir.path().join(name), text.replace("PROPERTY", property))
+                    .expect("written");
+            }
+            Setup::read(&file)
+        };
+        let error = load(LOGIN).expect_err(script);
+        assert!(error.contains("a required login"), "{error}");
+        let setup = load("-Dzookeeper.skipACL=yes").expect(script);
+        assert!(!setup.settings.auth.skips_acl, "{script}");
+        assert!(
+            setup.config.ignored.contains(&"zookeeper.skipACL".into()),
+            "{script}"
+        );
+    }
+}
+
+#[test]
+fn host_names_are_verified_where_that_is_set() {
+    for (lines, expected) in [
+        ("", None),
+        ("ANY=true", Some(VerifiedHosts::All)),
+        ("ACCEPTED=true", Some(VerifiedHosts::All)),
+        ("ANY=true\nACCEPTED=false", Some(VerifiedHosts::Dialed)),
+        ("ANY=false\nACCEPTED=true", None),
+    ] {
+        let lines = lines.replace("ANY", "ssl.quorum.hostnameVerification");
+        let lines = lines.replace("ACCEPTED", "ssl.quorum.clientHostnameVerification");
+        let setup = load_with(&format!("{WITH_TLS}{lines}"), "", &[]).expect(&lines);
+        assert_eq!(setup.settings.tls.verified_hosts, expected, "{lines}");
+    }
+}
+
+#[test]
+fn a_server_does_not_run_alone_beside_a_list_that_it_does_not_read() {
+    for (name, value, is_ensemble) in [
+        ("ZOO_SERVERS", "server.1=a:1:2;3 server.2=b:1:2;3", true),
+        ("ZOO_SERVERS", "a:1:2::1,b:1:2::2", true),
+        ("ZOOKEEPER_SERVERS", "a:1:2;b:1:2", true),
+        ("ZOO_CFG_EXTRA", "dynamicConfigFile=/a", true),
+        ("ZOO_SERVERS", "server.1=a:1:2;a:3", false),
+        ("ZOOKEEPER_SERVERS", "[::1]:2181,[::2]:2181", false),
+    ] {
+        let check =
+            |lines| load_with(lines, "", &[(name, value), ("ZOO_MY_ID", "1")])?.check_ensemble();
+        let names_it = check("").err().map(|error| error.contains(name));
+        assert_eq!(names_it, is_ensemble.then_some(true), "{value}");
+        check("server.1=c:1:2\nserver.2=d:1:2").expect("the file has a list");
     }
 }
 
@@ -589,14 +695,14 @@ fn a_setting_whose_loss_opens_nothing_is_named_in_the_log() {
         ("ZOOKEEPER_SERVICE_PORT_TLS", "2"),
         ("ZOOKEEPER_TICK_TIME", "1"),
     ];
-    let lines = format!("{WITH_TLS}ssl.quorum.hostnameVerification=false");
+    let lines = format!("{WITH_TLS}ssl.quorum.ciphersuites=TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384");
     let setup = load_with(&lines, "", &variables).expect("valid");
     assert_eq!(
         setup.config.ignored,
         [
+            "ssl.quorum.ciphersuites (it names no suite of TLS 1.3, which peers use)",
             "java.security.egd",
             "znode.container.maxPerMinute",
-            "ssl.quorum.hostnameVerification",
             "ZOOKEEPER_TICK_TIME"
         ]
     );

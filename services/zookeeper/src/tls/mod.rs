@@ -1,6 +1,7 @@
 //! TLS for clients and between servers, from the key stores that ZooKeeper's configuration names.
 
 mod content;
+pub(crate) mod host_name;
 mod jks;
 pub(crate) mod key_store;
 mod pem;

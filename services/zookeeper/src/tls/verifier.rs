@@ -1,7 +1,8 @@
 //! Verifies the certificate of the other side against a trust store.
 //!
 //! rustls does that. It does not support two kinds of certificates that Java accepts: those of X.509 version 1, and that of an authority
-//! as a side's own, as `openssl req -x509` makes it. With the feature `openssl`, OpenSSL verifies these. Names are not compared.
+//! as a side's own, as `openssl req -x509` makes it. With the feature `openssl`, OpenSSL verifies these.
+//! Names are compared later (`host_name.rs`).
 
 use std::sync::Arc;
 

@@ -215,6 +215,30 @@ fn an_ensemble_turns_on_tls_between_its_servers_by_restarts_in_turn() {
 }
 
 #[test]
+fn with_host_name_verification_the_certificate_of_another_host_is_refused() {
+    let (authority, dir) = (Authority::new(), tempfile::tempdir().expect("a directory"));
+    let store = |kind: &str, name: &str, text: String| {
+        let file = dir.path().join(name);
+        fs::write(&file, text).expect("written");
+        format!("ssl.quorum.{kind}.location={}\n", file.display())
+    };
+    let [own, other] = ["127.0.0.1", "shop.invalid"].map(|host| {
+        let (certificate, key) = authority.certify(host, |_| {});
+        store("keyStore", host, key.serialize_pem() + &certificate.pem())
+    });
+    let trusted = store("trustStore", "authority", authority.certificate.pem());
+    let mut servers = Servers::start_with(2, |_| {
+        format!("{own}{trusted}sslQuorum=true\nssl.quorum.hostnameVerification=true")
+    });
+    // A new session needs both servers.
+    servers.connect(0, Session::default(), 10_000);
+    servers.restart_with(1, &other);
+    servers.until_logged("with host name verification: the host of that node");
+    servers.restart_with(0, "ssl.quorum.hostnameVerification=false");
+    servers.connect(0, Session::default(), 10_000);
+}
+
+#[test]
 fn only_the_named_cipher_suites_are_accepted() {
     let more = stores("ssl", "plain.pem") + "ssl.clientAuth=none\nclient.portUnification=true";
     let servers = Servers::start_with(1, |_| {
