@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use common::start::wait_for_names;
 
-use crate::options::{Address, OWN_HOST_KEYS, Options, Server, bracketed};
+use crate::options::{Address, OWN_HOST_KEYS, Options, Server, bracketed, letters};
 
 /// Where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) fn settle(
         Some(_) if named_line.is_some() => {
             options
                 .ignored
-                .retain(|key| !OWN_HOST_KEYS.contains(&key.as_str()));
+                .retain(|key| OWN_HOST_KEYS.iter().all(|it| letters(it) != letters(key)));
         }
         Some(host) if found.is_none() && options.own().is_err() => {
             return Err(format!(

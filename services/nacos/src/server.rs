@@ -34,7 +34,7 @@ use crate::app::{App, Local};
 use crate::http::connection::{self, HEAD_LIMIT};
 use crate::http::parameters::{MAX_CONTENT, Peer};
 use crate::ids::Assigned;
-use crate::options::{Options, Server};
+use crate::options::{Options, Probes, Server};
 use crate::own_address::{self, Listening};
 use crate::store::access::state::Secret;
 use crate::store::machine::{Machine, Shared};
@@ -71,6 +71,7 @@ pub struct Setup {
     /// The server is a pod, whose name gives the ids.
     pod: Option<Pod>,
     timing: Timing,
+    probes: Option<Probes>,
     /// Operators have to log in, also if clients do not.
     operators_log_in: bool,
     /// The file of settings, with its content at the start.
@@ -78,7 +79,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// As [`Options::read`], with the [`server_ip`](Self::server_ip) of the file, the election
+    /// As [`Options::read`], with the [`server_ip`](Self::server_ip), the election
     /// timeout and the rate of snapshots.
     ///
     /// # Errors
@@ -87,7 +88,6 @@ impl Setup {
         let content = file.is_file().then(|| std::fs::read(file).ok()).flatten();
         Ok(Self {
             file: content.map(|content| (file.into(), Secret(content))),
-            server_ip: Options::read_server_ip(file)?,
             ..Self::from_sources(Some(file))?
         })
     }
@@ -101,9 +101,11 @@ impl Setup {
     }
 
     fn from_sources(file: Option<&Path>) -> Result<Self, String> {
-        let (options, timing) = Options::read_with_timing(file)?;
+        let (options, extras) = Options::read_with_extras(file)?;
         Ok(Self {
-            timing,
+            timing: extras.timing,
+            server_ip: extras.server_ip,
+            probes: extras.probes,
             ..options.into()
         })
     }
@@ -118,7 +120,7 @@ impl Setup {
         };
         if !self.options.servers.is_empty() || !self.follows_list {
             return Err(
-                "with --pod the servers are the replicas. Remove cluster.conf, --servers and --no-follow-list".into(),
+                "with --pod the servers are the replicas. Remove cluster.conf, nacos.member.list, --servers and --no-follow-list".into(),
             );
         }
         let port = self.options.listen.port;
@@ -140,6 +142,7 @@ impl From<Options> for Setup {
             grpc_port: None,
             pod: None,
             timing: Timing::default(),
+            probes: None,
             operators_log_in: false,
             file: None,
         }
@@ -274,9 +277,18 @@ fn run(
     if setup.follows_list && setup.pod.is_none() {
         runtime.spawn(tasks::moved::take_seat(app.clone()));
     }
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    if let Some(probes) = setup.probes.clone() {
+        runtime.spawn(accept_probes(
+            http,
+            probes,
+            app.clone(),
+            connections.clone(),
+        ));
+    }
     let grpc = until_listening(bound, http, grpc_port);
     process::notify_ready();
-    let revised = runtime.block_on(accept(listener, grpc, app, listed, stop));
+    let revised = runtime.block_on(accept(listener, grpc, app, connections, listed, stop));
     if let Some(endpoint) = metrics {
         monitor::withdraw(endpoint);
     }
@@ -377,6 +389,7 @@ async fn accept(
     listener: TcpListener,
     grpc: impl Future<Output = TcpListener> + Send + 'static,
     app: Arc<App>,
+    connections: Arc<Semaphore>,
     listed: Option<Arc<Options>>,
     stop: &AtomicBool,
 ) -> Option<Vec<Server>> {
@@ -398,7 +411,6 @@ async fn accept(
     // All end with the runtime.
     tokio::spawn(readiness::keep(app.clone()));
     tokio::spawn(tasks::run(app.clone()));
-    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let grpc = tokio::spawn(accept_grpc(grpc, app.clone(), connections.clone()));
     let graceful = GracefulShutdown::new();
     let routes = routes(app.clone());
@@ -438,6 +450,38 @@ async fn accept(
     })
     .await;
     revised
+}
+
+/// Answers the probes on the port of Nacos's console, beside the address for HTTP. Several servers
+/// on a machine may have the same port in their files, so one that is taken stops no server.
+async fn accept_probes(
+    mut addr: SocketAddr,
+    probes: Probes,
+    app: Arc<App>,
+    connections: Arc<Semaphore>,
+) {
+    addr.set_port(probes.port);
+    let listener = match TcpListener::bind(addr).await {
+        Ok(listener) => listener,
+        Err(error) => {
+            tracing::warn!(
+                "console probes are not served: {addr}: {error}. Free the port, or set nacos.console.port"
+            );
+            return;
+        }
+    };
+    tracing::info!("listening for console probes on {addr}");
+    let routes = monitoring::console_probes(&probes.context_path).with_state(app.clone());
+    let service = (app, TowerToHyperService::new(routes));
+    let graceful = GracefulShutdown::new();
+    loop {
+        let (stream, client, peer, permit) = admit(&listener, &connections).await;
+        let served = connection::serve(stream, client, peer, service.clone(), graceful.watcher());
+        tokio::spawn(async move {
+            served.await;
+            drop(permit);
+        });
+    }
 }
 
 async fn accept_grpc(

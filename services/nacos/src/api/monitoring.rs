@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::access;
 use crate::app::App;
 use crate::error::Refusal;
-use crate::http::envelope::Style;
+use crate::http::envelope::{Style, refuse};
 use crate::store::naming::names::short_name;
 
 /// How long a server may take to show that it has caught up. Probes usually wait for a second.
@@ -48,7 +48,21 @@ pub(crate) fn beside_v1(app: &Arc<App>) -> Router<Arc<App>> {
         let guard = middleware::from_fn_with_state(app.clone(), access::guard_for_admins);
         routes = routes.route_layer(guard);
     }
+    let routes = routes.merge(console_probes(&app.options.context_path));
     routes.route(&path("/actuator/health"), get(health))
+}
+
+/// The probes of the console of Nacos 3, which its chart uses.
+pub(crate) fn console_probes(context_path: &str) -> Router<Arc<App>> {
+    let path = |probe| format!("{context_path}/v3/console/health/{probe}");
+    let ready = |app| async move {
+        readiness(app, Style::Enveloped)
+            .await
+            .unwrap_or_else(|it| refuse(&it))
+    };
+    Router::new()
+        .route(&path("liveness"), get(|| liveness(Style::Enveloped)))
+        .route(&path("readiness"), get(ready))
 }
 
 /// Deployments use it as a liveness probe, so it does not depend on a leader.

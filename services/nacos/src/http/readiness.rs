@@ -33,6 +33,8 @@ fn is_about_server(path: &str) -> bool {
             | "/v3/admin/core/state/liveness"
             | "/v3/admin/core/state/readiness"
             | "/v3/admin/ns/ops/metrics"
+            | "/v3/console/health/liveness"
+            | "/v3/console/health/readiness"
     )
 }
 

@@ -1,13 +1,15 @@
 //! The server's options. They also come from Nacos's own files and from the variables of its container image (`settings.rs`).
 
+mod extras;
 mod list;
+mod members;
 mod placeholders;
+mod profiles;
 mod protection;
 mod settings;
 mod sources;
 #[cfg(test)]
 mod tests;
-mod timing;
 mod token_key;
 
 use std::fmt;
@@ -18,6 +20,8 @@ use std::time::Duration;
 use net::TlsServer;
 use ringraft::{Guard, Member, NodeId};
 
+pub(crate) use self::extras::Probes;
+pub(crate) use self::sources::letters;
 pub use self::token_key::TokenKey;
 
 /// How long a change waits for a leader and for room, with the default election timeout. Clients give up after a few seconds more.

@@ -1,4 +1,5 @@
-//! The settings about login, rights and TLS. Each is honoured, or known to protect nothing here, or the server does not start.
+//! The settings that turn on a login or TLS in Nacos. Each is honoured, or the server does not
+//! start. Any other setting is only logged, whatever its name.
 //!
 //! A switch that any source turns on is on. [`Options`] has no field for most switches, so it lists them as ignored until
 //! [`Options::take_protection`].
@@ -67,53 +68,6 @@ const TLS: [Tls; 4] = [
         is_of_clients: false,
     },
 ];
-/// The beginnings of the options for TLS that name files and providers. The flags replace them.
-const TLS_DETAILS: [&str; 14] = [
-    "key",
-    "cert",
-    "trust",
-    "bundle",
-    "sslprovider",
-    "sslcontextrefresher",
-    "compatibility",
-    "clientauthserver",
-    "clientcert",
-    "clientkey",
-    "clienttrust",
-    "servercert",
-    "serverkey",
-    "servertrust",
-];
-/// The beginnings of options without which the server protects no less.
-const HARMLESS: [&str; 11] = [
-    // Ways around the login, which this server does not have.
-    "nacos.security.ignore.urls",
-    "nacos.core.auth.enable.userAgentAuthWhite",
-    "nacos.core.auth.server.identity",
-    "nacos.core.auth.nacos.anonymous",
-    // Caches.
-    "nacos.core.auth.caching.enabled",
-    "nacos.core.auth.plugin.nacos.token.cache.enable",
-    // Details of what another option has to turn on.
-    "nacos.core.auth.ldap",
-    "nacos.core.auth.plugin.oidc",
-    "spring.ssl.bundle",
-    // Connections that this server does not make.
-    "spring.datasource",
-    "nacos.remote.client",
-];
-/// An option is about protection if its name begins with one of the first words, and has a part that begins with one of the second.
-const ROOTS: [&str; 6] = ["nacos", "server", "spring", "management", "security", "tls"];
-const TOPICS: [&str; 8] = [
-    "auth",
-    "oauth",
-    "ssl",
-    "tls",
-    "secur",
-    "login",
-    "permission",
-    "acl",
-];
 
 /// The switches that the sources turn on. `implies_https`: a certificate asks for HTTPS without its switch.
 fn switched_on(sources: &Sources<'_>, implies_https: bool) -> Result<Vec<&'static str>, String> {
@@ -161,7 +115,11 @@ fn is_on(sources: &Sources<'_>, name: &str) -> Result<bool, String> {
 impl Options {
     /// Notes the switches that are on.
     pub(super) fn read_protection(&mut self, sources: &Sources<'_>) -> Result<(), String> {
-        let has = |name| sources.named(name).next().is_some();
+        let has = |name| {
+            sources
+                .named(name)
+                .any(|it| sources.value(it).as_deref() != Ok(""))
+        };
         for name in switched_on(sources, !has(HTTPS) && HTTPS_KEYS.into_iter().any(has))? {
             match name {
                 LOGIN => self.auth = true,
@@ -171,7 +129,7 @@ impl Options {
         Ok(())
     }
 
-    /// Lists a setting that has no effect, or refuses it if it may protect something. Follows [`Self::read_protection`].
+    /// Lists a setting that has no effect, or refuses it if it protects something. Follows [`Self::read_protection`].
     pub(super) fn ignore_or_refuse(
         &mut self,
         setting: &Setting,
@@ -199,41 +157,69 @@ impl Options {
         {
             return Ok(());
         }
-        if TOPICS.contains(&key) && setting.text.is_empty() {
+        // YAML that is read as properties falls apart into single words.
+        let has_switch = || {
+            let names = [
+                "enable",
+                "enabled",
+                "enableTls",
+                "key-store",
+                "certificate",
+                "bundle",
+            ];
+            let mut found = names.into_iter().flat_map(|it| sources.named(it));
+            found.any(|it| switch(&it.key, &it.text) != Ok(false))
+        };
+        if ["auth", "ssl", "tls"].contains(&key) && setting.text.is_empty() && has_switch() {
             return Err(setting.error(format!(
                 "{key:?} has no value. If this file is YAML, give it the extension .yml"
             )));
         }
-        // Other options protect more when they are off.
-        let turns_off = is_off
-            && ["enable", "enabled", "security"]
-                .iter()
-                .any(|it| name.ends_with(it));
-        if is_about_protection(key) && !turns_off && !self.is_harmless(&name, &value) {
+        if let Some(protection) = self.missing_protection(&name, &value, sources) {
             return Err(setting.error(format!(
-                "{key:?} is about login, rights or TLS, and this server cannot honour it. Correct or remove it. To protect the server, \
-                 set {LOGIN}=true, --client-tls-cert and --tls-cert"
+                "{key} asks for {protection}, and this server cannot honour it. Remove it"
             )));
         }
         self.ignore(key, true);
         Ok(())
     }
 
-    /// Whether the server protects no less without the option that has these letters.
-    fn is_harmless(&self, name: &str, value: &str) -> bool {
-        let is_detail_of = |tls: &Tls| {
-            let is_unused = value.is_empty() || !self.ignores(tls.switches[0]);
-            match name.strip_prefix(&letters(tls.prefix)) {
-                None => false,
-                Some("ciphers") => is_unused,
-                // The server takes TLS 1.2 and 1.3.
-                Some("protocol" | "protocols" | "enabledprotocols") => {
-                    is_unused || value == "TLS" || value.contains("TLSv1.2")
-                }
-                Some(rest) => TLS_DETAILS.iter().any(|it| rest.starts_with(it)),
+    /// The protection that the option with these letters turns on in Nacos, and not here.
+    fn missing_protection(
+        &self,
+        name: &str,
+        value: &str,
+        sources: &Sources<'_>,
+    ) -> Option<&'static str> {
+        if value.is_empty() {
+            return None;
+        }
+        if let Some(option) = name.strip_prefix("management") {
+            let enabled = sources.text("management.server.ssl.enabled");
+            let is_on = HTTPS_KEYS.iter().any(|it| letters(it) == option)
+                && sources.text("management.server.port").is_some()
+                && enabled.is_none_or(|it| switch(name, &it) != Ok(false));
+            return (is_on && !self.ignores(HTTPS)).then_some("TLS on a port for the actuator");
+        }
+        let mut used = TLS.iter().filter(|tls| self.ignores(tls.switches[0]));
+        let (tls, detail) =
+            used.find_map(|tls| Some((tls, name.strip_prefix(&letters(tls.prefix))?)))?;
+        match detail.trim_end_matches(char::is_numeric) {
+            "ciphers" => Some("a restriction of the cipher suites"),
+            // Clients may use TLS 1.2 and 1.3, and peers use 1.3.
+            list @ ("protocols" | "enabledprotocols") if tls.is_of_clients => {
+                // Each item may be a setting of its own, with an index.
+                let list = letters(tls.prefix) + list;
+                let mut items = sources
+                    .settings
+                    .iter()
+                    .filter(|it| letters(&it.key).starts_with(&list));
+                let has_12 = value.contains("TLSv1.2")
+                    || name != list && items.any(|it| it.text == "TLSv1.2");
+                (value.contains("TLSv1.3") && !has_12).then_some("TLS 1.3 alone")
             }
-        };
-        HARMLESS.iter().any(|it| name.starts_with(&letters(it))) || TLS.iter().any(is_detail_of)
+            _ => None,
+        }
     }
 
     pub(super) fn operators_log_in(&self) -> bool {
@@ -251,23 +237,6 @@ impl Options {
     /// `environment` counts again.
     pub(super) fn check_protection(&self, environment: &Sources<'_>) -> Result<(), String> {
         let asked = switched_on(environment, false)?;
-        // Many images of Java programs have this variable. Nacos's scripts do not read it, so its other options stay without an effect.
-        let slip = environment
-            .variable("JAVA_OPTS")
-            .unwrap_or_default()
-            .split_whitespace();
-        let mut options = slip.filter_map(|it| {
-            it.trim_matches(['"', '\''])
-                .trim_start_matches("-D")
-                .split_once('=')
-        });
-        if let Some((key, _)) =
-            options.find(|(key, value)| is_about_protection(key) && switch(key, value) != Ok(false))
-        {
-            return Err(format!(
-                "variable JAVA_OPTS: {key} is about login, rights or TLS, and is not read from there. Move it to JAVA_OPT"
-            ));
-        }
         for Tls {
             switches,
             is_of_clients,
@@ -361,20 +330,6 @@ impl Options {
         };
         format!("{login}; HTTP and gRPC use {clients}; peers and administration use {peers}")
     }
-}
-
-fn is_about_protection(key: &str) -> bool {
-    let mut words = String::new();
-    for char in key.chars() {
-        // `enableTls` has two words.
-        if char.is_uppercase() && words.ends_with(char::is_lowercase) {
-            words.push('.');
-        }
-        words.push(char);
-    }
-    let mut words = words.split(['.', '_', '-']).map(letters);
-    ROOTS.iter().any(|root| letters(key).starts_with(root))
-        && words.any(|word| TOPICS.iter().any(|topic| word.starts_with(topic)))
 }
 
 /// On or off, in the words that Spring knows.

@@ -1,17 +1,13 @@
-//! Makes the options from Nacos's settings (`sources.rs`) and its `cluster.conf`. `protection.rs` has the switches of login and TLS.
+//! Makes the options from Nacos's settings (`sources.rs`). `members.rs` finds the servers, and
+//! `protection.rs` has the switches of login and TLS.
 
-use std::io;
 use std::path::Path;
 
-use common::properties;
+use common::java;
 
 use super::protection::{LOGIN_SYSTEM, TOKEN_KEY};
 use super::sources::{Rank, Setting, Sources, Variables, environment, letters, names_sources};
 use super::{OWN_HOST_KEYS, Options, bracketed};
-
-/// Where Nacos finds the other servers.
-const LOOKUP: &str = "nacos.core.member.lookup.type";
-const LIST: &str = "nacos.member.list";
 
 const PORT: &str = "server.port";
 const ADDRESS: &str = "server.address";
@@ -21,7 +17,7 @@ const DATA: &str = "nacos.data.dir";
 
 /// The options that have an effect, each with its names in all versions of Nacos. If a source has several, the first name counts, but for
 /// tokens the last line. Then the variable of the image, which counts if no source has any of them.
-const SETTINGS: [(&[&str], Option<&str>); 8] = [
+const SETTINGS: [(&[&str], Option<&str>); 7] = [
     (
         &[PORT, "nacos.server.main.port"],
         Some("NACOS_APPLICATION_PORT"),
@@ -44,7 +40,6 @@ const SETTINGS: [(&[&str], Option<&str>); 8] = [
         Some("NACOS_AUTH_TOKEN_EXPIRE_SECONDS"),
     ),
     (&[DATA], None),
-    (&[LOOKUP], None),
 ];
 
 impl Options {
@@ -65,24 +60,13 @@ impl Options {
         Self::from_sources(None, &environment())
     }
 
-    /// The host by which the list names this server, if the file has `nacos.server.ip` or `nacos.inetutils.ip-address`.
+    /// The host by which the list names this server, if a source has `nacos.server.ip` or `nacos.inetutils.ip-address`.
     /// [`Setup::read`](crate::Setup::read) returns it together with the options.
     ///
     /// # Errors
     /// The file cannot be read, or a placeholder has no value.
     pub fn read_server_ip(file: &Path) -> Result<Option<String>, String> {
-        let variables = environment();
-        let sources = Sources::read(Some(file), &variables)?;
-        for setting in OWN_HOST_KEYS
-            .iter()
-            .filter_map(|key| sources.in_main_file(key))
-        {
-            let host = sources.value(setting)?;
-            if !host.is_empty() {
-                return Ok(Some(host));
-            }
-        }
-        Ok(None)
+        server_ip(&Sources::read(Some(file), &environment())?)
     }
 
     pub(super) fn from_sources(file: Option<&Path>, variables: &Variables) -> Result<Self, String> {
@@ -119,12 +103,6 @@ impl Options {
                     given(name).is_some_and(|it| sources.value(setting).as_deref() != Ok(it))
                 };
                 if let Some(name) = variable.filter(differs) {
-                    if name.starts_with("NACOS_AUTH") && options.operators_log_in() {
-                        return Err(setting.error(format!(
-                            "{} differs from the variable {name}. Remove one of the two",
-                            setting.key
-                        )));
-                    }
                     options.ignore(name, true);
                 }
                 match sources.value(setting) {
@@ -140,37 +118,46 @@ impl Options {
             }
         }
         options.drop_published_key();
-        let is_alone = given("MODE").is_some_and(|mode| mode == "standalone");
-        match (given("NACOS_SERVERS").filter(|_| !is_alone), file) {
-            (Some(list), _) => {
-                let set = options.set_list(list);
-                set.map_err(|error| format!("variable NACOS_SERVERS: {error}"))?;
-            }
-            (None, Some(file)) => options.read_list(file, sources)?,
-            (None, None) => {}
+        options.keep_data_dir(sources);
+        options.read_members(file, sources)?;
+        options.ignored.extend(sources.skipped.iter().cloned());
+        for (key, _) in sources
+            .unread_arguments()
+            .iter()
+            .filter_map(|it| java::property(it))
+        {
+            options.ignore(&format!("{key} in JAVA_OPTS (Nacos reads JAVA_OPT)"), true);
         }
         Ok(options)
     }
 
-    /// As in Nacos, `cluster.conf` goes before `nacos.member.list`.
-    fn read_list(&mut self, file: &Path, sources: &Sources<'_>) -> Result<(), String> {
-        let cluster = file.with_file_name("cluster.conf");
-        let set = match properties::read_text(&cluster) {
-            Ok(text) => self.set_list(&text),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error.to_string()),
-        };
-        set.map_err(|error| format!("{}: {error}", cluster.display()))?;
-        let Some(setting) = sources
-            .in_main_file(LIST)
-            .filter(|_| self.servers.is_empty())
-        else {
-            return Ok(());
-        };
+    /// Releases took the data directory only from the main file. A server that has its data there
+    /// does not begin anew in the directory that another source names.
+    fn keep_data_dir(&mut self, sources: &Sources<'_>) {
+        let setting = sources
+            .named(DATA)
+            .rfind(|it| it.source.0 == Rank::MainFile);
+        let former = setting.and_then(|it| sources.value(it).ok());
+        let former = former.map_or(Self::default().data_dir, Into::into);
+        let has_node = |dir: &Path| ["host", "group-0"].iter().any(|it| dir.join(it).exists());
+        if has_node(&former) && !has_node(&self.data_dir) {
+            self.ignore(
+                &format!("{DATA} (the data is in {})", former.display()),
+                true,
+            );
+            self.data_dir = former;
+        }
+    }
+
+    /// Returns the setting that counts for an option, and takes it off the list of ignored ones.
+    pub(super) fn take_setting<'a>(
+        &mut self,
+        name: &str,
+        sources: &'a Sources<'_>,
+    ) -> Option<&'a Setting> {
+        let setting = sources.in_force(name).next_back()?;
         self.ignore(&setting.key, false);
-        let list = sources.value(setting)?;
-        let set = self.set_servers(list.split([',', ' ']).filter(|it| !it.is_empty()));
-        set.map_err(|error| setting.error(error))
+        Some(setting)
     }
 
     /// Sets an option by its first name in [`SETTINGS`].
@@ -182,17 +169,13 @@ impl Options {
             }
             ADDRESS if value.is_empty() => {}
             ADDRESS => self.listen.host = bracketed(value),
-            PATH => {
-                self.context_path = match value.trim_matches('/') {
-                    "" => String::new(),
-                    path => format!("/{path}"),
-                };
-            }
+            PATH => self.context_path = context_path(value),
             TOKEN_KEY if value.is_empty() => {}
-            TOKEN_KEY => {
-                let wrong = |error| format!("the key for tokens {error}");
-                self.token_key = Some(value.parse().map_err(wrong)?);
-            }
+            TOKEN_KEY => match value.parse() {
+                Ok(key) => self.token_key = Some(key),
+                // The default of Nacos's chart is `nil`. The servers agree on a strong key instead.
+                Err(error) => self.ignore(&format!("{key} (it {error})"), true),
+            },
             TOKEN_SECONDS => {
                 let wrong =
                     |_| format!("tokens expire after {value:?}, which must be a number of seconds");
@@ -200,7 +183,6 @@ impl Options {
             }
             DATA => self.data_dir = value.into(),
             LOGIN_SYSTEM => self.ignore(key, !matches!(&*value.to_lowercase(), "" | "nacos")),
-            LOOKUP => self.ignore(key, !matches!(&*value.to_lowercase(), "" | "file")),
             _ => self.ignore(key, true),
         }
         Ok(())
@@ -223,25 +205,12 @@ impl Options {
     pub(super) fn check_with(&self, variables: &Variables) -> Result<(), String> {
         let environment = Sources::of_variables(variables)?;
         let path = &self.context_path;
-        let is_plain = |part: &str| {
-            !part.is_empty() && !part.starts_with([':', '*']) && !part.contains(['{', '}'])
-        };
-        let parts = path.strip_prefix('/').map(|rest| rest.split('/'));
-        if !path.is_empty() && !parts.is_some_and(|mut parts| parts.all(is_plain)) {
+        if !is_plain_path(path) {
             return Err(format!(
                 "{PATH} is {path:?}, and must be a plain path like /nacos"
             ));
         }
-        let wants_cluster = match environment.variable("MODE") {
-            Some("cluster") => Some("MODE=cluster"),
-            Some("standalone") => None,
-            _ => self.ignores(LOOKUP).then_some(LOOKUP),
-        };
-        if let Some(name) = wants_cluster.filter(|_| self.servers.is_empty()) {
-            return Err(format!(
-                "{name} asks for a cluster, and there is no list of servers. Name them in cluster.conf, NACOS_SERVERS or --servers"
-            ));
-        }
+        self.check_members(&environment)?;
         self.check_protection(&environment)
     }
 }
@@ -251,8 +220,40 @@ fn precedence(setting: &Setting, names: &[&str]) -> Option<usize> {
     let key = letters(&setting.key);
     let place = names.iter().rev().position(|name| letters(name) == key)?;
     match names[0] {
+        _ if !setting.is_in_force => None,
         TOKEN_KEY | TOKEN_SECONDS | LOGIN_SYSTEM => Some(0),
-        DATA => (setting.source.0 == Rank::MainFile).then_some(place),
-        _ => (setting.source.0 != Rank::NearbyFile).then_some(place),
+        _ => Some(place),
     }
+}
+
+/// The host by which the list names this server.
+pub(super) fn server_ip(sources: &Sources<'_>) -> Result<Option<String>, String> {
+    for setting in OWN_HOST_KEYS
+        .iter()
+        .filter_map(|key| sources.in_force(key).next_back())
+    {
+        let host = sources.value(setting)?;
+        if !host.is_empty() {
+            return Ok(Some(host));
+        }
+    }
+    Ok(None)
+}
+
+pub(super) fn context_path(value: &str) -> String {
+    match value.trim_matches('/') {
+        "" => String::new(),
+        path => format!("/{path}"),
+    }
+}
+
+/// The router panics at another path, or takes it for a pattern.
+pub(super) fn is_plain_path(path: &str) -> bool {
+    let is_plain = |part: &str| {
+        !part.is_empty() && !part.starts_with([':', '*']) && !part.contains(['{', '}'])
+    };
+    path.is_empty()
+        || path
+            .strip_prefix('/')
+            .is_some_and(|it| it.split('/').all(is_plain))
 }

@@ -1,14 +1,20 @@
 //! Collects settings from all places in which Nacos, as a program of Spring Boot, looks for them: files, variables, and the options
-//! that its start scripts pass to Java. A source that cannot be read is an error, because it may turn a protection on.
+//! that its start scripts pass to Java.
+//!
+//! [`Sources::in_force`] is the merged view, from which every option comes. A switch for a login or
+//! for TLS also counts where it is overridden. A source that cannot be read is an error if it may
+//! have such a switch.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 
+use common::service_links::is_service_link;
 use common::{java, properties};
 use serde_json::Value;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::placeholders::resolve;
+use super::profiles;
 
 /// The variables that Nacos's start scripts put on Java's command line, in this order.
 const SCRIPT_VARIABLES: [&str; 4] = [
@@ -17,8 +23,19 @@ const SCRIPT_VARIABLES: [&str; 4] = [
     "CUSTOM_NACOS_MEMORY",
     "JAVA_OPT_EXT",
 ];
-/// A variable in capitals is a setting only if its [`letters`] begin like this. Other programs use names like `SERVER_PORT`, too.
-const VARIABLE_PREFIXES: [&str; 14] = [
+/// A variable in capitals is a setting only if its [`letters`] begin like this.
+const VARIABLE_PREFIXES: &[&str] = &[
+    "addressserver",
+    "nacosconsole",
+    "nacoscoremember",
+    "nacosdatadir",
+    "nacosinetutils",
+    "nacosmemberlist",
+    "nacosservercontextpath",
+    "nacosservermainport",
+    "nacosstandalone",
+    "serveraddress",
+    "serverport",
     "nacoscoreauth",
     "nacoscoreprotocolraftdataelectiontimeout",
     "nacoscoreprotocolraftdatasnapshotbytes",
@@ -26,7 +43,7 @@ const VARIABLE_PREFIXES: [&str; 14] = [
     "nacossecurity",
     "nacospluginauth",
     "serverssl",
-    "managementserverssl",
+    "managementserver",
     "managementsecurity",
     "springapplicationjson",
     "springconfig",
@@ -34,6 +51,11 @@ const VARIABLE_PREFIXES: [&str; 14] = [
     "springsecurity",
     "springssl",
 ];
+/// The [`letters`] of options that every program of Spring has. They are not in force in capitals
+/// or in the working directory, where they are likely to be another program's.
+const AMBIGUOUS: [&str; 3] = ["serverport", "serveraddress", "serverservletcontextpath"];
+/// The [`letters`] of the options that tie their document to profiles.
+const CONDITIONS: [&str; 2] = ["springconfigactivateonprofile", "springprofiles"];
 /// The extensions of Spring's files. A later one overrides an earlier one.
 const EXTENSIONS: [&str; 4] = ["yaml", "yml", "xml", "properties"];
 
@@ -43,7 +65,9 @@ pub(super) type Variables = BTreeMap<String, String>;
 /// A kind of source. A later kind overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
-    /// A file in a default location, which may be another program's.
+    /// A file in the working directory, which may be another program's.
+    WorkingDirectory,
+    /// A file in one of Nacos's directories.
     NearbyFile,
     /// The file that the server is started with.
     MainFile,
@@ -65,6 +89,17 @@ pub(super) struct Setting {
     origin: String,
     /// The kind and the number of the source.
     pub(super) source: (Rank, usize),
+    /// The profiles of its file and of its document.
+    conditions: Vec<String>,
+    /// Its conditions hold, and it is not [`AMBIGUOUS`].
+    pub(super) is_in_force: bool,
+}
+
+/// A file that Spring would look for.
+struct Candidate {
+    path: PathBuf,
+    rank: Rank,
+    profile: Option<String>,
 }
 
 impl Setting {
@@ -82,6 +117,8 @@ pub(super) struct Sources<'a> {
     /// The canonical paths of the files that were read.
     files: HashSet<PathBuf>,
     source_count: usize,
+    /// The sources that were not read, for the log.
+    pub(super) skipped: BTreeSet<String>,
 }
 
 impl<'a> Sources<'a> {
@@ -92,6 +129,7 @@ impl<'a> Sources<'a> {
             variables,
             files: HashSet::new(),
             source_count: 0,
+            skipped: BTreeSet::new(),
         };
         sources.add_variables().map(|()| sources)
     }
@@ -104,14 +142,16 @@ impl<'a> Sources<'a> {
         // Each file may name further files and profiles.
         loop {
             let count = sources.files.len();
-            for (path, rank) in sources.candidates(file)? {
+            for candidate in sources.candidates(file)? {
+                let path = &candidate.path;
                 if !matches!(path.try_exists(), Ok(false))
                     && path.parent().is_some_and(Path::is_dir)
                 {
-                    sources.add_file(&path, rank)?;
+                    sources.add_candidate(&candidate)?;
                 }
             }
             if sources.files.len() == count {
+                sources.apply_profiles();
                 return Ok(sources);
             }
         }
@@ -125,14 +165,30 @@ impl<'a> Sources<'a> {
             .filter(move |it| letters(&it.key) == name)
     }
 
-    /// The last setting with this name in the main file.
-    pub(super) fn in_main_file(&self, name: &str) -> Option<&Setting> {
-        self.named(name).rfind(|it| it.source.0 == Rank::MainFile)
+    /// Those of [`named`](Self::named) that are in force.
+    pub(super) fn in_force(
+        &self,
+        name: &str,
+    ) -> impl DoubleEndedIterator<Item = &Setting> + use<'_> {
+        self.named(name).filter(|it| it.is_in_force)
+    }
+
+    /// The value of an option, unless it is empty. A placeholder without a value stays in it.
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        let setting = self.in_force(name).next_back()?;
+        Some(self.value(setting).unwrap_or_else(|_| setting.text.clone()))
+            .filter(|it| !it.is_empty())
     }
 
     /// The value of a variable that is not blank.
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
-        Some(self.variables.get(name)?.trim()).filter(|it| !it.is_empty())
+        Some(self.variables.get(name)?.trim())
+            .filter(|it| !it.is_empty() && !is_service_link(name, it))
+    }
+
+    /// The arguments in `JAVA_OPTS`. Many images of Java programs read it, but not that of Nacos.
+    pub(super) fn unread_arguments(&self) -> Vec<String> {
+        java::arguments(self.variable("JAVA_OPTS").unwrap_or_default()).unwrap_or_default()
     }
 
     /// The value of a setting, with its placeholders replaced.
@@ -143,8 +199,14 @@ impl<'a> Sources<'a> {
             let variable = self
                 .variables
                 .get(name)
-                .or(self.variables.get(&in_capitals));
-            match self.settings.iter().rfind(|it| it.key == name) {
+                .or(self.variables.get(&in_capitals))
+                // The image's file has `${NACOS_CONSOLE_PORT:8080}`, which a service may set.
+                .filter(|value| !(value.contains("://") && is_service_link(&in_capitals, value)));
+            match self
+                .settings
+                .iter()
+                .rfind(|it| it.key == name && it.is_in_force)
+            {
                 Some(found) if variable.is_none() || found.source.0 > Rank::Variable => {
                     Some(found.text.clone())
                 }
@@ -161,18 +223,22 @@ impl<'a> Sources<'a> {
     fn add(&mut self, rank: Rank, origin: &str, key: &str, text: &str) {
         let source = (rank, self.source_count);
         let at = self.settings.partition_point(|it| it.source <= source);
+        let may_be_foreign =
+            rank == Rank::WorkingDirectory || rank == Rank::Variable && !key.contains('.');
         let setting = Setting {
             key: key.into(),
             text: text.into(),
             origin: origin.into(),
             source,
+            conditions: Vec::new(),
+            is_in_force: !(may_be_foreign && AMBIGUOUS.contains(&&*letters(key))),
         };
         self.settings.insert(at, setting);
     }
 
     fn add_variables(&mut self) -> Result<(), String> {
         for (name, value) in self.variables {
-            if !value.trim().is_empty() && (name.contains('.') || has_own_prefix(name)) {
+            if self.variable(name).is_some() && (name.contains('.') || has_own_prefix(name)) {
                 self.source_count += 1;
                 self.add(Rank::Variable, &format!("variable {name}"), name, value);
             }
@@ -248,6 +314,79 @@ impl<'a> Sources<'a> {
         }
     }
 
+    fn add_candidate(
+        &mut self,
+        Candidate {
+            path,
+            rank,
+            profile,
+        }: &Candidate,
+    ) -> Result<(), String> {
+        let before = self.source_count;
+        if let Err(error) = self.add_file(path, *rank) {
+            // A file that no setting names may be another program's.
+            let is_foreign = |text: String| !text.contains("nacos") && !text.contains("ssl");
+            if *rank > Rank::NearbyFile || !properties::read_text(path).is_ok_and(is_foreign) {
+                return Err(error);
+            }
+            self.skipped.insert(format!("file ({error})"));
+        }
+        self.restrict(before, profile.as_ref());
+        Ok(())
+    }
+
+    /// Applies the condition of the document that begins after the source `before`.
+    fn end_document(&mut self, before: usize) {
+        let mut own = self.settings.iter().filter(|it| it.source.1 > before);
+        let condition = own.find(|it| CONDITIONS.contains(&&*letters(&it.key)));
+        self.restrict(before, condition.map(|it| it.text.clone()).as_ref());
+    }
+
+    /// Adds a condition to the sources after `before`.
+    fn restrict(&mut self, before: usize, condition: Option<&String>) {
+        for setting in self.settings.iter_mut().filter(|it| it.source.1 > before) {
+            setting.conditions.extend(condition.cloned());
+        }
+    }
+
+    /// Puts the settings of inactive profiles out of force.
+    fn apply_profiles(&mut self) {
+        let items = |name: &str| self.items(&[&letters(name)]).unwrap_or_default();
+        // A later source replaces the whole list.
+        let last = |name: &str| {
+            let items = items(name);
+            let source = items.last().map(|(it, _)| it.source);
+            let items = items
+                .into_iter()
+                .filter(|(it, _)| Some(it.source) == source);
+            Vec::from_iter(items.map(|(_, item)| item))
+        };
+        let mut active = last("spring.profiles.active");
+        active.extend(items("spring.profiles.include").into_iter().map(|it| it.1));
+        if active.is_empty() {
+            active = last("spring.profiles.default");
+        }
+        self.add_implied_profiles(&mut active);
+        let mut groups = active.clone();
+        while let Some(group) = groups.pop() {
+            let mut members = last(&format!("spring.profiles.group.{group}"));
+            members.retain(|it| !active.contains(it));
+            active.extend_from_slice(&members);
+            groups.extend(members);
+        }
+        for setting in &mut self.settings {
+            setting.is_in_force &= setting
+                .conditions
+                .iter()
+                .all(|it| profiles::holds(it, &active));
+        }
+    }
+
+    fn add_implied_profiles(&self, profiles: &mut Vec<String>) {
+        profiles.extend(profiles.is_empty().then(|| "default".into()));
+        profiles.extend((self.variable("MODE") != Some("cluster")).then(|| "standalone".into()));
+    }
+
     fn add_file(&mut self, file: &Path, rank: Rank) -> Result<(), String> {
         let name = file.display().to_string();
         if !self
@@ -275,7 +414,11 @@ impl<'a> Sources<'a> {
                     YamlLoader::load_from_str(&text).map_err(|error| format!("{name}: {error}"))?
                 {
                     match document {
-                        Yaml::Hash(_) => self.add_yaml(rank, &name, "", &document),
+                        Yaml::Hash(_) => {
+                            let before = self.source_count;
+                            self.add_yaml(rank, &name, "", &document);
+                            self.end_document(before);
+                        }
                         Yaml::Null | Yaml::BadValue => {}
                         _ => {
                             return Err(format!(
@@ -287,15 +430,29 @@ impl<'a> Sources<'a> {
             }
             _ => {
                 let entries = properties::read(file)?;
-                // Conditions are not evaluated. Each line counts as a source, so none turns off what another one turns on.
+                // With conditions each line is a source, so none turns a protection off.
                 let has_conditions = entries
                     .iter()
                     .any(|it| letters(&it.key).starts_with("springconfigactivate"));
+                // The file may be a pipe, so it is read again only for its separators.
+                let text = has_conditions
+                    .then(|| properties::read_text(file).ok())
+                    .flatten();
+                let lines = (1..).zip(text.iter().flat_map(|it| it.lines()));
+                let mut separators = lines
+                    .filter(|(_, it)| matches!(it.trim_end(), "#---" | "!---"))
+                    .peekable();
+                let mut before = self.source_count;
                 for entry in entries {
+                    while separators.next_if(|(line, _)| *line < entry.line).is_some() {
+                        self.end_document(before);
+                        before = self.source_count;
+                    }
                     self.source_count += usize::from(has_conditions);
                     let origin = format!("{name}, line {}", entry.line);
                     self.add(rank, &origin, &entry.key, &entry.value.unwrap_or_default());
                 }
+                self.end_document(before);
             }
         }
         Ok(())
@@ -309,7 +466,10 @@ impl<'a> Sources<'a> {
                 .iter()
                 .any(|it| letters(&setting.key).starts_with(it))
             {
-                let value = self.value(setting)?;
+                let value = match self.value(setting) {
+                    Err(_) if setting.source.0 == Rank::WorkingDirectory => continue,
+                    value => value?,
+                };
                 let parts = value
                     .split([',', ';'])
                     .map(str::trim)
@@ -321,14 +481,13 @@ impl<'a> Sources<'a> {
     }
 
     /// The files that Spring would look for, by the settings so far.
-    fn candidates(&self, main: Option<&Path>) -> Result<Vec<(PathBuf, Rank)>, String> {
+    fn candidates(&mut self, main: Option<&Path>) -> Result<Vec<Candidate>, String> {
         let texts = |prefixes| Ok::<_, String>(self.items(prefixes)?.into_iter().map(|it| it.1));
         // The images of Nacos 1 read `init.d/custom.properties`.
         let mut names = vec!["application".to_owned(), "custom".into()];
         names.extend(texts(&["springconfigname"][..])?);
         let mut profiles = Vec::from_iter(texts(&["springprofiles"][..])?);
-        profiles.extend(profiles.is_empty().then(|| "default".into()));
-        profiles.extend((self.variable("MODE") != Some("cluster")).then(|| "standalone".into()));
+        self.add_implied_profiles(&mut profiles);
         let mut files = Vec::new();
         for (location, rank) in self.locations(main)? {
             if location.is_dir() {
@@ -340,7 +499,12 @@ impl<'a> Sources<'a> {
                 files.push((location, rank));
             }
         }
-        let mut all = files.clone();
+        let plain = |(path, rank)| Candidate {
+            path,
+            rank,
+            profile: None,
+        };
+        let mut all = Vec::from_iter(files.iter().cloned().map(plain));
         for profile in profiles {
             all.extend(files.iter().filter_map(|(file, _)| {
                 let name = format!(
@@ -348,28 +512,43 @@ impl<'a> Sources<'a> {
                     file.file_stem()?.display(),
                     file.extension()?.display()
                 );
-                Some((file.with_file_name(name), Rank::ProfileFile))
+                Some(Candidate {
+                    path: file.with_file_name(name),
+                    rank: Rank::ProfileFile,
+                    profile: Some(profile.clone()),
+                })
             }));
         }
         Ok(all)
     }
 
     /// The directories and files in which Spring looks.
-    fn locations(&self, main: Option<&Path>) -> Result<Vec<(PathBuf, Rank)>, String> {
+    fn locations(&mut self, main: Option<&Path>) -> Result<Vec<(PathBuf, Rank)>, String> {
         let (here, mut all) = (Path::new("."), Vec::new());
         let prefixes = [
             "springconfiglocation",
             "springconfigadditionallocation",
             "springconfigimport",
         ];
+        let mut skipped = Vec::new();
         for (setting, location) in self.items(&prefixes)? {
             let path = location.trim_start_matches("optional:");
-            let is_optional = path != location;
+            let is_optional = path != location || setting.source.0 == Rank::WorkingDirectory;
             if path.starts_with("classpath:") {
                 continue; // Within Nacos's own archive.
             }
             let path = path.trim_start_matches("file:");
             if path.contains([':', '*', '[']) {
+                let start = path
+                    .trim_start_matches("configtree:")
+                    .split(['*', '['])
+                    .next();
+                let exists = |base: &Path| base.join(start.unwrap_or_default()).exists();
+                let mut bases = self.files.iter().filter_map(|it| it.parent()).chain([here]);
+                if is_optional && !path.starts_with("http") && !bases.any(exists) {
+                    skipped.push(format!("{} (a source that is no file)", setting.key));
+                    continue;
+                }
                 return Err(setting.error(format!("{} names more than plain files and directories, which this server cannot read. Name each file", setting.key)));
             }
             // An import is relative to the file that has it.
@@ -387,31 +566,23 @@ impl<'a> Sources<'a> {
             found.sort();
             all.extend(found.into_iter().map(|it| (it, Rank::NamedFile)));
         }
+        self.skipped.extend(skipped);
         let mut nearby = Vec::new();
         if let Some(home) = self.named("nacos.home").next_back() {
-            nearby.push(here.join(self.value(home)?).join("conf"));
+            nearby.push((here.join(self.value(home)?).join("conf"), Rank::NearbyFile));
         }
         if let Some(main) = main.map(|it| here.join(it)) {
+            nearby.extend(["../init.d", ""].map(|it| (main.with_file_name(it), Rank::NearbyFile)));
             let config = here.join("config");
-            nearby.extend(
-                config
-                    .read_dir()
-                    .into_iter()
-                    .flatten()
-                    .flatten()
-                    .map(|it| it.path()),
-            );
-            nearby.extend([
-                here.into(),
-                config,
-                main.with_file_name("../init.d"),
-                main.with_file_name(""),
-            ]);
+            let below = config.read_dir().into_iter().flatten().flatten();
+            let working = [here.into(), config]
+                .into_iter()
+                .chain(below.map(|it| it.path()));
+            nearby.extend(working.map(|it| (it, Rank::WorkingDirectory)));
             all.push((main, Rank::MainFile));
         }
         // The server's user may have no access to its working directory.
-        nearby.retain(|it| it.join(".").is_dir());
-        all.extend(nearby.into_iter().map(|it| (it, Rank::NearbyFile)));
+        all.extend(nearby.into_iter().filter(|(it, _)| it.join(".").is_dir()));
         Ok(all)
     }
 }
@@ -429,7 +600,7 @@ pub(super) fn environment() -> Variables {
 }
 
 /// A name without case and punctuation, which Spring ignores.
-pub(super) fn letters(name: &str) -> String {
+pub(crate) fn letters(name: &str) -> String {
     let letters = name.chars().filter(char::is_ascii_alphanumeric);
     letters.map(|letter| letter.to_ascii_lowercase()).collect()
 }

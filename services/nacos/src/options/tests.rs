@@ -6,8 +6,8 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use common::timing::Timing;
 
+use super::extras::{ELECTION_TIMEOUT, SNAPSHOT_RATE};
 use super::protection::LOGIN;
-use super::timing::{ELECTION_TIMEOUT, SNAPSHOT_RATE};
 use super::*;
 
 #[test]
@@ -53,10 +53,13 @@ fn a_file_names_the_own_host_apart_from_where_the_server_listens() {
 }
 
 #[test]
-fn a_weak_key_for_tokens_is_refused_and_no_key_is_printed() {
+fn a_weak_key_for_tokens_signs_nothing_and_no_key_is_printed() {
     let with = |key: &str| checked(&format!("nacos.core.auth.default.token.secret.key={key}"));
-    let error = with("c2hvcnQ=").expect_err("it is short");
-    assert!(error.contains("32 bytes"), "{error}");
+    let weak = with("c2hvcnQ=").expect("the servers agree on a key");
+    assert!(
+        weak.token_key.is_none() && weak.ignored.concat().contains("32 bytes"),
+        "{weak:?}"
+    );
     let options = with(&STANDARD.encode([b'k'; 32])).expect("it is long enough");
     for same in [
         STANDARD_NO_PAD.encode([b'k'; 32]),
@@ -329,6 +332,7 @@ fn a_login_switch_that_is_not_understood_is_never_off() {
     for (text, says) in [
         ("a=b\nKEY=${NACOS_AUTH_ENABLE}", "line 2"),
         ("nacos:\n core:\n  auth:\n   enabled: true", "YAML"),
+        ("server:\n ssl:\n  key-store: a", "YAML"),
         ("KEY=", "true or false"),
         ("KEY=ture", "true or false"),
         ("KEY=true # for all", "true or false"),
@@ -344,6 +348,10 @@ fn a_login_switch_that_is_not_understood_is_never_off() {
             "own users",
         ),
         ("KEY=true\nnacos.core.auth.system.type=ldap", "own users"),
+        (
+            "management.server.port=1\nmanagement.server.ssl.key-store=a",
+            "actuator",
+        ),
         ("server.ssl.enabled=true", "--client-tls-cert"),
         ("server.ssl.key-store=a.jks", "--client-tls-cert"),
     ] {
@@ -458,20 +466,10 @@ fn a_protection_from_any_source_is_on_or_stops_the_start() {
             "true",
             "with --tls-cert",
         ),
-        (
-            "nacos.remote.server.rpc.tls.enable",
-            "true",
-            "cannot honour",
-        ),
-        ("nacos.core.auth.allow-guests", "false", "cannot honour"),
-        ("spring.security.user.password", "hidden", "cannot honour"),
     ] {
         for (source, options) in from_each_source(key, value) {
             let error = options.expect_err(&source);
-            assert!(
-                error.contains(says) && !error.contains("hidden"),
-                "{source}: {error}"
-            );
+            assert!(error.contains(says), "{source}: {error}");
         }
     }
 }
@@ -480,7 +478,7 @@ fn a_protection_from_any_source_is_on_or_stops_the_start() {
 fn a_source_that_cannot_be_read_stops_the_start() {
     for (name, value) in [
         ("SPRING_APPLICATION_JSON", "{"),
-        ("SPRING_CONFIG_IMPORT", "optional:configtree:secrets/"),
+        ("SPRING_CONFIG_IMPORT", "optional:configtree:./"),
         ("SPRING_CONFIG_LOCATION", "file:missing/"),
         ("JAVA_OPT", "@missing"),
     ] {
@@ -505,7 +503,7 @@ fn settings_that_protect_nothing_let_the_server_start() {
     ];
     let options = started(text.as_bytes(), None, &variables).expect("valid");
     assert_eq!(options.listen.to_string(), "[::1]:8848");
-    assert!(options.ignores("nacos.data.dir") && options.data_dir.ends_with("data"));
+    assert!(options.data_dir.ends_with("x"));
 }
 
 #[test]
@@ -517,6 +515,11 @@ fn the_flags_for_tls_have_to_give_all_that_the_settings_ask_for() {
     fs::write(&key, made.signing_key.serialize_pem()).expect("a file");
     for (line, expected) in [
         ("server.ssl.enabled-protocols=TLSv1.2,TLSv1.3", [true, true]),
+        (
+            "server.ssl.enabled-protocols[0]=TLSv1.2\nserver.ssl.enabled-protocols[1]=TLSv1.3",
+            [true, true],
+        ),
+        ("server.ssl.ciphers[0]=A", [false, false]),
         ("server.ssl.client-auth=need", [false, true]),
         (
             "nacos.remote.server.rpc.tls.mutualAuthEnable=true",
@@ -568,7 +571,7 @@ fn a_published_key_signs_nothing_in_any_form_and_others_are_read_as_in_nacos() {
 }
 
 #[test]
-fn a_variable_about_the_login_is_not_dropped() {
+fn a_variable_about_the_login_that_nacos_ignores_too_is_logged() {
     let file = b"nacos.core.auth.system.type=nacos\nnacos.core.auth.plugin.nacos.token.secret.key=";
     let login = ("NACOS_AUTH_ENABLE", "true");
     for variable in [
@@ -576,8 +579,11 @@ fn a_variable_about_the_login_is_not_dropped() {
         ("NACOS_AUTH_TOKEN", "own"),
         ("JAVA_OPTS", "-Xmx1g -Dserver.ssl.enabled=true"),
     ] {
-        let error = started(file, None, &[login, variable]).expect_err(variable.0);
-        assert!(error.contains(variable.0), "{error}");
+        let options = started(file, None, &[login, variable]).expect(variable.0);
+        assert!(
+            options.auth && options.ignored.concat().contains(variable.0),
+            "{options:?}"
+        );
     }
     started(
         file,
@@ -597,7 +603,7 @@ fn with_timing(text: &str) -> Result<(Options, Timing), String> {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("application.properties");
     fs::write(&file, text).expect("a file");
-    Options::read_with_timing(Some(&file))
+    Options::read_with_extras(Some(&file)).map(|(options, extras)| (options, extras.timing))
 }
 
 #[test]
@@ -623,4 +629,155 @@ fn an_unusable_election_timeout_is_named_and_stops_no_start() {
             "{ignored}"
         );
     }
+}
+
+#[test]
+fn every_option_comes_from_any_source() {
+    type Get = fn(&Options) -> String;
+    let cases: [(&str, &str, Get); 4] = [
+        ("nacos.member.list", "a:8848,b:8848", |it| {
+            listed(it).replace(' ', ",")
+        }),
+        ("nacos.server.main.port", "9000", |it| {
+            it.listen.port.to_string()
+        }),
+        ("nacos.server.contextPath", "/a", |it| {
+            it.context_path.clone()
+        }),
+        ("nacos.data.dir", "/none", |it| {
+            it.data_dir.display().to_string()
+        }),
+    ];
+    for (key, value, get) in cases {
+        for (source, options) in from_each_source(key, value) {
+            assert_eq!(get(&options.expect(&source)), value, "{source}");
+        }
+    }
+    let variables = [
+        ("JAVA_OPT", "-Dnacos.server.ip=b"),
+        ("NACOS_APPLICATION_PORT", "8848"),
+        ("PREFER_HOST_MODE", "hostname"),
+    ];
+    let variables = variables
+        .map(|(name, value)| (name.into(), value.into()))
+        .into();
+    let sources = sources::Sources::read(None, &variables).expect("valid");
+    let extras = Options::default().take_extras(&sources).expect("valid");
+    assert_eq!(extras.server_ip.as_deref(), Some("b"));
+    assert_eq!(extras.probes.map(|it| it.port), Some(8080));
+}
+
+#[test]
+fn a_name_alone_stops_no_start() {
+    for key in [
+        "nacos.core.auth.allow-guests",
+        "spring.security.user.password",
+        "spring.security.demo",
+    ] {
+        for (source, options) in from_each_source(key, "true") {
+            let ignored = options.expect(&source).ignored;
+            assert!(
+                ignored.iter().any(|it| letters(it) == letters(key)),
+                "{source}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_cluster_without_a_list_stops_the_start() {
+    for (key, value) in [
+        ("nacos.standalone", "false"),
+        ("nacos.core.member.lookup.type", "address-server"),
+        ("address.server.domain", "a.invalid"),
+    ] {
+        for (source, options) in from_each_source(key, value) {
+            let error = options.expect_err(&source);
+            assert!(
+                error.starts_with(&format!("{key} asks for a cluster")),
+                "{error}"
+            );
+        }
+    }
+    let chart = [
+        "SERVICE_NAME",
+        "DOMAIN_NAME",
+        "POD_NAMESPACE",
+        "PREFER_HOST_MODE",
+    ]
+    .map(|it| (it, "a"));
+    started(b"", None, &chart[..3]).expect("any pod may have these");
+    for variables in [
+        &chart[..],
+        &[("NACOS_REPLICAS", "3")],
+        &[("JAVA_OPTS", "-Dnacos.member.list=a,b")],
+    ] {
+        let error = started(b"", None, variables).expect_err("no list");
+        assert!(error.starts_with(variables[0].0), "{error}");
+        for (more, list) in [
+            (("MEMBER_LIST", "a,b"), "a:8848 b:8848"),
+            (("MODE", "standalone"), ""),
+            (
+                (
+                    "JAVA_OPT",
+                    "-Dnacos.standalone=true -Dnacos.member.list=a,b",
+                ),
+                "",
+            ),
+        ] {
+            let options = started(b"", None, &[variables, &[more]].concat());
+            assert_eq!(listed(&options.expect(more.0)), list);
+        }
+    }
+}
+
+#[test]
+fn the_list_is_that_of_the_active_profile_or_of_the_home() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::create_dir(dir.path().join("conf")).expect("a directory");
+    for (name, text) in [
+        (
+            "application.properties",
+            "spring.profiles.active=a\nspring.profiles.group.g=b\n#---\nLIST=b\nON=b",
+        ),
+        ("application-a.properties", "LIST=a"),
+        (
+            "application.yml",
+            "ON: c & !d\nLIST: c\n---\nLIST: e\nON: e, f",
+        ),
+        ("conf/cluster.conf", "home"),
+    ] {
+        let text = text
+            .replace("LIST", "nacos.member.list")
+            .replace("ON", "spring.config.activate.on-profile");
+        fs::write(dir.path().join(name), text).expect("a file");
+    }
+    for (flag, host) in [
+        ("-Dnacos.member.list=", "a"),
+        ("-Dspring.profiles.active=g", "b"),
+        ("-Dspring.profiles.active=c", "c"),
+        ("-Dspring.profiles.active=c,d", ""),
+        ("-Dspring.profiles.active=f", "e"),
+        (&format!("-Dnacos.home={}", dir.path().display()), "home"),
+    ] {
+        let options = started_from(
+            &dir.path().join("application.properties"),
+            &[("JAVA_OPT", flag)],
+        );
+        assert_eq!(
+            listed(&options.expect(flag)).trim_end_matches(":8848"),
+            host,
+            "{flag}"
+        );
+    }
+}
+
+#[test]
+fn a_server_keeps_the_data_that_a_release_has_stored_by_the_main_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let text = format!("nacos.data.dir={}", dir.path().display());
+    let start = || started(text.as_bytes(), None, &[("NACOS_DATA_DIR", "/none")]).expect("valid");
+    assert!(start().data_dir.ends_with("none"));
+    fs::write(dir.path().join("host"), "").expect("a file");
+    assert_eq!(start().data_dir, dir.path());
 }

@@ -33,5 +33,6 @@ mod raftcore;
 mod revocation;
 mod rights;
 mod servers;
+mod settings;
 mod tls;
 mod tools;
