@@ -172,17 +172,18 @@ impl Users {
             if matches!(line, [] | [b'#', ..]) {
                 continue;
             }
+            // As a user, such a line would have a password that is easy to guess.
+            if [&b"//"[..], b";", b"--"]
+                .iter()
+                .any(|mark| line.starts_with(mark))
+            {
+                tracing::warn!("line {at} of --users is skipped as a comment. Begin it with #");
+                continue;
+            }
             let space = line.iter().position(u8::is_ascii_whitespace);
             let (name, password) =
                 line.split_at(space.ok_or_else(|| format!("line {at} is not `USER PASSWORD`"))?);
             let password = password.trim_ascii().to_vec();
-            // Both would make a login whose password is easy to guess.
-            if [&b"//"[..], b";", b"--"]
-                .iter()
-                .any(|mark| name.starts_with(mark))
-            {
-                return Err(format!("line {at} looks like a comment: begin it with #"));
-            }
             let is_rule = |word: &[u8]| matches!(word, b"on" | b"off");
             if name == b"user"
                 && password
@@ -279,7 +280,7 @@ mod tests {
             ("default", "line 1"),
             ("# a b", "no user"),
             ("a\0 \0b\0", "UTF-16"),
-            ("a b\n// user password", "line 2 looks like a comment"),
+            ("// user password\n;a b\n--", "no user"),
             ("user default off", "ACL rule"),
             ("a b\nc\n", "line 2"),
         ] {

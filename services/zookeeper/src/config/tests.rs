@@ -706,6 +706,10 @@ fn a_setting_whose_loss_opens_nothing_is_named_in_the_log() {
             "ZOOKEEPER_TICK_TIME"
         ]
     );
+    let config = load_with("reconfigEnabled=yes", "", &[])
+        .expect("valid")
+        .config;
+    assert!(!config.may_reconfigure && config.ignored == ["reconfigEnabled"]);
     let setup = load_with("ssl.keyStore.location=a", "", &[]).expect("valid");
     assert_eq!(setup.config.ignored, ["ssl.keyStore.location"]);
     let setup = load_with("", "", &[("ALLOW_ANONYMOUS_LOGIN", "1")]).expect("valid");
