@@ -28,7 +28,6 @@ use sha2::Sha256;
 use crate::event::Reason;
 use crate::frame::{Frame, Label};
 use crate::hello::{CHALLENGE, PROOF, PROOF_BYTES};
-use crate::host_check::HostCheck;
 use crate::secrets::GuardError;
 use crate::tls;
 
@@ -52,6 +51,16 @@ pub enum TlsMode {
     Preferred,
     /// Only the connections that the other side begins with TLS.
     Allowed,
+}
+
+/// The rules for [`Guard::verify_hosts`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct HostCheck {
+    /// Whether a certificate in DER names a host: a name, or an IP address without brackets.
+    pub matches: fn(&[u8], &str) -> bool,
+    /// Accepted connections are checked as well as dialed ones.
+    pub includes_accepted: bool,
 }
 
 #[derive(Debug)]

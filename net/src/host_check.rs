@@ -7,16 +7,6 @@
 use crate::conn::Conn;
 use crate::net::Net;
 
-/// The rules for [`Guard::verify_hosts`](crate::Guard::verify_hosts).
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct HostCheck {
-    /// Whether a certificate in DER names a host: a name, or an IP address without brackets.
-    pub matches: fn(&[u8], &str) -> bool,
-    /// Accepted connections are checked as well as dialed ones.
-    pub includes_accepted: bool,
-}
-
 impl<B: AsRef<[u8]>> Net<B> {
     /// Whether the certificate on a connection may belong to the node `id`, which has declared
     /// this address. The id 0 stands for a client.

@@ -119,11 +119,11 @@ pub use crate::config::Config;
 pub use crate::event::{Event, Foreign, Reason, SendError, Stats, TlsProblem};
 pub use crate::frame::{FIRST_RESERVED_KIND, FrameError, HEADER_BYTES, MAX_HEAD_BYTES};
 pub use crate::guard::Guard;
+#[doc(hidden)]
+pub use crate::guard::HostCheck;
 #[cfg(feature = "tls")]
 pub use crate::guard::TlsMode;
 pub use crate::hello::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Refusal};
-#[doc(hidden)]
-pub use crate::host_check::HostCheck;
 #[doc(hidden)]
 pub use crate::keepalive::set_client_options;
 #[doc(hidden)]

@@ -95,7 +95,7 @@ const LAYERS: &[Layers] = &[
             "client conns options",
             "channel peer",
             "net",
-            "event_loop foreign identify lifecycle",
+            "event_loop foreign host_check identify lifecycle",
         ],
         exceptions: &[],
     },
@@ -129,7 +129,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "services/common/src",
         order: &[
-            "budget clients fairness monitor outbox peer pod properties queue secrets start timing",
+            "budget clients fairness monitor outbox peer pod properties queue secrets service_links start timing",
             "event_loop java log process",
         ],
         exceptions: &[],
