@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Measures the p99 of a client while a neighbour repeats one of the most expensive commands. Exits with 1 if it more than doubles.
+"""Measures the p99 of a client while a neighbour repeats one of the most expensive commands.
+
+The two share the server's time, so the client may wait for a command of the neighbour, but not for a series. The ratio divides its p99
+by the sum of its p99 alone and the time of such a command alone. Exits with 1 if a ratio exceeds 2.
 
 Usage: latency.py PORT, for a counter server on this machine. It changes the keys `a` and `own`.
 """
@@ -25,9 +28,9 @@ CASES = {
 }
 
 
-def repeat(port: int, request: bytes) -> None:
+def repeat(port: int, request: bytes, count: int = sys.maxsize) -> None:
     with socket.create_connection(("127.0.0.1", port)) as server:
-        while True:
+        for _ in range(count):
             server.sendall(b"set a -9000000000000000000\n" + request + b"ping\n")
             end = b""
             while end != b"+PONG\r\n":
@@ -49,6 +52,9 @@ def p99_us(port: int) -> float:
 def main() -> int:
     port, worst = int(sys.argv[1]), 0.0
     for name, request in CASES.items():
+        start = time.perf_counter()
+        repeat(port, request, 10)
+        each = (time.perf_counter() - start) / 10 * 1e6
         rounds = []
         for _ in range(3):
             before = p99_us(port)
@@ -59,8 +65,9 @@ def main() -> int:
                 return 1
             neighbour.kill()
         alone, beside = map(statistics.median, zip(*rounds))
-        print(f"{name:13} p99 {alone:6.0f} us alone, {beside:6.0f} us beside it: {beside / alone:.2f} x")
-        worst = max(worst, beside / alone)
+        ratio = beside / (alone + each)
+        print(f"{name:13} {each:6.0f} us; p99 {alone:6.0f} us alone, {beside:6.0f} us beside it: {ratio:.2f} x")
+        worst = max(worst, ratio)
     return int(worst > 2)
 
 

@@ -1,9 +1,13 @@
-//! Measures the latency of a client while a neighbour repeats one of the most expensive requests. Exits with 1 if a p99 more than doubles.
+//! Measures the latency of a client while a neighbour repeats one of the most expensive requests.
 //!
 //! `cargo run --release -p ringraft-zookeeper --example neighbour -- target/release/ringraft-zookeeper`
 //!
 //! The client sends one request after the other: nine `getData`, then a `setData`. A request of the neighbour delays one of them, so the
 //! maximum shows how long such a request takes.
+//!
+//! The two share the server's time, so the client may wait for a request of the neighbour, but not
+//! for a series. The ratio divides its p99 by the sum of its p99 alone and the neighbour's time for
+//! a request. Exits with 1 if a ratio exceeds 2.
 
 #[path = "../tests/cost/cases.rs"]
 mod cases;
@@ -61,18 +65,18 @@ fn main() -> io::Result<ExitCode> {
     let (alone, max) = latencies(&mut client, 4 * time)?;
     println!(
         "{:42} {:>8} {:>9} {:>6} {:>9}",
-        "neighbour", "requests", "p99", "ratio", "max"
+        "neighbour", "each", "p99", "ratio", "max"
     );
     let mut worst = 0_f64;
-    let mut print = |name: &str, count, p99: Duration, max: Duration| {
-        let ratio = p99.div_duration_f64(alone);
-        println!("{name:42} {count:8} {p99:>9.1?} {ratio:6.2} {max:>9.1?}");
+    let mut print = |name: &str, each: Duration, p99: Duration, max: Duration| {
+        let ratio = p99.div_duration_f64(alone + each);
+        println!("{name:42} {each:>8.1?} {p99:>9.1?} {ratio:6.2} {max:>9.1?}");
         worst = worst.max(ratio);
     };
-    print("none", 0, alone, max);
+    print("none", Duration::ZERO, alone, max);
     let mut beside = |name: &str, send: &mut (dyn FnMut() -> io::Result<()> + Send)| {
         owner.undo(); // Keeps its session.
-        let stop = AtomicBool::new(false);
+        let (stop, begin) = (AtomicBool::new(false), Instant::now());
         thread::scope(|scope| {
             let neighbour = scope.spawn(|| {
                 let mut rounds = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
@@ -80,8 +84,8 @@ fn main() -> io::Result<ExitCode> {
             });
             let measured = latencies(&mut client, time);
             stop.store(true, Ordering::Relaxed);
-            let count = neighbour.join().expect("no panic")?;
-            measured.map(|(p99, max)| print(name, count, p99, max))
+            let count: u32 = neighbour.join().expect("no panic")?;
+            measured.map(|(p99, max)| print(name, begin.elapsed() / count.max(1), p99, max))
         })
     };
     for case in CASES.iter().filter(|case| case.0.contains(&options.only)) {
