@@ -7,6 +7,7 @@
 //!
 //! One difference is accepted, so its requests are left out: `exists` and its watch on a node that the client may not read. This server
 //! answers and sends the event, as ZooKeeper 3.9.1 does. 3.9.4 refuses the request, and Debian's 3.8 withholds the event.
+//! The zxid in the reply to `setWatches` differs on purpose, and is not compared.
 
 mod replies;
 mod requests;
@@ -284,7 +285,11 @@ impl<'a> Server<'a> {
         }
         let (mut code, mut asked) = (0, requests.iter().peekable());
         while let Some((_, (operation, _))) = asked.peek() {
-            let packet = self.clients[by].receive()?;
+            let mut packet = self.clients[by].receive()?;
+            // An accepted difference: our reply to `setWatches` does not advance the client's zxid.
+            if *operation == SET_WATCHES && packet.clone().next_int() != -1 {
+                packet.0[4..12].fill(0);
+            }
             let mut header = packet.clone();
             if header.next_int() != -1 {
                 (self.zxid, code) = (self.zxid.max(header.next_long()), header.next_int());

@@ -23,10 +23,6 @@ pub(crate) const PREVIEW: i32 = -1004;
 /// For the server itself: the body has many queries (`query_batch.rs`).
 pub(crate) const BATCH: i32 = -1005;
 
-/// The clients for Java and Go split their watches into requests of about 128 KiB, so a
-/// `setWatches` below this length is their last one.
-const SPLIT_WATCHES_BYTES: usize = 64 << 10;
-
 /// A request, and who asks.
 #[derive(Clone, Debug)]
 pub(crate) struct Query<'a> {
@@ -159,16 +155,17 @@ impl<'a> Query<'a> {
         ) && input.buffer().and(input.bool()) == Ok(true)
     }
 
-    /// The zxid in the reply. A `setWatches` that others may follow leaves the client's last zxid
-    /// as it is: if the connection ends before those, the next server has to report their events
-    /// since the same change.
+    /// The zxid in the reply. That of `setWatches` leaves the client's last zxid as it is: clients
+    /// restore their watches in several requests, and if the connection ends between two of them,
+    /// the next server has to report the events since the same change.
     fn reply_zxid(&self, state: &State) -> i64 {
-        if self.body.len() < SPLIT_WATCHES_BYTES || !Self::restores_watches(self.operation) {
+        if !Self::restores_watches(self.operation) {
             state.zxid()
         } else if self.xid < 0 {
             Input(self.body).long().unwrap_or(0)
         } else {
-            // go-zookeeper sends it among other requests, and ignores a zxid of 0.
+            // The clients for Java and Go number it, and ignore a zxid of 0. Go's may have seen a
+            // later change than the one in its request, and must not go back.
             0
         }
     }

@@ -210,10 +210,11 @@ fn a_client_restores_all_its_watches_or_loses_its_connection_and_keeps_its_last_
     let (servers, mut client) = start(SMALL_BUDGET);
     let (seen, long) = (1, "x".repeat(500_000));
     let restored = (0..20).take_while(|n| {
-        // Java's xid, and one of go-zookeeper.
-        let (xid, zxid) = [(-8, seen), (7, 0)][n % 2];
+        // The clients for Java and Go number the request, and Java's sends a short one first.
+        let (xid, zxid) = [(7, 0), (-8, seen)][n % 2];
         let head = Packet::default().int(xid).int(101).long(seen);
-        let request = head.int(0).int(1).text(&format!("/{n}{long}")).int(0);
+        let name = if *n == 0 { "short" } else { &long };
+        let request = head.int(0).int(1).text(&format!("/{n}{name}")).int(0);
         client.send(&request).expect("sent");
         let success = Packet::default().int(xid).long(zxid).int(0);
         client
@@ -221,7 +222,7 @@ fn a_client_restores_all_its_watches_or_loses_its_connection_and_keeps_its_last_
             .inspect(|reply| assert_eq!(*reply, success))
             .is_ok()
     });
-    assert_eq!(restored.count(), 17);
+    assert_eq!(restored.count(), 18);
     servers.until_logged("a limit has refused its watch");
     assert_eq!(
         servers.connect(0, client.session, 120_000).session,
