@@ -95,7 +95,10 @@ impl Client {
         let connect = async {
             let socket = TcpStream::connect(addr).await.ok()?;
             socket.set_nodelay(true).ok()?;
-            h2::client::handshake(socket).await.ok()
+            // Wider than a stream's window, so that an unread push does not hold up the calls.
+            let mut builder = h2::client::Builder::new();
+            builder.initial_connection_window_size(256 << 10);
+            builder.handshake(socket).await.ok()
         };
         let (http, socket) = RUNTIME.block_on(async { timeout(limit, connect).await.ok()? })?;
         Some(Self {

@@ -133,3 +133,43 @@ fn services_are_the_same_in_all_versions() {
         assert!(has(&targets.json(), &expected), "{path}: {targets:?}");
     }
 }
+
+/// Each handler encodes its own envelope. The cases of the test of costs have all routes.
+#[test]
+fn every_route_of_v2_and_v3_has_the_envelope_unless_nacos_has_none() {
+    const BARE: [&str; 6] = [
+        "GET /v2/cs/config/searchDetail",
+        "PATCH /v2/ns/instance",
+        "PUT /v2/ns/instance/beat",
+        "GET /v2/core/loader/current",
+        "GET /v3/admin/cs/config/export",
+        "POST /v3/auth/user/login",
+    ];
+    let servers = Servers::start(1);
+    let mut usual = "";
+    let mut count = 0;
+    for line in include_str!("../costs/cases.txt").lines() {
+        let (methods, targets) = line.split_once(' ').unwrap_or_default();
+        if matches!(methods, "" | "usual") {
+            usual = targets;
+        }
+        let is_enveloped = |it: &&str| it.starts_with("/v2/") || it.starts_with("/v3/");
+        for target in targets.split(' ').filter(is_enveloped) {
+            servers.post(0, "cs/configs?dataId=a&group=g&content=1", &[]);
+            servers.post(0, "ns/instance?serviceName=s&ip=127.0.0.1&port=1", &[]);
+            for method in methods.split(',') {
+                let answer = servers.send(0, method, target, &[], usual.as_bytes());
+                let answer = answer.expect("an answer");
+                let json: Value = answer.text.parse().unwrap_or_default();
+                let has_envelope = json["code"].as_u64().is_some_and(|code| code != 200)
+                    && json["message"].is_string()
+                    && json.get("data").is_some();
+                let is_bare =
+                    answer.status == 200 && BARE.contains(&&*format!("{method} {target}"));
+                assert_ne!(has_envelope, is_bare, "{method} {target}: {answer:?}");
+                count += 1;
+            }
+        }
+    }
+    assert!(count > 100, "{count}");
+}

@@ -1,0 +1,99 @@
+#!/usr/bin/env python3
+"""Runs the largest ordinary uses that the Nacos server's README names beside its limits.
+
+Each case gets a new server with default settings. Exits with 1 if a request is refused, a client
+is disconnected or an answer is incomplete. Needs Linux, Python 3.11 and 11,000 open files.
+"""
+
+import argparse
+import asyncio
+import resource
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import configurations
+import naming
+from clients import Failed, Server, check, until
+
+CASES = {
+    case.__name__: case
+    for case in [
+        naming.lists,
+        naming.subscribers,
+        naming.slow,
+        naming.gateway,
+        naming.connections,
+        naming.udp,
+        naming.persistent,
+        configurations.contents,
+        configurations.listeners,
+        configurations.watches,
+        configurations.archives,
+        configurations.syntax,
+        configurations.login,
+    ]
+}
+CASE_SECONDS = 600
+
+
+async def play(name: str, port: int, process: subprocess.Popen[bytes], log: Path) -> None:
+    async with asyncio.timeout(CASE_SECONDS), asyncio.TaskGroup() as tasks:
+        await until(lambda: process.poll() is not None or "listening on http" in log.read_text())
+        check(process.poll() is None, f"the server does not start: {log.read_text()[-200:]}")
+        server = Server(port, process.pid, tasks)
+        while await server.http("GET /v1/cs/health") != b"UP":
+            await asyncio.sleep(0.1)
+        begin = time.monotonic()
+        await CASES[name](server)
+        print(
+            f"  ok after {time.monotonic() - begin:.0f} s; the server has used"
+            f" {server.cpu_seconds():.1f} s of CPU, and has {server.memory() / 1e6:.0f} MB"
+        )
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+
+
+def passes(name: str, binary: str, port: int) -> bool:
+    print(f"{name}: {CASES[name].__doc__}", flush=True)
+    has_passed = True
+    with tempfile.TemporaryDirectory() as directory:
+        log = Path(directory, "log")
+        command = [binary, "--listen", f"127.0.0.1:{port}", "--data", f"{directory}/data"]
+        command += ["--auth"] if name == "login" else []
+        with log.open("w") as output:
+            process = subprocess.Popen(command, stdout=output, stderr=output)
+        try:
+            asyncio.run(play(name, port, process, log))
+        except* (Failed, OSError, EOFError) as faults:
+            print(f"  FAILED: {faults.exceptions[0]!r}")
+            print(*log.read_text().splitlines()[-2:], sep="\n")
+            has_passed = False
+        finally:
+            process.kill()
+            process.wait()
+    return has_passed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__,
+        epilog="\n".join(f"{name:13}{case.__doc__}" for name, case in CASES.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("binary", help="an optimised ringraft-nacos")
+    parser.add_argument("cases", nargs="*", help="all by default")
+    parser.add_argument("--port", type=int, default=24858, help="where the server listens")
+    options = parser.parse_args()
+    if unknown := set(options.cases) - set(CASES):
+        parser.error(f"no case is called {min(unknown)}: choose among {', '.join(CASES)}")
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    results = [passes(name, options.binary, options.port) for name in options.cases or CASES]
+    sys.exit(0 if all(results) else 1)
+
+
+if __name__ == "__main__":
+    main()
