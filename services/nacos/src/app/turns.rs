@@ -24,6 +24,8 @@ pub(super) const MAX_THREADS: usize = 32;
 /// A turn lasts as long as its request has waited for it, within these bounds.
 const MIN_TURN: Duration = Duration::from_micros(100);
 const MAX_TURN: Duration = Duration::from_millis(5);
+/// A thread that keeps an offered core for longer computes too, and is no short request.
+const BUSY_CORE: Duration = Duration::from_millis(1);
 
 static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(MAX_THREADS) }; 2];
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
@@ -88,20 +90,33 @@ pub(super) async fn run<F: Future>(
 /// Lets the threads that wait for this core, and the requests that wait for a turn, go first.
 fn next_turn() {
     let asked = Instant::now();
-    thread::yield_now();
+    let interval = offer_core();
     TURN.set(None);
     let turn = Handle::current().block_on(TURNS.acquire());
     let end = Instant::now() + asked.elapsed().clamp(MIN_TURN, MAX_TURN);
     TURN.set(turn.ok().map(|turn| (turn, end)));
-    YIELD_AT.set(Some(Instant::now() + MIN_TURN));
+    YIELD_AT.set(Some(Instant::now() + interval));
 }
 
 /// Offers the core to other threads now and then, and keeps the turn. Otherwise a thread that the kernel wakes on this core waits for a
 /// whole time slice, which lasts milliseconds.
 pub(crate) fn share_core() {
     if YIELD_AT.get().is_some_and(|at| at <= Instant::now()) {
-        thread::yield_now();
-        YIELD_AT.set(Some(Instant::now() + MIN_TURN));
+        let interval = offer_core();
+        YIELD_AT.set(Some(Instant::now() + interval));
+    }
+}
+
+/// Yields, and returns the time until the next offer. On a busy core each offer costs a time slice,
+/// so frequent ones would starve an ordinary job until its deadline.
+fn offer_core() -> Duration {
+    let offered = Instant::now();
+    thread::yield_now();
+    let away = offered.elapsed();
+    if away < BUSY_CORE {
+        MIN_TURN
+    } else {
+        away.min(MAX_TURN)
     }
 }
 
