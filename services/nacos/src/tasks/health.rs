@@ -72,20 +72,23 @@ enum Outcome {
 }
 
 impl Checks {
-    /// The checks whose time has come, as far as there is room.
+    /// The checks whose time has come, as far as there is room. The longest overdue go first.
     fn due(&mut self, state: &State, now: Instant) -> Vec<Job> {
         self.follow(state, now);
         if !state.switches.health_check_enabled {
             return Vec::new();
         }
         let room = MAX_CHECKS - self.running;
+        let mut overdue: Vec<_> = self
+            .checks
+            .iter_mut()
+            .filter(|(_, check)| check.due <= now)
+            .collect();
+        overdue.sort_unstable_by_key(|(_, check)| check.due);
         let mut due = Vec::new();
-        for (registration, check) in &mut self.checks {
+        for (registration, check) in overdue {
             if due.len() == room {
                 break;
-            }
-            if check.due > now {
-                continue;
             }
             check.due = now + check.interval;
             let address = state.persistent.get(registration);
@@ -383,5 +386,40 @@ mod tests {
         let http = HealthChecker::parse("{\"type\":\"HTTP\",\"path\":\"up\"}").unwrap();
         let http = put(http).unwrap().http.unwrap();
         assert_eq!((http.path.as_str(), http.expected), ("/up", 200));
+    }
+
+    #[test]
+    fn more_instances_than_checks_in_flight_are_all_checked() {
+        let mut state = State::default();
+        for port in 1..=3 * MAX_CHECKS as i32 {
+            let register = Change::Register {
+                service: ServiceKey::new("public", "g@@s"),
+                instance: InstanceKey {
+                    cluster: "DEFAULT".into(),
+                    ip: "127.0.0.1".into(),
+                    port,
+                    is_ephemeral: false,
+                },
+                description: Description {
+                    weight: 1.0,
+                    is_healthy: true,
+                    is_enabled: true,
+                    metadata: Default::default(),
+                    app: "DEFAULT".into(),
+                },
+                must_exist: false,
+            };
+            state.apply(register, 0);
+        }
+        let mut checks = Checks::default();
+        let mut checked = std::collections::HashSet::new();
+        let begin = Instant::now();
+        for minute in 0..=3 {
+            for job in checks.due(&state, begin + Duration::from_secs(60 * minute)) {
+                checks.finish(&state, &job, Outcome::Good, Duration::ZERO);
+                checked.insert(job.port);
+            }
+        }
+        assert_eq!(checked.len(), 3 * MAX_CHECKS);
     }
 }
