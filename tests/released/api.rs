@@ -1,7 +1,8 @@
 //! The public API of the published crates, from rustdoc's JSON: `api.txt` of each release.
 //!
 //! It has every path with its signature or type, the traits that each type implements, what a struct literal, a `match` or the
-//! implementation of a trait needs, and the features. Items that are hidden from the documentation are no part of it.
+//! implementation of a trait needs, and the features. A release promises only what its documentation
+//! shows. A later build may hide such an item, and still has to keep it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,11 +33,13 @@ const UNSTABLE: [&str; 4] = [
 #[test]
 #[ignore = "tests/released/run api"]
 fn is_kept() {
-    let now = of_workspace(root());
+    let now = of_workspace(root(), "shown");
+    // A type that only a hidden path names is "unnamed" in the first list, so both count.
+    let usable = &now | &of_workspace(root(), "all");
     let mut ever = Lines::new();
     for release in Release::all().into_iter().filter(|one| one.is_whole) {
         let released = promises::read(release, "api.txt");
-        promises::assert_kept(release, &released, &now);
+        promises::assert_kept(release, &released, &usable);
         println!("{}: all {} lines hold", release.commit, released.len());
         ever.extend(released);
     }
@@ -91,12 +94,13 @@ fn a_new_item_of_an_inner_crate_is_noticed() {
 fn record() {
     let release = Release::chosen();
     if release.is_whole {
-        let lines = of_workspace(Path::new(&from_script("RELEASED_SOURCE")));
+        let lines = of_workspace(Path::new(&from_script("RELEASED_SOURCE")), "shown");
         promises::record(release, "api.txt", &lines);
     }
 }
 
-fn of_workspace(source: &Path) -> Lines {
+/// `view` is a folder that the script has filled: `shown`, or `all` with the hidden items too.
+fn of_workspace(source: &Path, view: &str) -> Lines {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["metadata", "--no-deps", "--format-version", "1"]);
     let metadata: Value = serde_json::from_str(&run(cargo.current_dir(source))).expect("JSON");
@@ -114,7 +118,7 @@ fn of_workspace(source: &Path) -> Lines {
         for library in targets.filter(|target| target["kind"][0] == "lib") {
             let library = text(&library["name"]);
             lines.insert(format!("{name}: library {library}"));
-            let json = format!("{}/{library}.json", from_script("RELEASED_RUSTDOC"));
+            let json = format!("{}/{view}/{library}.json", from_script("RELEASED_RUSTDOC"));
             lines.extend(of_crate(Path::new(&json)));
         }
     }
@@ -382,7 +386,9 @@ const CHANGES: &[(&str, &str, &str)] = &[
     ("pub const fn e() {}", "pub fn e() {}", "gone: x::e: is const"),
     ("pub fn f() {}", "pub unsafe fn f() {}", "new demand: x::f"),
     ("pub fn g() {}", "#[cfg(feature = \"on\")] pub fn g() {}", "new demand: x::g"),
-    ("pub fn h() {}", "#[doc(hidden)] pub fn h() {}", "gone: x::h"),
+    ("pub fn h() {}", "#[doc(hidden)] pub fn h(_: u8) {}", "gone: x::h"),
+    ("pub fn i() {}", "pub mod n { pub fn i() {} }", "gone: x::i"),
+    ("pub trait N {}", "pub trait N { #[doc(hidden)] fn a(&self); }", "new demand: x::N"),
     ("pub struct A { pub a: u8 }", "pub struct A { pub a: u8, pub b: u8 }", "new demand: x::A"),
     ("pub struct B { pub a: u8 }", "pub struct B { pub a: u8, b: u8 }", "gone: x::B: struct literal"),
     ("pub struct C(pub u8);", "pub struct C(pub u16);", "gone: x::C.0"),
@@ -397,6 +403,9 @@ const CHANGES: &[(&str, &str, &str)] = &[
     ("pub trait L {}", "pub trait L: Send {}", "gone: x::L: trait"),
     ("pub struct M; pub fn m(_: M) {}", "mod m { pub struct M; } pub fn m(_: m::M) {}", "gone: x::M: struct"),
     ("pub use std::fs::File;", "", "gone: x::File"),
+    ("#[doc(hidden)] pub fn t() {}", "", ""),
+    ("pub struct U; impl U { pub fn a() {} }", "pub struct U; #[doc(hidden)] impl U { pub fn a() {} }", ""),
+    ("pub struct V;", "pub mod v { pub struct V; } #[doc(hidden)] pub use v::V;", ""),
     ("", "pub fn z(_: u8) {}", ""),
     ("pub fn y(a: u8) {}", "pub const fn y(b: u8) {}", ""),
     ("#[non_exhaustive] pub enum Z { A }", "#[non_exhaustive] pub enum Z { A, B }", ""),
@@ -407,16 +416,19 @@ const CHANGES: &[(&str, &str, &str)] = &[
 
 #[test]
 fn the_comparison_finds_breaking_changes_and_no_others() {
-    let api = |source: Vec<&str>| {
+    let view = |source: &[&str], flags: &[&str]| {
         let dir = tempfile::tempdir().expect("a temporary directory");
         fs::write(dir.path().join("x.rs"), source.join("\n")).expect("written");
         run(Command::new(root().join("tests/released/rustdoc"))
             .args(["x.rs", "--edition=2024", "--cfg=feature=\"on\"", "-o."])
             .args(["-Zunstable-options", "--output-format=json"])
+            .args(flags)
             .current_dir(&dir));
         of_crate(&dir.path().join("x.json"))
     };
-    let released = api(CHANGES.iter().map(|change| change.0).collect());
+    let api =
+        |source: Vec<&str>| &view(&source, &[]) | &view(&source, &["--document-hidden-items"]);
+    let released = view(&Vec::from_iter(CHANGES.iter().map(|change| change.0)), &[]);
     let all_changed = api(CHANGES.iter().map(|change| change.1).collect());
     let broken = promises::broken(&released, &all_changed);
     for (_, _, finding) in CHANGES {
