@@ -20,8 +20,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use ringraft::machine::Service;
 use ringraft::session::{SessionLimits, Sessions};
-use ringraft::{Batch, CapturedState, Member, Node, NodeId, ServeOptions, Service, StateMachine};
+use ringraft::{Batch, CapturedState, Member, Node, NodeId, ServeOptions, StateMachine};
 use ringraft_client::{Client, Consistency, FeedEvent, Guard, Options, Position};
 use serde::{Deserialize, Serialize};
 

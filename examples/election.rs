@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
-use ringraft::{Election, Member, Node, NodeId, Term};
+use ringraft::machine::Election;
+use ringraft::{Member, Node, NodeId, Term};
 
 /// The store that the leader writes to. Every request names the term of its sender.
 struct Store {

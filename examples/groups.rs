@@ -17,10 +17,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use ringraft::{
-    Batch, Consistency, Fault, Host, Member, Node, NodeId, ProposeError, RequestError,
-    StateMachine, WaitError,
-};
+use ringraft::error::{Fault, ProposeError, RequestError, WaitError};
+use ringraft::{Batch, Consistency, Host, Member, Node, NodeId, StateMachine};
 
 /// The load increments the keys below this one.
 const KEYS: u64 = 100_000;

@@ -31,10 +31,8 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use clap::Parser;
-use ringraft::{
-    Batch, CapturedState, Consistency, Index, Member, Node, NodeId, ProposeError, ReadError,
-    StateMachine,
-};
+use ringraft::error::{ProposeError, ReadError};
+use ringraft::{Batch, CapturedState, Consistency, Index, Member, Node, NodeId, StateMachine};
 use serde::{Deserialize, Serialize};
 
 // The state machine: what every node does with the commands, in the same order.

@@ -12,8 +12,10 @@ use benches::{ApplyLag, Clients, Cluster, Load, RemoteLoad, Shape, floor, temp_d
 use clap::builder::RangedU64ValueParser;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, ValueEnum};
+use ringraft::ServeOptions;
+use ringraft::options::{Flush, IdleStrategy, Threads};
 use ringraft::session::MAX_WINDOW;
-use ringraft::{Flush, IdleStrategy, ServeOptions, Status, Threads};
+use ringraft::status::Status;
 
 /// The longest warm-up or measurement: a day.
 const MAX_SECONDS: f64 = 86_400.0;

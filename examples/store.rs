@@ -20,10 +20,8 @@ use std::thread;
 
 use clap::Parser;
 use redb::{Database, ReadableTable, TableDefinition, WriteTransaction};
-use ringraft::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, Consistency, DurableState, Host, Member,
-    Node, NodeId, Service, StateMachine,
-};
+use ringraft::machine::{Checkpoint, CheckpointFlush, DurableState, Service};
+use ringraft::{Batch, CapturedState, Consistency, Host, Member, Node, NodeId, StateMachine};
 
 const ITEMS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("items");
 const CHECKPOINT: TableDefinition<'_, (), &[u8]> = TableDefinition::new("checkpoint");

@@ -1,4 +1,6 @@
-//! The errors of the public interface: one type per operation, one variant per thing that the caller can do next.
+//! The errors of nodes and hosts.
+//!
+//! Each operation has its own type, with one variant per thing that the caller can do next.
 //!
 //! For commands the distinction that matters is *refused* or *unknown*. A refused command was not applied and never will be, so
 //! it can be proposed again. A command with an unknown outcome may have been applied, or may still be.
@@ -9,7 +11,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::StorageError;
+#[doc(inline)]
+pub use storage::StorageError;
 
 use crate::types::{Index, NodeId};
 
@@ -491,7 +494,7 @@ impl std::error::Error for RequestError {}
 /// Why a node did not start. Nothing runs, and the directory and the address are free.
 #[non_exhaustive]
 pub enum StartError {
-    /// An option of the [`Config`](crate::Config) is out of range, or conflicts with another option or with the limits of this
+    /// An option of the [`Builder`](crate::Builder) is out of range, or conflicts with another option or with the limits of this
     /// machine. Change it.
     Config {
         /// The name of the option's field; `open files` or `memory` if the machine has too little of that.
@@ -830,7 +833,7 @@ pub enum ShutdownError {
     /// or the disk does not return. They end when it returns; call `shutdown` again to wait for that. Until then the directory
     /// and the address are in use.
     StillRunning {
-        /// The names of the threads that are still running. `open`: a thread of the embedder, in [`Host::open`](crate::Host::open).
+        /// The names of the threads that are still running. `open`: a thread of the embedder, in the start of a group.
         stages: Vec<&'static str>,
         /// How long the call waited.
         limit: Duration,
@@ -873,6 +876,48 @@ impl std::error::Error for ShutdownError {
         }
     }
 }
+
+/// Why [`Host::delete_group`](crate::Host::delete_group) has not deleted a group.
+#[derive(Clone)]
+#[non_exhaustive]
+pub enum DeleteError {
+    /// The group is open, or is being opened, restored or deleted. Nothing was changed.
+    Open {
+        /// The group.
+        group: u32,
+    },
+    /// The host has no directory of this group. Nothing was changed.
+    Unknown {
+        /// The group.
+        group: u32,
+    },
+    /// The host has been shut down. Nothing was changed.
+    Stopped,
+    /// The disk failed. Either the whole group is still there, or the next start removes what is left of it.
+    Failed(Arc<io::Error>),
+}
+
+impl fmt::Display for DeleteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Open { group } => {
+                write!(f, "group {group} is open on this host: shut it down first")
+            }
+            Self::Unknown { group } => write!(f, "this host has no directory of group {group}"),
+            Self::Stopped => f.write_str("this host has been shut down"),
+            Self::Failed(error) => write!(f, "the deletion failed: {error}"),
+        }
+    }
+}
+
+/// The sentence of `Display`, which a `main` that returns the error shows.
+impl fmt::Debug for DeleteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for DeleteError {}
 
 /// Why [`Node::wait_for_leader`](crate::Node::wait_for_leader) returned without a leader.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -55,9 +55,15 @@
 //! with many requests in flight reads the answers from a [`CompletionQueue`] instead. [`Node::watch`] tells what holds now (role,
 //! leader, health), and [`Node::events`] what has happened, in order.
 //!
-//! These calls block: those that start a node or a host or open a group, all named `wait…`, `shutdown` and `abort`, those of a
-//! [`session`], those of [`admin`], [`Node::export_snapshot`] and [`Builder::restore`], the reads of a [`Subscription`], and dropping the last handle
-//! of a node.
+//! These calls block, so async code makes them on another thread:
+//!
+//! - starts and ends: `start` of a [`Builder`], `shutdown`, `abort`, and dropping a [`Server`] or
+//!   the last handle of a node or a host;
+//! - all methods named `wait…`, those of a [`Session`], and the requests of [`admin`];
+//! - calls that use the disk: [`Node::export_snapshot`], [`Builder::restore`], [`Node::hold_log`],
+//!   [`Node::release_hold`], [`Subscription::hold_log_as`], the reads of a [`Subscription`],
+//!   [`Host::stored_groups`], [`Host::delete_group`], loading a [`Guard`], and those of [`offline`];
+//! - [`Node::serve`], while it resolves a host name.
 //!
 //! All handles are `Send`; [`Host`], [`Node`], [`Pending`], [`Watch`] and [`Events`] are also `Sync`. User code that a node runs (its
 //! state machine, callbacks, wakers) cannot block on that node, or on another group of the same host: such a call returns
@@ -88,6 +94,14 @@
 //! opt-level = 3 # Simulated clusters take about a tenth of the time.
 //! ```
 //!
+//! # Features
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `io-uring` (default) | flushes through io_uring, where the kernel allows it |
+//! | `tls` | `Guard::tls`, for the connections of nodes and clients; needs a C compiler |
+//! | `sim` | the module `sim`, for tests |
+//!
 //! # Where to look next
 //!
 //! - [`Builder`]: every option with its default, limits and effect.
@@ -98,13 +112,15 @@
 //! - In the repository: `services/counter`, a server that speaks the Redis protocol; `docs/operating.md`; `ARCHITECTURE.md`.
 
 #![warn(unreachable_pub)]
+// Marks the items that need a feature.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod admin;
 mod advice;
 mod builder;
 mod config;
 mod entry;
-mod error;
+pub mod error;
 mod event;
 mod flow;
 mod hooks;
@@ -119,7 +135,7 @@ pub mod session;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod state_machine;
-mod status;
+pub mod status;
 mod types;
 mod unfit;
 mod util;
@@ -138,65 +154,185 @@ struct Feed;
 #[doc = include_str!("../docs/clients.md")]
 struct Clients;
 
-pub use admin::member_change::{MemberChange, MemberChangeError};
-pub use advice::Deployment;
-pub use builder::{Builder, Group, HasGroup, HasHost};
-pub use config::Config;
-pub use config::group::{GroupConfig, Lease};
-pub use config::host::{Flush, HostConfig, IdleStrategy, Threads};
-pub use config::start::StartOptions;
-pub use error::{
-    AckMetadataTooLong, ChangeError, Fault, ProposeError, ReadError, RequestError, ResetError,
-    ShutdownError, SnapshotError, StartError, StateMachineError, StateMachineFailure,
-    TransferError, WaitError,
-};
-pub use event::{Event, EventKind};
+pub use builder::Builder;
+pub use host::Host;
+pub use node::{Consistency, Node};
+pub use request::pending::Pending;
+pub use request::token::Reply;
+pub use runtime::driver::Driver;
+pub use serve::{ServeOptions, Server};
+pub use state_machine::{Batch, CapturedState, Entry, StateMachine};
+pub use types::{Index, Member, Members, NewLeader, NodeId, Term};
+
+pub mod feed {
+    //! The applied commands, timers and outputs of a group, as a stream that can be resumed.
+    //!
+    //! [`Node::subscribe_at`](crate::Node::subscribe_at) returns a [`Subscription`], whose batches
+    //! have [`FeedItem`]s. Store the [`Position`] of an item to continue after it, on any node.
+    //!
+    //! The items of `ringraft-client` convert by `into`, so one function can read both feeds:
+    //!
+    //! ```
+    //! use ringraft::feed::{AppliedBatch, FeedItem};
+    //!
+    //! fn export(item: FeedItem<'_>) {
+    //!     println!("{}: {:?}", item.index, item.event);
+    //! }
+    //! fn from_node(batch: &AppliedBatch) {
+    //!     batch.items().for_each(export);
+    //! }
+    //! fn from_client(batch: &ringraft_client::FeedBatch) {
+    //!     batch.items().for_each(|item| export(item.into()));
+    //! }
+    //! ```
+
+    #[doc(inline)]
+    pub use ringraft_session::{Position, PositionError};
+
+    pub use crate::node::holds::{HoldError, LogHold};
+    pub use crate::node::subscription::Subscription;
+    pub use crate::node::subscription::batch::{AppliedBatch, FeedEvent, FeedItem};
+    pub use crate::node::subscription::error::SubscribeError;
+}
+
+pub mod machine {
+    //! Optional parts of a [`StateMachine`](crate::StateMachine), such as a state on its own disk.
+    //!
+    //! [`Election`] is a ready-made state machine, and [`TestLog`] runs yours in a unit test.
+
+    pub use crate::state_machine::election::Election;
+    pub use crate::state_machine::test_log::TestLog;
+    pub use crate::state_machine::timers::TimerError;
+    pub use crate::state_machine::{
+        Checkpoint, CheckpointFlush, DurableState, Service, SessionEnd,
+    };
+    pub use crate::types::StateDigest;
+}
+
+pub mod offline {
+    //! Backups and data directories, without a running node.
+    //!
+    //! [`write_backup`] turns existing data into a backup for
+    //! [`Builder::restore`](crate::Builder::restore). [`StoredNode`] describes a data directory.
+
+    pub use crate::node::import::{BackupOrigin, write_backup};
+    pub use crate::runtime::group::stored::StoredNode;
+}
+
+pub mod options {
+    //! The values that the options of the [`Builder`](crate::Builder) take, and its marker types.
+
+    #[cfg(feature = "tls")]
+    #[doc(inline)]
+    pub use net::TlsFiles;
+    #[doc(inline)]
+    pub use net::{Guard, GuardError};
+
+    pub use crate::advice::Deployment;
+    pub use crate::builder::{Group, HasGroup, HasHost};
+    pub use crate::config::group::Lease;
+    pub use crate::config::host::{Flush, IdleStrategy, Threads};
+}
+
+pub mod queue {
+    //! Completion queues, from which one thread takes the answers to many requests.
+    //!
+    //! [`Node::completion_queue`](crate::Node::completion_queue) opens a queue, and the methods
+    //! whose names end in `_to` send their answers there.
+
+    #[doc(inline)]
+    pub use ringbuf::Notify;
+
+    pub use crate::request::completion_queue::{CompletionQueue, QueueId};
+    pub use crate::request::group_queue::Completion;
+}
+
+pub mod watch {
+    //! Notifications of changes in a node's role, leader, members and health.
+    //!
+    //! A [`Watch`], from [`Node::watch`](crate::Node::watch), has the latest state. [`Events`], from
+    //! [`Node::events`](crate::Node::events), has the changes in order.
+
+    pub use crate::event::{Event, EventKind};
+    pub use crate::node::events::Events;
+    pub use crate::node::watch::{NodeState, Watch};
+}
+
+pub mod compat {
+    //! The interface that programs of earlier releases use.
+    //!
+    //! All of it keeps working, without a warning. So do the paths at the root of the crate, such
+    //! as `ringraft::Status`. The documentation leaves out those paths and the earlier methods.
+    //!
+    //! | earlier | now |
+    //! |---|---|
+    //! | [`Config`], [`HostConfig`], [`GroupConfig`], [`StartOptions`] | [`Builder`] |
+    //! | `Node::start`, `Host::start` | [`Node::builder`], [`Host::builder`] |
+    //! | `start_on`, `start_driven`, `start_driven_on` | [`Builder::listener`], [`Builder::driven`] |
+    //! | `Host::open`, `Host::open_with` | [`Host::group`] |
+    //! | [`restore`], `Host::restore_group` | [`Builder::restore`], [`Builder::backup`] |
+    //! | `Node::subscribe`, `Node::read_committed` | [`Node::subscribe_at`] |
+    //! | `AppliedBatch::entries` | [`AppliedBatch::items`] |
+    //! | `StateMachine::opened_entry`, `Entry::stamp` | [`DurableState`] |
+    //! | `StateMachine::session_ended` | [`StateMachine::end_session`] |
+    //!
+    //! `sim::TestCluster` also takes its options as a [`GroupConfig`].
+
+    pub use crate::config::Config;
+    pub use crate::config::group::GroupConfig;
+    pub use crate::config::host::HostConfig;
+    pub use crate::config::start::StartOptions;
+    pub use crate::node::backup::restore;
+    pub use crate::node::committed::{Committed, ReadCommittedError};
+    pub use crate::state_machine::EntryStamp;
+    #[cfg(doc)]
+    use crate::{AppliedBatch, Builder, DurableState, Host, Node, StateMachine};
+}
+
 #[cfg(feature = "bench")]
 #[doc(hidden)]
 pub use hooks::bench;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use hooks::fuzzing;
-pub use host::{DeleteError, Host};
-#[cfg(feature = "tls")]
-pub use net::TlsFiles;
-pub use net::{Guard, GuardError};
-pub use node::backup::restore;
-pub use node::committed::{Committed, ReadCommittedError};
-pub use node::events::Events;
-pub use node::holds::{HoldError, LogHold};
-pub use node::import::{BackupOrigin, write_backup};
-pub use node::subscription::Subscription;
-pub use node::subscription::batch::{AppliedBatch, FeedEvent, FeedItem};
-pub use node::subscription::error::SubscribeError;
-pub use node::watch::{NodeState, Watch};
-pub use node::{Consistency, Node};
-pub use request::completion_queue::{CompletionQueue, QueueId};
-pub use request::group_queue::Completion;
-pub use request::pending::Pending;
-pub use request::token::Reply;
-pub use ringbuf::Notify;
-#[doc(inline)]
-pub use ringraft_session::{Position, PositionError};
-pub use runtime::driver::Driver;
-pub use runtime::group::stored::StoredNode;
-pub use serve::{ServeOptions, Server};
-pub use session::{Session, Sessions};
 #[doc(hidden)]
 pub use state_machine::Kind;
-pub use state_machine::election::Election;
-pub use state_machine::test_log::TestLog;
-pub use state_machine::timers::TimerError;
-pub use state_machine::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, Entry, EntryStamp, Service,
-    SessionEnd, StateMachine,
+
+// The paths at the root that programs already use. A new item gets only the path in its module.
+#[cfg(feature = "tls")]
+#[doc(hidden)]
+pub use options::TlsFiles;
+#[doc(hidden)]
+pub use {
+    admin::{MemberChange, MemberChangeError},
+    compat::{
+        Committed, Config, EntryStamp, GroupConfig, HostConfig, ReadCommittedError, StartOptions,
+        restore,
+    },
+    error::{
+        AckMetadataTooLong, ChangeError, DeleteError, Fault, ProposeError, ReadError, RequestError,
+        ResetError, ShutdownError, SnapshotError, StartError, StateMachineError,
+        StateMachineFailure, StorageError, TransferError, WaitError,
+    },
+    feed::{
+        AppliedBatch, FeedEvent, FeedItem, HoldError, LogHold, Position, PositionError,
+        SubscribeError, Subscription,
+    },
+    machine::{
+        Checkpoint, CheckpointFlush, DurableState, Election, Service, SessionEnd, StateDigest,
+        TestLog, TimerError,
+    },
+    offline::{BackupOrigin, StoredNode, write_backup},
+    options::{
+        Deployment, Flush, Group, Guard, GuardError, HasGroup, HasHost, IdleStrategy, Lease,
+        Threads,
+    },
+    queue::{Completion, CompletionQueue, Notify, QueueId},
+    session::{Session, Sessions},
+    status::{
+        ChangePhase, ChangeStatus, EventCount, Exclusion, ExclusionCause, FailedRequests,
+        Histogram, HopStatus, PeerStatus, RefusalStatus, Repairs, RingStatus, Role, SlowCalls,
+        SnapshotStatus, Status, TransferStatus, Unfit,
+    },
+    watch::{Event, EventKind, Events, NodeState, Watch},
 };
-pub use status::histogram::Histogram;
-pub use status::{
-    ChangePhase, ChangeStatus, EventCount, Exclusion, ExclusionCause, FailedRequests, HopStatus,
-    PeerStatus, RefusalStatus, Repairs, RingStatus, Role, SlowCalls, SnapshotStatus, Status,
-    TransferStatus,
-};
-pub use storage::StorageError;
-pub use types::{Index, Member, Members, NewLeader, NodeId, StateDigest, Term};
-pub use unfit::Unfit;

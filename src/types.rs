@@ -92,6 +92,7 @@ impl Member {
 /// The members of a group as one node knows them, from [`Node::members`](crate::Node::members).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias("membership", "configuration"))]
 pub struct Members {
     /// The entry that they are from; 0 for the members that founded the group.
     pub index: Index,

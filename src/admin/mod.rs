@@ -36,6 +36,7 @@ pub(crate) mod server;
 
 pub use client::Client;
 pub use hosts::{AdminError, Hosts, Survey};
+pub use member_change::{MemberChange, MemberChangeError};
 pub use message::{Answer, Command, Request};
 pub use rebalance::Rebalanced;
 pub use report::{

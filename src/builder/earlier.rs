@@ -21,6 +21,7 @@ impl From<Config> for Builder {
     }
 }
 
+#[doc(hidden)]
 impl Node {
     /// The earlier form of [`Node::builder`].
     ///
@@ -96,6 +97,7 @@ impl StartOptions {
     }
 }
 
+#[doc(hidden)]
 impl Host {
     /// The earlier form of [`Host::builder`].
     ///

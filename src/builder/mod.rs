@@ -54,6 +54,7 @@ use crate::types::{Index, Member, NodeId};
 /// ```
 #[derive(Debug)]
 #[must_use = "nothing runs before `start`"]
+#[doc(alias = "config")]
 pub struct Builder<T = Node> {
     config: Config,
     options: StartOptions,
@@ -80,6 +81,7 @@ pub trait HasGroup {}
 impl HasGroup for Node {}
 impl HasGroup for Group {}
 
+/// # Start
 impl Node {
     /// Prepares the start of node `id`, with one group and a host that ends with it.
     ///
@@ -95,11 +97,13 @@ impl Node {
     ///
     /// With an empty list this node joins a group that exists, and needs [`addr`](Builder::addr) and [`cluster`](Builder::cluster). It
     /// waits until a leader adds it ([`Node::change_members`]).
+    #[doc(alias("bootstrap", "join"))]
     pub fn builder(id: NodeId, data_dir: impl Into<PathBuf>, members: Vec<Member>) -> Builder {
         Builder::new(Config::new(id, data_dir, members))
     }
 }
 
+/// # Start
 impl Host {
     /// Prepares the start of a host without groups, which the others reach at `addr` (`host:port`). All hosts have the same
     /// [`cluster`](Builder::cluster). `data_dir` is as for [`Node::builder`].

@@ -55,6 +55,7 @@ impl<T: HasHost> Builder<T> {
     /// How the connections to the other nodes, and those of administration clients, are protected: by a shared key
     /// ([`Guard::shared_key`]), or by TLS ([`Guard::tls`], with the feature `tls`). Must be the same on every node. Default: not at all;
     /// keep the port inside a trusted network then.
+    #[doc(alias("tls", "authentication"))]
     pub fn guard(mut self, value: Guard) -> Self {
         self.config.host.guard = value;
         self
@@ -143,6 +144,7 @@ impl<T: HasGroup> Builder<T> {
     /// Lets empty directories found a group only when all listed nodes are connected. So no second group arises while the nodes with
     /// history cannot be reached, and a new group does not begin while one of its nodes is missing. Set it on every node. Default: false,
     /// a majority founds the group after a few election timeouts.
+    #[doc(alias = "bootstrap")]
     pub fn found_with_all(mut self, needs_all: bool) -> Self {
         self.options = self.options.found_with_all(needs_all);
         self
@@ -270,6 +272,7 @@ impl<T: HasGroup> Builder<T> {
     /// nodes still notice at once that another one is gone, because each [`Host`](crate::Host) sends the others a sign of life for all
     /// of its groups. Any request wakes the group, and is answered as fast as usual. Only a read by a lease takes a round to a quorum then.
     /// Default: 5 s. `None`: never.
+    #[doc(alias("quiesce", "hibernate"))]
     pub fn rest_after(mut self, value: impl Into<Option<Duration>>) -> Self {
         self.config.group.rest_after = value.into();
         self
@@ -415,7 +418,26 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// The most memory that the group takes for requests, entries and messages, by [this formula](crate::Config::max_memory_bytes).
+    /// The most memory, in bytes, that the group uses for requests, entries and messages: the sum of all rings, tables and buffers when
+    /// they are full. Not included are the state machine and its replies, sessions, the embedder's clients, and the log's mapped files,
+    /// whose pages the system reclaims when it needs memory.
+    ///
+    /// | term | bytes | options |
+    /// |---|---|---|
+    /// | requests | `max_pending` x (1 KiB + 4 x `inline_bytes`), at start | `max_pending`, `inline_bytes` |
+    /// | proposals | `propose_ring` x (256 + `inline_bytes`), at start | `propose_ring`, `inline_bytes` |
+    /// | runs of commands | `propose_ring` x 4 KiB | `propose_ring` |
+    /// | long commands | `max_queued_bytes` + 28 MiB | `max_queued_bytes` |
+    /// | entry ring | `entry_ring` x 16 KiB at start; x 2 x the longest batch at the most | `entry_ring`, and those of the longest batch |
+    /// | inbound ring | 64 x 16 KiB at start; x 2 x the longest batch at the most | those of the longest batch |
+    /// | received entries that wait | `max_inflight_bytes` + `max_append_bytes`, where there are peers | those |
+    /// | forwarded proposals | (512 + 3) x 2 x the longest batch, and 16 MiB, where there are peers | those of the longest batch, `forward` |
+    /// | connections | 2 MiB and 4 x the longest batch for each peer | `members` |
+    /// | snapshots | 3 x `snapshot_window_bytes` for each peer | `snapshot_window_bytes` |
+    ///
+    /// The longest batch is the largest of `max_batch_bytes`, `max_append_bytes` and `max_entry_bytes`; a buffer that grows has up to
+    /// twice the length of its contents. All buffers of a ring reach this length only after as many long batches as it has slots, and
+    /// shrink to 64 KiB after a second without one.
     pub fn max_memory_bytes(&self) -> u64 {
         self.config.max_memory_bytes()
     }

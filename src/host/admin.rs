@@ -4,7 +4,8 @@ use crate::admin::server::HostCommands;
 use crate::admin::{Answer, Command, Request};
 use crate::config::group::GroupConfig;
 use crate::config::start::StartOptions;
-use crate::host::{DeleteError, Inner};
+use crate::error::DeleteError;
+use crate::host::Inner;
 use crate::types::Member;
 
 impl HostCommands for Inner {

@@ -33,8 +33,6 @@ use crate::runtime::worker::MAX_GROUPS;
 use crate::state_machine::StateMachine;
 use crate::status::Status;
 
-pub use stored::DeleteError;
-
 /// The most connections from nodes that no group has as a member, and from others.
 const STRANGERS: usize = 64;
 
@@ -77,6 +75,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 /// Dropping the last `Host` handle leaves the open groups running, and the host ends with the last of them.
 /// [`shutdown`](Host::shutdown) ends all of them.
 #[derive(Clone)]
+#[doc(alias("multiraft", "shard"))]
 pub struct Host {
     inner: Arc<Inner>,
 }
@@ -209,6 +208,7 @@ impl fmt::Debug for Host {
     }
 }
 
+/// # Open groups, status and shutdown
 impl Host {
     pub(crate) fn launch(
         listener: Option<TcpListener>,
@@ -318,6 +318,7 @@ impl Host {
     ///
     /// # Errors
     /// The thread cannot be started.
+    #[doc(alias = "rebalance")]
     pub fn spread_leaders(&self, enabled: bool) -> io::Result<()> {
         self.inner.spread_leaders(enabled)
     }

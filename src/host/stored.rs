@@ -1,16 +1,16 @@
 //! The groups in a host's directory: listed, deleted, and restored from backups while the others run.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use storage::{Backup, Dir, MachineFormat, StorageError};
 
 use crate::config::Config;
 use crate::config::group::GroupConfig;
 use crate::config::start::StartOptions;
-use crate::error::StartError;
+use crate::error::{DeleteError, StartError};
 use crate::host::{Host, Inner};
 use crate::node::backup;
 use crate::runtime::group::{generation, service};
@@ -20,48 +20,7 @@ use crate::types::Index;
 /// How long a shutdown of the host waits for a deletion or a restore.
 const SHUTDOWN_WAITS: Duration = Duration::from_secs(60);
 
-/// Why [`Host::delete_group`] has not deleted a group.
-#[derive(Clone)]
-#[non_exhaustive]
-pub enum DeleteError {
-    /// The group is open, or is being opened, restored or deleted. Nothing was changed.
-    Open {
-        /// The group.
-        group: u32,
-    },
-    /// The host has no directory of this group. Nothing was changed.
-    Unknown {
-        /// The group.
-        group: u32,
-    },
-    /// The host has been shut down. Nothing was changed.
-    Stopped,
-    /// The disk failed. Either the whole group is still there, or the next start removes what is left of it.
-    Failed(Arc<io::Error>),
-}
-
-impl fmt::Display for DeleteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open { group } => {
-                write!(f, "group {group} is open on this host: shut it down first")
-            }
-            Self::Unknown { group } => write!(f, "this host has no directory of group {group}"),
-            Self::Stopped => f.write_str("this host has been shut down"),
-            Self::Failed(error) => write!(f, "the deletion failed: {error}"),
-        }
-    }
-}
-
-/// The sentence of `Display`, which a `main` that returns the error shows.
-impl fmt::Debug for DeleteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl std::error::Error for DeleteError {}
-
+/// # Stored groups
 impl Host {
     /// The ids of the groups that have a directory here, open or not, in order. A program opens them at its start.
     ///

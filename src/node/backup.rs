@@ -13,6 +13,7 @@ use crate::config::start::StartOptions;
 use crate::error::{SnapshotError, StartError};
 use crate::flow::shared::Stop;
 use crate::node::{Node, WeakNode};
+use crate::request::pending::Pending;
 use crate::runtime::group::generation;
 use crate::types::Index;
 use crate::util::clock::Clock;
@@ -22,7 +23,20 @@ const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
 /// The pause before another caller's snapshot is awaited again.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// # Snapshots and backups
 impl Node {
+    /// Takes a snapshot of the state that this node has applied, unless nothing was applied since the last one. The answer
+    /// arrives when the snapshot is on disk and has been read back; its index is that of the last entry in the snapshot.
+    /// The timeout applies only until the state machine begins to capture its state. A
+    /// [`DurableState`](crate::DurableState) saves a checkpoint instead.
+    ///
+    /// # Errors
+    /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by the [`Pending`].
+    #[doc(alias = "compact")]
+    pub fn snapshot(&self) -> Result<Pending<SnapshotError>, SnapshotError> {
+        self.call_for_snapshot(false)
+    }
+
     /// Writes a backup to `to`: the whole state that this node has applied, with everything that [`restore`](crate::Builder::restore) needs to begin a new
     /// cluster with it. Returns the index of the last entry in the state. Requests go on meanwhile.
     ///
@@ -46,6 +60,7 @@ impl Node {
     /// # Errors
     /// As [`snapshot`](Node::snapshot), with the error of `to` as the source of [`Failed`](SnapshotError::Failed). What was written
     /// is of no use then, and [`restore`](crate::Builder::restore) refuses it.
+    #[doc(alias = "backup")]
     pub fn export_snapshot(&self, to: &mut dyn Write) -> Result<Index, SnapshotError> {
         if self.refuses_wait() {
             return Err(SnapshotError::WouldDeadlock);

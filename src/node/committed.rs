@@ -8,7 +8,7 @@ use crate::entry::KIND_COMMAND;
 use crate::flow::shared::Shared;
 use crate::types::{Index, NodeId, Term};
 
-/// A committed entry, from [`Node::read_committed`](crate::Node::read_committed).
+/// A committed entry, from `Node::read_committed`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Committed {
@@ -24,7 +24,7 @@ pub struct Committed {
     pub command: Option<Vec<u8>>,
 }
 
-/// Why [`Node::read_committed`](crate::Node::read_committed) cannot return an entry.
+/// Why `Node::read_committed` cannot return an entry.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadCommittedError {

@@ -77,6 +77,7 @@ impl fmt::Debug for HoldError {
 
 impl std::error::Error for HoldError {}
 
+/// # Holds on the log
 impl Node {
     /// Keeps this node's log, with its outputs, from a position on: at most `max_bytes` more than the node would keep anyway. The hold
     /// lasts until [`release_hold`](Node::release_hold), across restarts and crashes. A full or damaged disk and a snapshot from the

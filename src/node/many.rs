@@ -27,6 +27,7 @@ const CLAIM_RUNS: usize = 8;
 /// Commands with their tags.
 type Tagged<'a> = &'a [(u64, &'a [u8])];
 
+/// # Many commands at once
 impl Node {
     /// Proposes commands in their order, each with its tag, like as many calls of [`propose_to`](Node::propose_to), but at a fraction
     /// of the cost: the call reads the clock once, and claims room and wakes the node once for up to 128 commands. A command that is

@@ -1,12 +1,15 @@
 //! The handle of a node: propose, read, watch, status, shutdown. `builder` starts it.
 
+// The documentation lists the methods in the order of these modules.
+mod commands;
+mod many;
+
 pub(crate) mod backup;
 mod claims;
 pub(crate) mod committed;
 pub(crate) mod events;
 pub(crate) mod holds;
 pub(crate) mod import;
-mod many;
 mod submit;
 pub(crate) mod subscription;
 #[cfg(test)]
@@ -19,6 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ringbuf::Notify;
+use ringraft_session::wire;
 
 use crate::config::Config;
 use crate::config::group::{problem_of_members, stored};
@@ -28,7 +32,7 @@ use crate::error::{
 };
 use crate::event::members_of;
 use crate::flow::handoff::Call;
-use crate::flow::rings::{Ingress, ProposalKind, ReadLevel, ShortTerm};
+use crate::flow::rings::{Ingress, ProposalKind, ReadLevel};
 use crate::flow::shared::{Shared, Stop};
 use crate::node::committed::{Committed, ReadCommittedError};
 use crate::node::events::Events;
@@ -43,7 +47,7 @@ use crate::runtime::group::Handles;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::threads::HostThreads;
 use crate::status::Status;
-use crate::types::{Index, Member, Members, NewLeader, NodeId, Term};
+use crate::types::{Index, Member, Members, NewLeader, NodeId};
 use crate::unfit::Unfit;
 use crate::util::clock::{deadline, micros, time_left};
 use crate::wire::MAX_ATTACHED;
@@ -74,6 +78,21 @@ pub enum Consistency {
     /// instead of a round, and is ordered after the commands that this thread proposed on this node before.
     /// [`Builder::max_entry_bytes`](crate::Builder::max_entry_bytes) limits the length of the query.
     Log,
+}
+
+/// Converts the `Consistency` of `ringraft-client`.
+impl From<wire::Consistency> for Consistency {
+    fn from(consistency: wire::Consistency) -> Self {
+        match consistency {
+            wire::Consistency::Lease => Self::Lease,
+            wire::Consistency::BoundedStaleness { max_age, max_lag } => {
+                Self::BoundedStaleness { max_age, max_lag }
+            }
+            wire::Consistency::Stale => Self::Stale,
+            wire::Consistency::Log => Self::Log,
+            _ => Self::Linearizable,
+        }
+    }
 }
 
 /// The caller of a read that holds a `Pending`.
@@ -158,118 +177,6 @@ impl Node {
         }
     }
 
-    /// Returns a handle to the same node whose requests have the timeout `limit` instead of
-    /// [`Builder::proposal_timeout`](crate::Builder::proposal_timeout). Requests without an answer by then end with
-    /// `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun), within another 10 ms. `Duration::MAX`: no
-    /// limit.
-    ///
-    /// ```no_run
-    /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// use std::time::Duration;
-    /// use ringraft::Consistency;
-    /// let fast = node.with_timeout(Duration::from_millis(200));
-    /// let reply = fast.read(b"", Consistency::Linearizable)?.wait()?;
-    /// # Ok(()) }
-    /// ```
-    #[must_use = "it returns another handle, and does not change this one"]
-    pub fn with_timeout(&self, limit: Duration) -> Self {
-        let mut node = self.clone();
-        node.limits.timeout_us = micros(limit);
-        node
-    }
-
-    /// Returns a handle to the same node whose reads fail at once instead of waiting long, so that the caller can ask another node. A read
-    /// ends with [`Behind`](ReadError::Behind) if more than `entries` committed entries are not applied yet, and with
-    /// [`InstallingSnapshot`](ReadError::InstallingSnapshot) while the node receives or installs a snapshot. A read through the log is not
-    /// affected.
-    #[must_use = "it returns another handle, and does not change this one"]
-    pub fn with_max_lag(&self, entries: u64) -> Self {
-        let mut node = self.clone();
-        node.limits.max_lag = entries.min(u64::MAX - 1);
-        node
-    }
-
-    /// Proposes a command: the leader appends it, a follower forwards it to the leader
-    /// ([`Builder::forward`](crate::Builder::forward)). Never blocks. Validate the command first: every node passes it to
-    /// [`StateMachine::apply`](crate::StateMachine::apply), and an error there stops the node.
-    ///
-    /// Commands that one thread proposes on one node are appended in that order.
-    ///
-    /// # Errors
-    /// `TooLarge` is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and the other errors by the
-    /// [`Pending`].
-    pub fn propose(&self, command: &[u8]) -> Result<Pending, ProposeError> {
-        let token = self.submit(ProposalKind::Command, Caller::default(), command)?;
-        Ok(self.pending(token))
-    }
-
-    /// Proposes a command like [`propose`](Node::propose), but does not forward it: a node that does not lead answers
-    /// `NotLeader`.
-    ///
-    /// # Errors
-    /// As [`propose`](Node::propose).
-    pub fn propose_as_leader(&self, command: &[u8]) -> Result<Pending, ProposeError> {
-        let token = self.submit(ProposalKind::LeaderCommand, Caller::default(), command)?;
-        Ok(self.pending(token))
-    }
-
-    /// Proposes a command that is appended only if this node leads in exactly `term`. Use it for a
-    /// decision that rests on knowledge outside the log, such as the expiry of a silent client:
-    /// another leader may have heard of that client in between. Take the term before deciding, from
-    /// [`watch`](Node::watch) or [`StateMachine::leader_start`](crate::StateMachine::leader_start).
-    ///
-    /// # Errors
-    /// As [`propose`](Node::propose). `NotLeader` names this very node if it leads in another term:
-    /// decide anew, and do not repeat the call.
-    pub fn propose_in_term(&self, term: Term, command: &[u8]) -> Result<Pending, ProposeError> {
-        let kind = ProposalKind::TermCommand(ShortTerm::new(term, self.inner.shared.term()));
-        let token = self.submit(kind, Caller::default(), command)?;
-        Ok(self.pending(token))
-    }
-
-    /// Proposes a command like [`propose`](Node::propose); the answer goes to `queue` with `tag`.
-    ///
-    /// # Errors
-    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: nothing was appended, and no answer will arrive in the queue. Later errors
-    /// arrive there.
-    pub fn propose_to(&self, queue: QueueId, tag: u64, command: &[u8]) -> Result<(), ProposeError> {
-        let caller = self.caller(queue, tag, false)?;
-        self.submit(ProposalKind::Command, caller, command)
-            .map(drop)
-            .map_err(ProposeError::from)
-    }
-
-    /// Queries the state machine ([`StateMachine::query`](crate::StateMachine::query)) on this node, whatever its role. Never blocks.
-    ///
-    /// # Errors
-    /// `TooLarge`, only with [`Consistency::Log`], is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and
-    /// the other errors by the [`Pending`].
-    pub fn read(
-        &self,
-        query: &[u8],
-        consistency: Consistency,
-    ) -> Result<Pending<ReadError>, ReadError> {
-        let token = self.submit_read(A_READ, query, consistency)?;
-        Ok(self.pending(token))
-    }
-
-    /// Queries the state machine like [`read`](Node::read); the answer goes to `queue` with `tag`.
-    ///
-    /// # Errors
-    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later errors arrive there.
-    pub fn read_to(
-        &self,
-        queue: QueueId,
-        tag: u64,
-        query: &[u8],
-        consistency: Consistency,
-    ) -> Result<(), ReadError> {
-        let caller = self.caller(queue, tag, true)?;
-        self.submit_read(caller, query, consistency)
-            .map(drop)
-            .map_err(ReadError::from)
-    }
-
     /// The earlier way to read the log. Use a [`Subscription`](crate::Subscription), which yields exactly what the state machine got.
     ///
     /// Reads a committed entry from this node's log and verifies its checksum. Blocks while the disk reads it. Entries stay in the log
@@ -278,19 +185,9 @@ impl Node {
     ///
     /// # Errors
     /// [`ReadCommittedError`]: the entry is compacted, damaged, or not committed as far as this node knows.
+    #[doc(hidden)]
     pub fn read_committed(&self, index: Index) -> Result<Committed, ReadCommittedError> {
         committed::read(&self.inner.shared, index)
-    }
-
-    /// Takes a snapshot of the state that this node has applied, unless nothing was applied since the last one. The answer
-    /// arrives when the snapshot is on disk and has been read back; its index is that of the last entry in the snapshot.
-    /// The timeout applies only until the state machine begins to capture its state. A
-    /// [`DurableState`](crate::DurableState) saves a checkpoint instead.
-    ///
-    /// # Errors
-    /// `Busy` is returned at once, `Stopped` at once or by the [`Pending`], and the other errors by the [`Pending`].
-    pub fn snapshot(&self) -> Result<Pending<SnapshotError>, SnapshotError> {
-        self.call_for_snapshot(false)
     }
 
     /// `needs_state`: a checkpoint does not suffice.
@@ -308,8 +205,12 @@ impl Node {
         self.answer_if_ended(token);
         Ok(self.pending(token))
     }
+}
 
+/// # Members and leadership
+impl Node {
     /// The members of the group, as this node knows them: by its log, whether they are committed or not.
+    #[doc(alias = "membership")]
     pub fn members(&self) -> Members {
         members_of(&self.inner.shared.report.members.get())
     }
@@ -337,6 +238,7 @@ impl Node {
     ///
     /// # Errors
     /// `Invalid`, `Busy` and `Stopped` at once, the other errors by the [`Pending`].
+    #[doc(alias("membership", "reconfigure", "add_learner", "add_voter"))]
     pub fn change_members(
         &self,
         members: &[Member],
@@ -380,6 +282,7 @@ impl Node {
     /// # Errors
     /// `Busy` and `Stopped` at once or by the [`Pending`]; by the [`Pending`] `NotLeader`, `Unknown`, and `NothingToTakeBack` once the
     /// change is committed.
+    #[doc(alias("abandon", "abort_change"))]
     pub fn take_back_change(&self) -> Result<Pending<ChangeError>, ChangeError> {
         let token = self.submit(ProposalKind::TakeBack, Caller::default(), &[])?;
         Ok(self.pending(token))
@@ -401,6 +304,7 @@ impl Node {
     ///
     /// # Errors
     /// `Busy` and `Stopped` at once, the other errors by the [`Pending`].
+    #[doc(alias = "force_new_cluster")]
     pub fn unsafe_reset_members(&self) -> Result<Pending<ResetError>, ResetError> {
         let token = self.submit(ProposalKind::Reset, Caller::default(), &[])?;
         Ok(self.pending(token))
@@ -444,7 +348,10 @@ impl Node {
         )?;
         Ok(self.pending(token))
     }
+}
 
+/// # Waits and completion queues
+impl Node {
     /// Completes when this node has applied `index`. With the index of a [`Reply`](crate::Reply) from another node, a client
     /// reads its own writes here with [`Consistency::Stale`]. Never blocks. The reply is empty; its index is that of the last
     /// applied entry.
@@ -464,6 +371,7 @@ impl Node {
     ///
     /// # Errors
     /// As a read with [`Consistency::Linearizable`].
+    #[doc(alias("read_index", "barrier"))]
     pub fn until_caught_up(&self) -> Result<Pending<ReadError>, ReadError> {
         let token = self.request_read(A_READ, &[], ReadLevel::CaughtUp)?;
         Ok(self.pending(token))
@@ -553,7 +461,10 @@ impl Node {
         let shared = &self.inner.shared;
         CompletionQueue::open(shared.table.clone(), shared.group, notify)
     }
+}
 
+/// # Messages outside the log
+impl Node {
     /// Sends a message to the leader of the group, which may be this node: it takes it with [`next_message`](Node::next_message).
     /// The message is not replicated and does not wait for a disk, and it is lost if the leader changes or has no room. For what is
     /// soon repeated, such as which clients are alive.
@@ -595,7 +506,10 @@ impl Node {
         self.inner.shared.set_ack_metadata(bytes);
         Ok(())
     }
+}
 
+/// # Status and events
+impl Node {
     /// Returns the node's status: role, indexes, peers, snapshots, faults. Takes a few locks; use [`watch`](Node::watch) to follow the
     /// role and the leader, and [`leader`](Node::leader) on a fast path.
     pub fn status(&self) -> Status {
@@ -610,6 +524,7 @@ impl Node {
     ///
     /// # Errors
     /// The reason why the node cannot serve.
+    #[doc(alias = "health")]
     pub fn fitness(&self) -> Result<(), Unfit> {
         self.inner.shared.fitness()
     }
@@ -696,7 +611,10 @@ impl Node {
     pub(crate) fn refuses_wait(&self) -> bool {
         self.inner.shared.table.refuses_wait(Duration::MAX)
     }
+}
 
+/// # Shutdown
+impl Node {
     /// Shuts the node down gracefully, and blocks until it has ended: accepts no new requests, lets another node lead if this one does
     /// ([`transfer_leadership`](Node::transfer_leadership)), finishes the requests in flight, flushes the log, and waits for the node's
     /// threads. What is not finished within [`Builder::proposal_timeout`](crate::Builder::proposal_timeout) ends with an

@@ -107,26 +107,7 @@ const FIXED_BYTES: u64 = 8 << 20;
 const CONNECTION_BYTES: u64 = 2 << 20;
 
 impl Config {
-    /// The most memory, in bytes, that this node uses for requests, entries and messages: the sum of all rings, tables and buffers when
-    /// they are full. Not included are the state machine and its replies, sessions, the embedder's clients, and the log's mapped files,
-    /// whose pages the system reclaims when it needs memory.
-    ///
-    /// | term | bytes | options |
-    /// |---|---|---|
-    /// | requests | `max_pending` x (1 KiB + 4 x `inline_bytes`), at start | `max_pending`, `inline_bytes` |
-    /// | proposals | `propose_ring` x (256 + `inline_bytes`), at start | `propose_ring`, `inline_bytes` |
-    /// | runs of commands | `propose_ring` x 4 KiB | `propose_ring` |
-    /// | long commands | `max_queued_bytes` + 28 MiB | `max_queued_bytes` |
-    /// | entry ring | `entry_ring` x 16 KiB at start; x 2 x the longest batch at the most | `entry_ring`, and those of the longest batch |
-    /// | inbound ring | 64 x 16 KiB at start; x 2 x the longest batch at the most | those of the longest batch |
-    /// | received entries that wait | `max_inflight_bytes` + `max_append_bytes`, where there are peers | those |
-    /// | forwarded proposals | (512 + 3) x 2 x the longest batch, and 16 MiB, where there are peers | those of the longest batch, `forward` |
-    /// | connections | 2 MiB and 4 x the longest batch for each peer | `members` |
-    /// | snapshots | 3 x `snapshot_window_bytes` for each peer | `snapshot_window_bytes` |
-    ///
-    /// The longest batch is the largest of `max_batch_bytes`, `max_append_bytes` and `max_entry_bytes`; a buffer that grows has up to
-    /// twice the length of its contents. All buffers of a ring reach this length only after as many long batches as it has slots, and
-    /// shrink to 64 KiB after a second without one.
+    /// [`Builder::max_memory_bytes`](crate::Builder::max_memory_bytes) has the formula.
     pub fn max_memory_bytes(&self) -> u64 {
         sum(&self.memory(), false)
     }

@@ -25,6 +25,7 @@ use crate::node::Node;
 use event_loop::{Control, EventLoop};
 pub use options::ServeOptions;
 
+/// # Clients in other processes
 impl Node {
     /// Serves clients of the crate `ringraft-client` at `addr`: their commands, reads and feeds. Call it on every node of the group.
     ///

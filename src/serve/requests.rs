@@ -9,7 +9,7 @@ use ringraft_session::Request;
 use ringraft_session::wire::{self, Call, Commands, Outcome, Role, Status};
 
 use crate::error::{ProposeError, RequestError};
-use crate::node::{Consistency, Node};
+use crate::node::Node;
 use crate::request::completion_queue::QueueId;
 use crate::serve::answers::{Answers, Purpose, Tag, send_status};
 use crate::serve::feeder::Feeder;
@@ -196,12 +196,7 @@ impl Requests {
             Call::Read { consistency, query } => {
                 self.encode(Request::Plain, query);
                 self.node
-                    .read_to(
-                        self.queue,
-                        tag.0,
-                        &self.encoded,
-                        consistency_of(consistency),
-                    )
+                    .read_to(self.queue, tag.0, &self.encoded, consistency.into())
                     .map_err(RequestError::Read)
             }
             _ if !self.status.has_sessions => {
@@ -265,17 +260,5 @@ impl Requests {
             header.encode(&mut self.encoded);
         }
         self.encoded.extend_from_slice(bytes);
-    }
-}
-
-fn consistency_of(consistency: wire::Consistency) -> Consistency {
-    match consistency {
-        wire::Consistency::Lease => Consistency::Lease,
-        wire::Consistency::BoundedStaleness { max_age, max_lag } => {
-            Consistency::BoundedStaleness { max_age, max_lag }
-        }
-        wire::Consistency::Stale => Consistency::Stale,
-        wire::Consistency::Log => Consistency::Log,
-        _ => Consistency::Linearizable,
     }
 }

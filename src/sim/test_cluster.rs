@@ -36,7 +36,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(600);
 
 /// A cluster in one thread, for fast and repeatable tests of a whole service.
 ///
-/// The nodes are those of [`Node::start`], with their own log and all of their stages. Only the network, the disks and the clocks are
+/// The nodes are those of [`Node::builder`], with their own log and all of their stages. Only the network, the disks and the clocks are
 /// simulated, so a test opens no port and no file, and a minute passes at once. Time passes only in [`block_on`](Self::block_on),
 /// [`run_for`](Self::run_for) and the other methods that say so. The same seed gives the same run.
 ///

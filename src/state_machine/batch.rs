@@ -66,6 +66,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the stamp that tells this entry from one of another history with the same index.
+    #[doc(hidden)]
     pub fn stamp(&self) -> EntryStamp {
         EntryStamp {
             term: self.term,
@@ -74,7 +75,10 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Tells an entry from those with the same index in other histories; see [`StateMachine::opened_entry`](crate::StateMachine::opened_entry).
+/// Tells an entry from those with the same index in other histories.
+///
+/// A state on disk without checkpoints stores `Entry::stamp` with its index, and returns it from
+/// `StateMachine::opened_entry`. The node then refuses a state from another history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryStamp {
     /// [`Entry::term`].

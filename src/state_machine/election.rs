@@ -9,7 +9,7 @@ use crate::types::Term;
 type Callback = Box<dyn FnMut(Term) + Send>;
 
 /// Elects one leader among the members of a group, for work that only one process may do. For a group with
-/// [`GroupConfig::election`](crate::GroupConfig::election).
+/// [`Builder::election_only`](crate::Builder::election_only).
 ///
 /// The group has no commands: [`propose`](crate::Node::propose) is refused with
 /// [`ElectionOnly`](crate::ProposeError::ElectionOnly). Its log holds an entry for each election and for each change of the members,

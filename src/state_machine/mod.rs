@@ -44,6 +44,7 @@ use crate::types::{Index, StateDigest, Term};
 /// The second is for what no reply can express. The command stays in the log: each node that applies it stops, also after a restart,
 /// until the code is corrected or an operator skips the command on all nodes (`ringraft repair --unsafe-skip-command`, see
 /// `docs/operating.md`). Which command fails, and what its reply says, has to be the same on every node, like all that `apply` does.
+#[doc(alias = "fsm")]
 pub trait StateMachine: Send + 'static {
     /// Applies committed commands, in log order, each at most once after a start; those that a restored snapshot covers are
     /// skipped. Take every command of the batch with [`Batch::next`].
@@ -91,9 +92,9 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The earlier way to keep a state on disk. Implement [`DurableState`] instead, which also keeps timers and sessions. With only this
-    /// method, each compaction needs a whole snapshot, and the node does not notice a state from another cluster beside a directory that
-    /// has run.
+    /// Only for a state on disk. Implement [`DurableState`] too, which keeps timers and sessions.
+    /// With only this method, each compaction needs a whole snapshot, and the node does not notice
+    /// a state from another cluster beside a directory that has run.
     ///
     /// Opens a state that is stored on disk by the state machine itself, and returns the index of the last entry that is durable
     /// in it. The node applies the log from the next entry on, or restores a snapshot if the log begins later. The state may
@@ -109,7 +110,7 @@ pub trait StateMachine: Send + 'static {
     /// The state has to come from this node's log. A data directory that is new, or was just restored from a backup, refuses a state
     /// that is not empty ([`StartError::ForeignState`](crate::StartError::ForeignState)), unless
     /// [`rejoin_with_empty_dir`](crate::Builder::rejoin_with_empty_dir) says that the node has lost its log. An index does not
-    /// tell more: implement [`opened_entry`](StateMachine::opened_entry) too.
+    /// tell more: a [`Checkpoint`] or an [`EntryStamp`] does.
     ///
     /// # Errors
     /// Prevents the start of the node.
@@ -122,6 +123,7 @@ pub trait StateMachine: Send + 'static {
     /// Term and log time of the entry whose index [`open`](StateMachine::open) has just returned: store [`Entry::stamp`] with the
     /// index. The node compares it with that entry of its log, and refuses a state that comes from another history. If the log ends
     /// before the entry, the node answers no read until it has fetched and compared it. Default: `None`, unknown.
+    #[doc(hidden)]
     fn opened_entry(&self) -> Option<EntryStamp> {
         None
     }
@@ -263,13 +265,15 @@ pub trait StateMachine: Send + 'static {
 
     /// A session was closed, or evicted because it was idle for too long or the table was full: release what it holds, such as locks and
     /// timers. Only called inside [`Sessions`](crate::Sessions), at the same entry on every node, before that entry's own command is
-    /// applied. No later command has this [`Entry::session`]. Default: calls [`session_ended`](StateMachine::session_ended).
+    /// applied. No later command has this [`Entry::session`]. Default: calls the [earlier](crate::compat) `session_ended`,
+    /// which does nothing.
     fn end_session(&mut self, end: &mut SessionEnd<'_>) {
         self.session_ended(end.session, end.index, end.time_us);
     }
 
     /// Like [`end_session`](StateMachine::end_session), without timers and outputs. Implement only one of the two. A state machine
     /// that wraps another one forwards `end_session`, which reaches either.
+    #[doc(hidden)]
     fn session_ended(&mut self, session: u64, at: Index, time_us: u64) {
         let _ = (session, at, time_us);
     }

@@ -1,4 +1,4 @@
-//! The status of a node.
+//! The [`Status`] of a node and its parts, from [`Node::status`](crate::Node::status).
 
 pub(crate) mod histogram;
 
@@ -10,9 +10,9 @@ use storage::{Recovered, SnapshotId};
 
 use crate::advice;
 use crate::error::Fault;
-use crate::status::histogram::Histogram;
+pub use crate::status::histogram::Histogram;
 use crate::types::{Index, Member, Members, NodeId, Term};
-use crate::unfit::Unfit;
+pub use crate::unfit::Unfit;
 
 /// The role of a node in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,7 @@ impl fmt::Display for Role {
 /// A node's status, from [`Node::status`](crate::Node::status). Its parts are copied one after the other.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(alias = "metrics")]
 pub struct Status {
     /// The node's id.
     pub id: NodeId,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ringraft_session::{Position, PositionParts, Request};
+use ringraft_session::{Position, PositionParts, Request, wire};
 use storage::Slice;
 use storage::feed::{Note, Notes};
 use storage::record::Header;
@@ -50,6 +50,35 @@ pub enum FeedEvent<'a> {
     },
     /// The state machine has [emitted](crate::Batch::emit) these bytes. Outputs follow the event that has caused them.
     Output(&'a [u8]),
+}
+
+// The client's types stay distinct from these, since a program may implement one trait for both.
+
+/// Converts an item of `ringraft-client`.
+impl<'a> From<wire::FeedItem<'a>> for FeedItem<'a> {
+    fn from(item: wire::FeedItem<'a>) -> Self {
+        Self {
+            index: item.index,
+            time_us: item.time_us,
+            position: item.position,
+            event: item.event.into(),
+        }
+    }
+}
+
+/// Converts an event of `ringraft-client`.
+impl<'a> From<wire::FeedEvent<'a>> for FeedEvent<'a> {
+    // The crates have exactly the same version, and this lint reports a variant that is left out.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn from(event: wire::FeedEvent<'a>) -> Self {
+        match event {
+            wire::FeedEvent::Command { session, command } => Self::Command { session, command },
+            wire::FeedEvent::Timer { key, due_us } => Self::Timer { key, due_us },
+            wire::FeedEvent::SessionEnded { session } => Self::SessionEnded { session },
+            wire::FeedEvent::Output(output) => Self::Output(output),
+            _ => unreachable!("a node has no event like {event:?}"),
+        }
+    }
 }
 
 /// Consecutive items of the feed; at least one. It is a copy, and may be kept for any time.
@@ -100,6 +129,7 @@ impl AppliedBatch {
 
     /// Only the commands and timers among the items, as [`StateMachine::apply`](crate::StateMachine::apply) got them. [`Entry::local`]
     /// is always false.
+    #[doc(hidden)]
     pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.with_notes().filter_map(|(header, payload, notes)| {
             let is_new = self.delivered(header.index) <= before_command(notes.clone()).count();

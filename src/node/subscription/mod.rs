@@ -26,6 +26,7 @@ use crate::request::park::park_until;
 use crate::types::Index;
 use crate::util::clock::deadline;
 
+/// # The feed
 impl Node {
     /// Subscribes to the feed after `position`: the commands, fired timers, ends of sessions and [outputs](crate::Batch::emit) of the state
     /// machine, each once and in the same order on every node. Inside [`Sessions`](crate::Sessions), a repeated command appears once.
@@ -63,6 +64,7 @@ impl Node {
     ///
     /// # Errors
     /// `Compacted`, `Future`, `Stopped`, `Removed`, `Excluded`.
+    #[doc(hidden)]
     pub fn subscribe(&self, from: Index) -> Result<Subscription, SubscribeError> {
         Subscription::new(self.shared(), Position::at(from), true)?.check_available()
     }

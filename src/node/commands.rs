@@ -1,0 +1,127 @@
+//! The calls of a node that propose a command or make a read.
+
+use std::time::Duration;
+
+use crate::error::{ProposeError, ReadError};
+use crate::flow::rings::{ProposalKind, ShortTerm};
+use crate::node::{A_READ, Consistency, Node};
+use crate::request::completion_queue::QueueId;
+use crate::request::pending::Pending;
+use crate::request::table::Caller;
+use crate::types::Term;
+use crate::util::clock::micros;
+
+/// # Commands and reads
+impl Node {
+    /// Returns a handle to the same node whose requests have the timeout `limit` instead of
+    /// [`Builder::proposal_timeout`](crate::Builder::proposal_timeout). Requests without an answer by then end with
+    /// `Unknown` (commands) or `TimedOut` (reads, and snapshots that have not begun), within another 10 ms. `Duration::MAX`: no
+    /// limit.
+    ///
+    /// ```no_run
+    /// # fn f(node: ringraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use ringraft::Consistency;
+    /// let fast = node.with_timeout(Duration::from_millis(200));
+    /// let reply = fast.read(b"", Consistency::Linearizable)?.wait()?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use = "it returns another handle, and does not change this one"]
+    pub fn with_timeout(&self, limit: Duration) -> Self {
+        let mut node = self.clone();
+        node.limits.timeout_us = micros(limit);
+        node
+    }
+
+    /// Returns a handle to the same node whose reads fail at once instead of waiting long, so that the caller can ask another node. A read
+    /// ends with [`Behind`](ReadError::Behind) if more than `entries` committed entries are not applied yet, and with
+    /// [`InstallingSnapshot`](ReadError::InstallingSnapshot) while the node receives or installs a snapshot. A read through the log is not
+    /// affected.
+    #[must_use = "it returns another handle, and does not change this one"]
+    pub fn with_max_lag(&self, entries: u64) -> Self {
+        let mut node = self.clone();
+        node.limits.max_lag = entries.min(u64::MAX - 1);
+        node
+    }
+
+    /// Proposes a command: the leader appends it, a follower forwards it to the leader
+    /// ([`Builder::forward`](crate::Builder::forward)). Never blocks. Validate the command first: every node passes it to
+    /// [`StateMachine::apply`](crate::StateMachine::apply), and an error there stops the node.
+    ///
+    /// Commands that one thread proposes on one node are appended in that order.
+    ///
+    /// # Errors
+    /// `TooLarge` is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and the other errors by the
+    /// [`Pending`].
+    pub fn propose(&self, command: &[u8]) -> Result<Pending, ProposeError> {
+        let token = self.submit(ProposalKind::Command, Caller::default(), command)?;
+        Ok(self.pending(token))
+    }
+
+    /// Proposes a command like [`propose`](Node::propose), but does not forward it: a node that does not lead answers
+    /// `NotLeader`.
+    ///
+    /// # Errors
+    /// As [`propose`](Node::propose).
+    pub fn propose_as_leader(&self, command: &[u8]) -> Result<Pending, ProposeError> {
+        let token = self.submit(ProposalKind::LeaderCommand, Caller::default(), command)?;
+        Ok(self.pending(token))
+    }
+
+    /// Proposes a command that is appended only if this node leads in exactly `term`. Use it for a
+    /// decision that rests on knowledge outside the log, such as the expiry of a silent client:
+    /// another leader may have heard of that client in between. Take the term before deciding, from
+    /// [`watch`](Node::watch) or [`StateMachine::leader_start`](crate::StateMachine::leader_start).
+    ///
+    /// # Errors
+    /// As [`propose`](Node::propose). `NotLeader` names this very node if it leads in another term:
+    /// decide anew, and do not repeat the call.
+    pub fn propose_in_term(&self, term: Term, command: &[u8]) -> Result<Pending, ProposeError> {
+        let kind = ProposalKind::TermCommand(ShortTerm::new(term, self.inner.shared.term()));
+        let token = self.submit(kind, Caller::default(), command)?;
+        Ok(self.pending(token))
+    }
+
+    /// Proposes a command like [`propose`](Node::propose); the answer goes to `queue` with `tag`.
+    ///
+    /// # Errors
+    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: nothing was appended, and no answer will arrive in the queue. Later errors
+    /// arrive there.
+    pub fn propose_to(&self, queue: QueueId, tag: u64, command: &[u8]) -> Result<(), ProposeError> {
+        let caller = self.caller(queue, tag, false)?;
+        self.submit(ProposalKind::Command, caller, command)
+            .map(drop)
+            .map_err(ProposeError::from)
+    }
+
+    /// Queries the state machine ([`StateMachine::query`](crate::StateMachine::query)) on this node, whatever its role. Never blocks.
+    ///
+    /// # Errors
+    /// `TooLarge`, only with [`Consistency::Log`], is returned at once, `Busy` and `Stopped` at once or by the [`Pending`], and
+    /// the other errors by the [`Pending`].
+    pub fn read(
+        &self,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<Pending<ReadError>, ReadError> {
+        let token = self.submit_read(A_READ, query, consistency)?;
+        Ok(self.pending(token))
+    }
+
+    /// Queries the state machine like [`read`](Node::read); the answer goes to `queue` with `tag`.
+    ///
+    /// # Errors
+    /// `Busy`, `TooLarge`, `QueueClosed`, `Stopped`: no answer will arrive in the queue. Later errors arrive there.
+    pub fn read_to(
+        &self,
+        queue: QueueId,
+        tag: u64,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<(), ReadError> {
+        let caller = self.caller(queue, tag, true)?;
+        self.submit_read(caller, query, consistency)
+            .map(drop)
+            .map_err(ReadError::from)
+    }
+}
