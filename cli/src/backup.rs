@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use ringraft::admin::Hosts;
-use ringraft::{Config, Member, NodeId};
+use ringraft::compat::{self, Config};
+use ringraft::{Member, NodeId};
 use serde_json::{Value, json};
 use storage::Backup;
 use storage::inspect::host_of;
@@ -282,7 +283,8 @@ fn restore_file(file: &Path, args: &RestoreArgs, out: &mut Output) -> Result<Exi
         Some(source) => ringraft::Builder::from(config)
             .backup_of_group(source)
             .restore(file),
-        None => ringraft::restore(file, &config),
+        // Unlike the builder, this takes any group of another cluster, as scripts expect.
+        None => compat::restore(file, &config),
     };
     let index = restored.map_err(|error| CliError::Message(error.to_string()))?;
     let dir = path.display();

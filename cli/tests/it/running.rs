@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ringraft::admin::Hosts;
-use ringraft::{Batch, CapturedState, Config, Guard, NodeId, StateMachine};
+use ringraft::{Batch, CapturedState, Guard, NodeId, StateMachine};
 
 use super::backup::says;
 use super::text;
@@ -33,11 +33,12 @@ fn three(dir: &std::path::Path) -> Vec<(u32, String, ringraft::Node)> {
     let members = listeners.each_ref();
     let members = members.map(|(id, at)| ringraft::Member::voter(NodeId(*id), addr(at)));
     let mut nodes = Vec::from(listeners.map(|(id, listener)| {
-        let mut config = Config::new(NodeId(id), dir.join(id.to_string()), members.to_vec());
-        config.group.segment_bytes = 1 << 20;
-        config.group.max_entry_bytes = 64 << 10;
         let addr = addr(&listener);
-        let node = ringraft::Node::start_on(listener, config, Nothing);
+        let node = ringraft::Node::builder(NodeId(id), dir.join(id.to_string()), members.to_vec())
+            .segment_bytes(1 << 20)
+            .max_entry_bytes(64 << 10)
+            .listener(listener)
+            .start(Nothing);
         (id, addr, node.expect("it starts"))
     }));
     for (id, addr, _) in &nodes {

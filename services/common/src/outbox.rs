@@ -120,7 +120,7 @@ mod tests {
     use std::net::TcpListener;
     use std::time::{Duration, Instant};
 
-    use ringraft::{Batch, Config, Flush, Member, NodeId, StateMachine};
+    use ringraft::{Batch, Flush, Member, NodeId, StateMachine};
 
     use super::*;
 
@@ -142,11 +142,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("it is bound").to_string();
-        let mut config = Config::new(NodeId(1), dir.path(), vec![Member::voter(NodeId(1), addr)]);
-        config.host.flush = Flush::Never;
-        (config.group.max_pending, config.group.propose_ring) = (64, 64);
-        config.group.max_entry_bytes = 1000;
-        let node = Node::start_on(listener, config, Echo).expect("the node starts");
+        let node = Node::builder(NodeId(1), dir.path(), vec![Member::voter(NodeId(1), addr)])
+            .flush(Flush::Never)
+            .max_pending(64)
+            .propose_ring(64)
+            .max_entry_bytes(1000)
+            .listener(listener)
+            .start(Echo)
+            .expect("the node starts");
         let limit = Duration::from_secs(60);
         node.wait_for_leader(limit).expect("it leads");
         let reader = std::thread::current();

@@ -3,8 +3,12 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ringraft::Config;
+use ringraft::Builder;
 
+/// The library's default, like the next two. A test compares them.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// A smaller number was probably meant as seconds. The library takes no larger one.
 const ELECTION_TIMEOUTS_MS: RangeInclusive<u64> = 100..=3_600_000;
 /// A smaller number was probably meant as megabytes, and no snapshot would end.
@@ -61,21 +65,30 @@ impl Timing {
         Ok(())
     }
 
-    /// Sets and logs both options of a node, and raises the timeouts that depend on them.
-    pub fn apply(self, config: &mut Config) {
-        let (host, group) = (&mut config.host, &mut config.group);
-        let election = self.election_timeout.unwrap_or(group.election_timeout);
-        group.election_timeout = election;
-        if election / 10 > MAX_HEARTBEAT {
-            group.heartbeat.get_or_insert(MAX_HEARTBEAT);
-        }
-        // A request outlasts an election.
-        group.proposal_timeout = group.proposal_timeout.max(election.saturating_mul(4));
-        // A broken connection to the leader starts an election early.
-        let tolerated_silence = election.min(MAX_CONNECTION_TIMEOUT);
-        host.connection_timeout = host.connection_timeout.max(tolerated_silence);
-        host.snapshot_bytes_per_second = self.snapshot_bytes_per_second;
-        let rate = match host.snapshot_bytes_per_second {
+    /// Sets both options of a node, and the timeouts that depend on them.
+    pub fn apply(self, node: Builder) -> Builder {
+        let election = self.election();
+        node.election_timeout(election)
+            .heartbeat((election / 10 > MAX_HEARTBEAT).then_some(MAX_HEARTBEAT))
+            .proposal_timeout(self.request_timeout(PROPOSAL_TIMEOUT))
+            // A broken connection to the leader starts an election early.
+            .connection_timeout(election.clamp(CONNECTION_TIMEOUT, MAX_CONNECTION_TIMEOUT))
+            .snapshot_bytes_per_second(self.snapshot_bytes_per_second)
+    }
+
+    /// Raises the `usual` timeout of a request so that it outlasts an election.
+    pub fn request_timeout(self, usual: Duration) -> Duration {
+        usual.max(self.election().saturating_mul(4))
+    }
+
+    fn election(self) -> Duration {
+        self.election_timeout.unwrap_or(ELECTION_TIMEOUT)
+    }
+
+    /// Logs both options.
+    pub fn log(self) {
+        let election = self.election();
+        let rate = match self.snapshot_bytes_per_second {
             Some(bytes) => format!("{bytes} bytes per second"),
             None => "unlimited".into(),
         };
@@ -85,43 +98,55 @@ impl Timing {
 
 #[cfg(test)]
 mod tests {
-    use ringraft::{Member, NodeId};
+    use ringraft::{Member, Node, NodeId};
 
     use super::*;
 
-    fn config() -> Config {
+    fn node() -> Builder {
         let members = vec![Member::voter(NodeId(1), "127.0.0.1:1")];
-        Config::new(NodeId(1), "data", members)
+        Node::builder(NodeId(1), "data", members)
+    }
+
+    fn assert_applies_as(timing: Timing, expected: Builder) {
+        assert_eq!(
+            format!("{:?}", timing.apply(node())),
+            format!("{expected:?}")
+        );
     }
 
     #[test]
     fn without_settings_a_node_has_the_defaults_of_the_library() {
-        let mut applied = config();
-        Timing::default().apply(&mut applied);
-        assert_eq!(format!("{applied:?}"), format!("{:?}", config()));
+        assert_applies_as(Timing::default(), node());
     }
 
     #[test]
     fn requests_and_connections_outlast_a_long_election_timeout() {
-        let (mut timing, mut config) = (Timing::default(), config());
+        let mut timing = Timing::default();
         timing.set_election_timeout("8000").expect("valid");
         timing.set_snapshot_rate("2000000").expect("valid");
-        timing.apply(&mut config);
         let election = Duration::from_secs(8);
-        assert_eq!(config.group.election_timeout, election);
-        assert!(config.group.proposal_timeout > 2 * election);
-        assert!(config.host.connection_timeout >= election);
-        assert_eq!(config.host.snapshot_bytes_per_second, Some(2_000_000));
+        let expected = node()
+            .election_timeout(election)
+            .heartbeat(MAX_HEARTBEAT)
+            .proposal_timeout(4 * election)
+            .connection_timeout(election)
+            .snapshot_bytes_per_second(2_000_000);
+        assert_applies_as(timing, expected);
     }
 
     /// The setting arrives by a rolling restart, or by an upgrade from a release that ignores it.
     #[test]
     fn a_leader_with_a_long_election_timeout_keeps_followers_with_the_default() {
-        let (mut timing, mut raised) = (Timing::default(), config());
+        let mut timing = Timing::default();
         timing.set_election_timeout("20000").expect("valid");
-        timing.apply(&mut raised);
-        let heartbeat = raised.group.heartbeat.expect("it is bounded");
-        assert!(3 * heartbeat < config().group.election_timeout);
+        let election = Duration::from_secs(20);
+        let expected = node()
+            .election_timeout(election)
+            .heartbeat(MAX_HEARTBEAT)
+            .proposal_timeout(4 * election)
+            .connection_timeout(MAX_CONNECTION_TIMEOUT);
+        assert_applies_as(timing, expected);
+        assert!(3 * MAX_HEARTBEAT < ELECTION_TIMEOUT);
     }
 
     #[test]

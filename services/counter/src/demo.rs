@@ -17,7 +17,7 @@ use ringraft::session::{
     self, Request, Sequence, SequenceTracker, Session, SessionLimits, Sessions,
 };
 use ringraft::{
-    CompletionQueue, Config, Consistency, Member, Node, NodeId, ProposeError, RequestError, Role,
+    CompletionQueue, Consistency, Member, Node, NodeId, ProposeError, RequestError, Role,
 };
 
 use crate::machine::{Answer, Command, Counters};
@@ -91,11 +91,12 @@ impl Cluster {
         };
         let members = self.addrs.iter().enumerate().map(member).collect();
         let id = NodeId(at as u32 + 1);
-        let mut config = Config::new(id, self.dir.join(format!("node-{id}")), members);
-        config.group.election_timeout = ELECTION_TIMEOUT;
-        config.group.segment_bytes = 16 << 20;
+        let node = Node::builder(id, self.dir.join(format!("node-{id}")), members)
+            .election_timeout(ELECTION_TIMEOUT)
+            .segment_bytes(16 << 20)
+            .listener(listener);
         let machine = Sessions::new(Counters::default(), limits());
-        Ok(Node::start_on(listener, config, machine)?)
+        Ok(node.start(machine)?)
     }
 
     fn leader(&self) -> Result<usize, Failure> {

@@ -55,7 +55,7 @@ use common::secrets::Secrets;
 use common::start::{open_endpoint, wait_for_names};
 use common::timing::Timing;
 use ringraft::session::{SessionLimits, Sessions};
-use ringraft::{Config, Flush, Lease, Member, NodeId, StartError, StartOptions, Threads};
+use ringraft::{Builder, Flush, Guard, Lease, Member, Node, NodeId, StartError, Threads};
 use tracing::Level;
 
 use crate::server::{Server, Started};
@@ -218,7 +218,15 @@ impl ServeArgs {
         })
     }
 
-    fn config(&self, own: &Addrs) -> Config {
+    fn timing(&self) -> Timing {
+        Timing {
+            election_timeout: Some(self.election_timeout),
+            snapshot_bytes_per_second: Some(self.snapshot_bytes_per_second)
+                .filter(|rate| *rate > 0),
+        }
+    }
+
+    fn builder(&self, own: &Addrs) -> Builder {
         let id = NodeId(self.id);
         let members = self.members.iter().map(|member| {
             let (id, raft) = (NodeId(member.id), &member.addrs.raft);
@@ -227,42 +235,44 @@ impl ServeArgs {
                 false => Member::voter(id, raft),
             }
         });
-        let mut config = match self.join.is_empty() {
-            true => Config::new(id, &self.data, members.collect()),
-            false => Config::joining(id, &self.data, &own.raft, ""),
+        let mut node = if self.join.is_empty() {
+            Node::builder(id, &self.data, members.collect())
+        } else {
+            Node::builder(id, &self.data, Vec::new()).addr(&own.raft)
         };
-        if let Some(pod) = &self.own_pod {
-            config.host.cluster = pod.cluster_name();
+        node = match &self.own_pod {
+            Some(pod) => pod.apply(node).cluster(pod.cluster_name()),
+            None => node.follow_list(self.follow_list),
+        };
+        if let Some(listen) = &self.listen {
+            node = node.listen(listen);
         }
-        config.host.listen = self.listen.clone();
-        let timing = Timing {
-            election_timeout: Some(self.election_timeout),
-            snapshot_bytes_per_second: Some(self.snapshot_bytes_per_second)
-                .filter(|rate| *rate > 0),
-        };
-        timing.apply(&mut config);
-        config.host.threads = match self.threads {
+        let threads = match self.threads {
             ThreadsArg::Auto => Threads::Auto,
             ThreadsArg::SeparateApply => Threads::SeparateApply,
             ThreadsArg::Shared | ThreadsArg::Driven => Threads::Shared,
             ThreadsArg::PerStage => Threads::PerStage { cores: Vec::new() },
         };
-        config.host.flush = match (self.no_sync, self.flush) {
+        let flush = match (self.no_sync, self.flush) {
             (true, _) => Flush::Never,
             (_, FlushArg::Auto) => Flush::Auto,
             (_, FlushArg::IoUring) => Flush::IoUring,
             (_, FlushArg::Thread) => Flush::Thread,
         };
-        config.group.lease = self.lease.map(Lease::with_max_clock_drift_ppm);
-        config.group.rejoin_with_empty_dir = self.rejoin;
-        config.group.segment_bytes = self.segment_mib << 20;
-        config.group.snapshot_every_bytes =
-            (self.snapshot_every_bytes > 0).then_some(self.snapshot_every_bytes);
-        config.group.snapshot_every =
-            (!self.snapshot_every.is_zero()).then_some(self.snapshot_every);
-        config.group.trailing_entries = self.trailing_entries;
-        config.group.scrub_every = (!self.scrub_every.is_zero()).then_some(self.scrub_every);
-        config
+        self.timing()
+            .apply(node)
+            .threads(threads)
+            .flush(flush)
+            .lease(self.lease.map(Lease::with_max_clock_drift_ppm))
+            .rejoin_with_empty_dir(self.rejoin)
+            .max_entry_bytes(limits::MAX_ENTRY_BYTES)
+            .segment_bytes(self.segment_mib << 20)
+            .snapshot_every_bytes(
+                (self.snapshot_every_bytes > 0).then_some(self.snapshot_every_bytes),
+            )
+            .snapshot_every((!self.snapshot_every.is_zero()).then_some(self.snapshot_every))
+            .trailing_entries(self.trailing_entries)
+            .scrub_every((!self.scrub_every.is_zero()).then_some(self.scrub_every))
     }
 }
 
@@ -399,11 +409,11 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         args.members.len().max(limits::MIN_MEMBERS) - 1,
         args.max_clients as usize,
     )?;
-    let mut config = args.config(own);
-    config.host.guard = args.guard.load()?;
+    args.timing().log();
+    let guard = args.guard.load()?;
     let access = args.access.load()?;
-    tracing::info!("protection: {}", access.describe(&config.host.guard));
-    let mut secrets = Secrets::new(&config.host.guard);
+    tracing::info!("protection: {}", access.describe(&guard));
+    let mut secrets = Secrets::new(&guard);
     access.add_to(&mut secrets);
     let _watcher = secrets.watch()?;
     let clients_at = args.listen_clients.as_ref().unwrap_or(&own.client);
@@ -420,10 +430,9 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
     let limits = limits::Limits {
         max_clients,
         client_memory: usize::try_from(args.client_memory).unwrap_or(usize::MAX),
-        max_entry_bytes: config.group.max_entry_bytes,
+        max_entry_bytes: limits::MAX_ENTRY_BYTES,
     };
-    let guard = config.host.guard.clone();
-    let Some(started) = start(config, args, &stop, log)? else {
+    let Some(started) = start(args, own, &guard, &stop, log)? else {
         return Ok(());
     };
     let node = started.node.clone();
@@ -466,23 +475,21 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
 /// Starts the node. A directory knows its cluster, and a new one asks the servers of --join; `None` if `stop` was
 /// set meanwhile.
 fn start(
-    mut config: Config,
     args: &ServeArgs,
+    own: &Addrs,
+    guard: &Guard,
     stop: &AtomicBool,
     log: &Log,
 ) -> Result<Option<Started>, StartError> {
-    let start = |config| {
+    let builder = || args.builder(own).guard(guard.clone());
+    let start = |builder: Builder| {
         let machine = Sessions::new(machine::Counters::default(), SessionLimits::default());
         let sessions = machine.metrics();
-        let options = match &args.own_pod {
-            Some(pod) => pod.start_options(),
-            None => StartOptions::new().follow_list(args.follow_list),
-        };
         let (node, driver) = if args.threads.is_driven() {
-            let (node, driver) = options.start_driven(config, machine)?;
+            let (node, driver) = builder.driven().start(machine)?;
             (node, Some(driver))
         } else {
-            (options.start(config, machine)?, None)
+            (builder.start(machine)?, None)
         };
         Ok(Started {
             node,
@@ -490,15 +497,14 @@ fn start(
             sessions,
         })
     };
-    match start(config.clone()) {
+    match start(builder()) {
         Err(StartError::Config {
             option: "cluster", ..
         }) => {}
         started => return started.map(Some),
     }
-    let Some(cluster) = join::cluster_of(&args.join, &config.host.guard, stop, log) else {
+    let Some(cluster) = join::cluster_of(&args.join, guard, stop, log) else {
         return Ok(None);
     };
-    config.host.cluster = cluster;
-    start(config).map(Some)
+    start(builder().cluster(cluster)).map(Some)
 }

@@ -5,6 +5,8 @@
 
 /// Maximum number of concurrent connections that completion tags can distinguish.
 pub const MAX_CLIENTS: usize = 1 << 16;
+/// The longest entry in the log, which bounds a transaction.
+pub const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// Descriptors for the log, snapshots, locks, wake-ups of threads and standard streams.
 const RESERVED: u64 = 64;
 /// Descriptors for each other member: a connection in each direction, and their replacements after a failure.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use monitoring::readiness;
-use ringraft::{Batch, Config, Consistency, Member, Node, NodeId, StateMachine};
+use ringraft::{Batch, Consistency, Member, Node, NodeId, StateMachine};
 
 /// Answers no query while the test holds the lock.
 struct Gated(Arc<Mutex<()>>);
@@ -35,9 +35,12 @@ fn a_node_is_ready_while_a_query_is_slow_and_not_once_it_hangs() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = listener.local_addr().expect("bound").to_string();
-    let config = Config::new(NodeId(1), dir.path(), vec![Member::voter(NodeId(1), addr)]);
+    let node = Node::builder(NodeId(1), dir.path(), vec![Member::voter(NodeId(1), addr)]);
     let gate = Arc::new(Mutex::new(()));
-    let node = Node::start_on(listener, config, Gated(gate.clone())).expect("it starts");
+    let node = node
+        .listener(listener)
+        .start(Gated(gate.clone()))
+        .expect("it starts");
     until("it is fit", || node.fitness().is_ok());
 
     let closed = gate.lock();

@@ -18,7 +18,7 @@ use common::{clients, process};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use net::TlsServer;
-use ringraft::{NodeId, StartOptions};
+use ringraft::{Builder, Node, NodeId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
@@ -223,15 +223,16 @@ fn run(
     let bound = runtime.block_on(listen_for_grpc(http, grpc_port));
     let incarnation = getrandom::u64().map_err(|error| format!("no random number: {error}"))?;
     let shared = Arc::new(Shared::default());
-    let mut config = node_config(&options, listening)?;
-    setup.timing.apply(&mut config);
-    let request_timeout = config.group.proposal_timeout;
-    let mut start = (StartOptions::new().renumber(true)).follow_list(setup.follows_list);
-    if let Some(pod) = &setup.pod {
-        (config.host.cluster, start) = (pod.cluster_name(), pod.start_options());
-    }
+    let node = setup.timing.apply(node_builder(&options, listening)?);
+    setup.timing.log();
+    let request_timeout = setup.timing.request_timeout(crate::options::LIMIT);
+    let node = node.proposal_timeout(request_timeout);
+    let node = match &setup.pod {
+        Some(pod) => pod.apply(node).cluster(pod.cluster_name()),
+        None => node.renumber(true).follow_list(setup.follows_list),
+    };
     // Start and shutdown block, so they are outside of the runtime.
-    let node = start.start(config, Machine::new(shared.clone()));
+    let node = node.start(Machine::new(shared.clone()));
     let node = node.map_err(|error| error.to_string())?;
     let _scaler = match &setup.pod {
         Some(pod) => pod.follow(&node, options.own()?.raft_port)?,
@@ -328,17 +329,18 @@ async fn until_listening(
     }
 }
 
-fn node_config(options: &Options, listening: &Listening) -> Result<ringraft::Config, String> {
+fn node_builder(options: &Options, listening: &Listening) -> Result<Builder, String> {
     let own = options.own()?;
     let members = options.members(&own);
-    let mut config = ringraft::Config::new(NodeId(own.id), &options.data_dir, members);
-    // The longest content, with all else that describes a configuration.
-    config.group.max_entry_bytes = MAX_CONTENT + (128 << 10);
-    config.group.proposal_timeout = crate::options::LIMIT;
-    config.group.rejoin_with_empty_dir = options.rejoin;
-    config.host.listen.clone_from(&listening.peers);
-    config.host.guard = options.guard.clone();
-    Ok(config)
+    let node = Node::builder(NodeId(own.id), &options.data_dir, members)
+        // The longest content, with all else that describes a configuration.
+        .max_entry_bytes(MAX_CONTENT + (128 << 10))
+        .rejoin_with_empty_dir(options.rejoin)
+        .guard(options.guard.clone());
+    Ok(match &listening.peers {
+        Some(addr) => node.listen(addr),
+        None => node,
+    })
 }
 
 fn routes(app: Arc<App>) -> Router {

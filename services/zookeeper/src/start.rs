@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use ringraft::{Guard, Member, Node, StartOptions, StateMachine};
+use ringraft::{Builder, Guard, Member, Node, StateMachine};
 
 use crate::config::{self, Config, Setup};
 use crate::protocol::server_line::{ServerLine, node_id};
@@ -18,20 +18,20 @@ pub(crate) fn start_guarded(
     guard: Guard,
     machine: impl StateMachine,
 ) -> Result<Node, String> {
-    let mut node = node_config(&setup.config)?;
-    node.host.listen = setup
-        .wildcard_port
-        .map(|port| net::all_addresses(port).to_string());
-    node.host.guard = guard;
-    setup.settings.timing.apply(&mut node);
+    let mut node = node_builder(&setup.config).guard(guard);
+    if let Some(port) = setup.wildcard_port {
+        node = node.listen(net::all_addresses(port).to_string());
+    }
+    node = setup.settings.timing.apply(node);
+    setup.settings.timing.log();
     // The directory of a node knows its cluster.
     if setup.cluster_name != config::DEFAULT_NAME || !setup.config.has_node() {
-        node.host.cluster.clone_from(&setup.cluster_name);
+        node = node.cluster(&setup.cluster_name);
     }
-    let options = match &setup.pod {
-        Some(pod) => pod.start_options(),
+    let node = match &setup.pod {
+        Some(pod) => pod.apply(node),
         // A server that was alone has had the id 1, whatever `myid` says.
-        None => (StartOptions::new().renumber(true)).follow_list(setup.follows_list),
+        None => node.renumber(true).follow_list(setup.follows_list),
     };
     let node = match setup.config.servers.is_empty() {
         // Only `ringraft` connects to a server that is alone, and there may be several on a machine.
@@ -42,23 +42,23 @@ pub(crate) fn start_guarded(
                 "raft address for `ringraft admin` and `backup`: {addr}. It changes with each start, unless the configuration has a \
                  line server.1 and dataDir a file myid"
             );
-            options.start_on(listener, node, machine)
+            node.listener(listener).start(machine)
         }
-        false => options.start(node, machine),
+        false => node.start(machine),
     };
     node.map_err(|error| error.to_string())
 }
 
-pub(crate) fn node_config(config: &Config) -> Result<ringraft::Config, String> {
+fn node_builder(config: &Config) -> Builder {
     let id = node_id(config.id);
     let mut members: Vec<Member> = config.servers.iter().map(ServerLine::member).collect();
     if members.is_empty() {
         members.push(Member::voter(id, "127.0.0.1:2888"));
     }
-    let mut node = ringraft::Config::new(id, config.node_dir(), members);
-    node.group.max_entry_bytes = node
-        .group
-        .max_entry_bytes
-        .max(config.longest_request() + (64 << 10));
-    Ok(node)
+    Node::builder(id, config.node_dir(), members).max_entry_bytes(max_entry_bytes(config))
+}
+
+/// The longest entry: a request with its header, and at least the library's default.
+pub(crate) fn max_entry_bytes(config: &Config) -> usize {
+    (config.longest_request() + (64 << 10)).max(1 << 20)
 }

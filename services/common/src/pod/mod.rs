@@ -13,7 +13,7 @@ mod scaler;
 use std::path::Path;
 
 use clap::Args;
-use ringraft::{Deployment, Node, StartOptions, StoredNode};
+use ringraft::{Builder, Deployment, Node, StartOptions, StoredNode};
 
 use self::name::{MAX_REPLICAS, PodName};
 pub use self::scaler::Scaler;
@@ -104,7 +104,7 @@ impl Pod {
         self.name.hosts(self.replicas)
     }
 
-    /// `NAME.NAMESPACE`, for `HostConfig::cluster`. The address of a deleted pod may go to a pod of another cluster while DNS still has
+    /// `NAME.NAMESPACE`, for `Builder::cluster`. The address of a deleted pod may go to a pod of another cluster while DNS still has
     /// it, and only clusters with different names never take each other for their own past.
     pub fn cluster_name(&self) -> String {
         let mut name = self.name.set.clone();
@@ -116,11 +116,24 @@ impl Pod {
     }
 
     /// How its node starts. A pod that is silent may be the one with the data, so no majority of empty ones founds a cluster.
+    pub fn apply(&self, node: Builder) -> Builder {
+        node.follow_list(true)
+            .found_with_all(true)
+            .deployment(self.deployment())
+    }
+
+    /// The earlier form of [`apply`](Self::apply).
+    #[doc(hidden)]
     pub fn start_options(&self) -> StartOptions {
         let options = StartOptions::new().follow_list(true).found_with_all(true);
-        match self.is_scalable {
-            true => options.deployment(Deployment::StatefulSet),
-            false => options,
+        options.deployment(self.deployment())
+    }
+
+    fn deployment(&self) -> Deployment {
+        if self.is_scalable {
+            Deployment::StatefulSet
+        } else {
+            Deployment::Machines
         }
     }
 

@@ -36,7 +36,7 @@ use crate::saves::Saves;
 const SLOT_BITS: u32 = 16;
 const _: () = assert!(MAX_CLIENTS <= 1 << SLOT_BITS);
 /// 36 bits, which cannot wrap while a completion is outstanding. A completion arrives within
-/// `GroupConfig::proposal_timeout`, a limit that does not run while the machine is suspended. Reusing one slot
+/// `Builder::proposal_timeout`, a limit that does not run while the machine is suspended. Reusing one slot
 /// 68,719,476,736 times takes 19 hours at a million connections per second, and eight days at the rate that one
 /// thread can accept.
 const GENERATION_BITS: u32 = 64 - SLOT_BITS - NUMBER_BITS;

@@ -96,7 +96,7 @@ fn has_original(status: &Status, old: &str, new: &str, guard: &Guard) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use ringraft::{Config, Election, Member, Node, NodeId};
+    use ringraft::{Election, Member, Node, NodeId};
     use test_support::ports::Ports;
 
     use super::*;
@@ -106,8 +106,8 @@ mod tests {
         let (dir, mut ports) = (tempfile::tempdir().expect("a directory"), Ports::claim());
         let port = ports.next();
         let (addr, respelled) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:0{port}"));
-        let config = Config::new(NodeId(1), dir.path(), vec![Member::voter(NodeId(1), &addr)]);
-        let node = Node::start(config, Election::new(drop, drop)).expect("it starts");
+        let node = Node::builder(NodeId(1), dir.path(), vec![Member::voter(NodeId(1), &addr)]);
+        let node = node.start(Election::new(drop, drop)).expect("it starts");
         let (cluster, elsewhere) = (node.status().cluster, "127.0.0.1:1");
         for (case, id, cluster, new, expected) in [
             ("a copy", 1, cluster, elsewhere, true),

@@ -26,7 +26,7 @@ use crate::own_address;
 use crate::protocol::jute::Output;
 use crate::protocol::path;
 use crate::protocol::records::Acl;
-use crate::start::{node_config, start_node};
+use crate::start::{max_entry_bytes, start_node};
 use crate::store::acl;
 use crate::store::command::{Command, Import};
 use crate::store::machine::Machine;
@@ -174,7 +174,7 @@ pub(crate) fn check_sizes(data: &Data, config: &Config) -> Result<(), String> {
         node.write(&mut record);
         (record.len() + STEP_HEADER_BYTES, key)
     });
-    let max = node_config(config)?.group.max_entry_bytes;
+    let max = max_entry_bytes(config);
     let Some((bytes, key)) = sizes.max().filter(|(bytes, _)| *bytes > max) else {
         return Ok(());
     };
