@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use ringraft::{
-    Batch, CapturedState, Consistency, GroupConfig, Host, HostConfig, Member, Node, NodeId,
-    ProposeError, ReadError, Role, StateMachine,
+    Batch, CapturedState, Consistency, Host, Member, Node, NodeId, ProposeError, ReadError, Role,
+    StateMachine,
 };
 use test_support::network::CLIENT_PORT;
 
@@ -63,9 +63,7 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let members = members(&options.members)?;
     let own = members.iter().find(|member| member.id.0 == options.id);
     let own = own.ok_or("this node is not a member")?;
-    let mut config = HostConfig::new(own.id, &options.data, &own.addr);
-    config.cluster = "chaos".into();
-    let host = Host::start(config)?;
+    let host = Host::builder(own.id, &options.data, &own.addr, "chaos").start()?;
     let mut threads = Vec::new();
     for id in 0..options.groups {
         let group = Arc::new(Group::new(id, &host, &members));
@@ -134,18 +132,21 @@ impl Group {
             }
             let _ = node.shutdown(); // It has failed, and reports that once more.
         }
-        let mut config = GroupConfig::one_of_many(self.id, self.members.clone());
-        config.election_timeout = Duration::from_millis(300);
-        config.own_apply_thread = self.id % 2 == 1;
-        // Small enough for several snapshots per turn.
-        config.snapshot_every_entries = Some(1000);
-        config.trailing_entries = 64;
-        config.scrub_every = Some(Duration::from_secs(2));
+        let group = self
+            .host
+            .group(self.id, self.members.clone())
+            .one_of_many()
+            .election_timeout(Duration::from_millis(300))
+            .own_apply_thread(self.id % 2 == 1)
+            // Small enough for several snapshots per turn.
+            .snapshot_every_entries(1000)
+            .trailing_entries(64)
+            .scrub_every(Duration::from_secs(2));
         let machine = Registers {
             values: BTreeMap::new(),
             fails: self.fails.clone(),
         };
-        *node = Some(self.host.open(config, machine)?);
+        *node = Some(group.start(machine)?);
         Ok(())
     }
 

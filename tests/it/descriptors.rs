@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringraft::{Batch, Config, Member, Node, NodeId, StartError, StateMachine};
+use ringraft::{Batch, Builder, Member, Node, NodeId, StartError, StateMachine};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::DEADLINE;
@@ -24,15 +24,15 @@ impl StateMachine for Nothing {
     fn query(&self, _query: &[u8], _reply: &mut Vec<u8>) {}
 }
 
-fn single_node(dir: &Path) -> (TcpListener, Config) {
+fn single_node(dir: &Path) -> Builder {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("bound").to_string();
     let id = NodeId(1);
-    let mut config = Config::new(id, dir, vec![Member::voter(id, addr)]);
-    config.group.segment_bytes = 64 << 10;
-    config.group.max_entry_bytes = 16 << 10;
-    config.group.election_timeout = Duration::from_millis(100);
-    (listener, config)
+    Node::builder(id, dir, vec![Member::voter(id, addr)])
+        .segment_bytes(64 << 10)
+        .max_entry_bytes(16 << 10)
+        .election_timeout(Duration::from_millis(100))
+        .listener(listener)
 }
 
 /// Runs a test of this file in a separate process.
@@ -63,9 +63,9 @@ fn a_node_keeps_running_when_all_descriptors_are_taken() {
 #[ignore = "takes all descriptors of its process; the test above runs it in a separate process"]
 fn all_are_taken() {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    let (listener, config) = single_node(temp.path());
-    limit_descriptors(config.max_descriptors());
-    let node = Node::start_on(listener, config, Nothing).expect("it starts");
+    let builder = single_node(temp.path());
+    limit_descriptors(builder.max_descriptors());
+    let node = builder.start(Nothing).expect("it starts");
     node.wait_for_leader(DEADLINE).expect("a leader");
     let mut taken = Vec::new();
     // Two hundred segments.
@@ -78,8 +78,8 @@ fn all_are_taken() {
     assert!(!taken.is_empty());
     node.shutdown().expect("in order");
     drop(taken);
-    let (listener, config) = single_node(temp.path());
-    let node = Node::start_on(listener, config, Nothing).expect("it starts with a long log");
+    let builder = single_node(temp.path());
+    let node = builder.start(Nothing).expect("it starts with a long log");
     node.wait_for_leader(DEADLINE).expect("a leader");
     assert!(node.status().durable >= 900);
     node.shutdown().expect("in order");
@@ -94,19 +94,20 @@ fn a_limit_that_is_too_low_is_refused_with_the_required_number() {
 #[ignore = "lowers the limit of its process; the test above runs it in a separate process"]
 fn too_few() {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    let (listener, config) = single_node(temp.path());
-    let least = config.min_descriptors();
+    let builder = single_node(temp.path());
+    let least = builder.min_descriptors();
+    let refused = single_node(temp.path());
     limit_descriptors(least - 1);
-    let refused = listener.try_clone().expect("a copy");
-    match Node::start_on(refused, config.clone(), Nothing) {
+    match refused.start(Nothing) {
         Err(StartError::Config { problem: text, .. }) => {
             assert!(text.contains(&format!("this node needs {least}")), "{text}")
         }
         other => panic!("it should be refused: {other:?}"),
     }
     limit_descriptors(least + 1);
-    let node =
-        Node::start_on(listener, config, Nothing).expect("with the tempdir's own it is enough");
+    let node = builder
+        .start(Nothing)
+        .expect("with the tempdir's own it is enough");
     node.wait_for_leader(DEADLINE).expect("a leader");
     for _ in 0..50 {
         let pending = node.propose(&[7; 15 << 10]).expect("not busy");

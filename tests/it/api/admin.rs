@@ -3,7 +3,7 @@
 use std::io;
 
 use ringraft::admin::{Answer, Client, Command, Request};
-use ringraft::{GroupConfig, Guard, Host, HostConfig};
+use ringraft::{Guard, Host};
 
 use super::*;
 
@@ -16,20 +16,19 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn start(change: impl FnOnce(&mut HostConfig)) -> Self {
+    fn start(change: impl FnOnce(Builder<Host>) -> Builder<Host>) -> Self {
         let places = Places::new();
         let addr = places.members[0].addr.clone();
-        let mut config = HostConfig::new(NodeId(7), places.path(7), &addr);
-        config.cluster = "admin".into();
-        change(&mut config);
-        let host = Host::start(config).expect("the host starts");
+        let builder = Host::builder(NodeId(7), places.path(7), &addr, "admin");
+        let host = change(builder).start().expect("the host starts");
         let open = |group| {
             let members = vec![Member::voter(NodeId(7), &addr)];
-            let mut config = GroupConfig::new(group, members);
-            config.segment_bytes = 1 << 20;
-            config.max_entry_bytes = MAX_ENTRY;
+            let builder = host
+                .group(group, members)
+                .segment_bytes(1 << 20)
+                .max_entry_bytes(MAX_ENTRY);
             let machine = Machine::default();
-            host.open(config, machine).expect("the group opens")
+            builder.start(machine).expect("the group opens")
         };
         let groups: Vec<Node> = [1, 2].map(open).into();
         for group in &groups {
@@ -65,7 +64,7 @@ fn groups(client: &mut Client) -> Vec<(u32, String)> {
 
 #[test]
 fn a_client_sees_the_groups_that_are_open_and_keeps_none_open() {
-    let mut fixture = Fixture::start(|_| {});
+    let mut fixture = Fixture::start(|it| it);
     let mut client = fixture.connect().expect("connected");
     assert_eq!(client.node(), NodeId(7));
     let leads = |group| (group, "leader".to_owned());
@@ -94,7 +93,7 @@ fn a_client_sees_the_groups_that_are_open_and_keeps_none_open() {
 
 #[test]
 fn a_host_that_ends_disconnects_its_clients() {
-    let fixture = Fixture::start(|_| {});
+    let fixture = Fixture::start(|it| it);
     let mut client = fixture.connect().expect("connected");
     groups(&mut client);
     fixture.host.shutdown().expect("it ends in order");
@@ -104,7 +103,7 @@ fn a_host_that_ends_disconnects_its_clients() {
 
 #[test]
 fn a_host_serves_32_clients_and_has_room_again_when_one_leaves() {
-    let fixture = Fixture::start(|_| {});
+    let fixture = Fixture::start(|it| it);
     let mut clients: Vec<Client> = (0..32)
         .map(|_| fixture.connect().expect("connected"))
         .collect();
@@ -126,14 +125,14 @@ fn a_host_serves_32_clients_and_has_room_again_when_one_leaves() {
 
 #[test]
 fn a_host_can_refuse_clients() {
-    let fixture = Fixture::start(|config| config.admin = false);
+    let fixture = Fixture::start(|builder| builder.admin(false));
     let error = fixture.connect().expect_err("refused").to_string();
     assert!(error.contains("accepts no clients"), "{error}");
 }
 
 #[test]
 fn the_status_names_the_holds_on_the_log() {
-    let fixture = Fixture::start(|_| ());
+    let fixture = Fixture::start(|it| it);
     fixture.groups[0]
         .hold_log("export", ringraft::Position::at(2), 99)
         .expect("held");
@@ -148,7 +147,7 @@ fn the_status_names_the_holds_on_the_log() {
 
 #[test]
 fn an_answer_may_take_longer_on_the_link_than_its_request_is_given() {
-    let fixture = Fixture::start(|_| ());
+    let fixture = Fixture::start(|it| it);
     let answer = fixture.connect().expect("connected").ask(&status());
     let bytes = serde_json::to_vec(&answer.expect("an answer"))
         .expect("JSON")

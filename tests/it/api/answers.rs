@@ -23,7 +23,7 @@ use crate::{DEADLINE, until};
 fn a_request_can_be_blocked_on_awaited_or_given_a_callback() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let gate = journal.shut();
 
         // After the time limit the request is returned, still in flight.
@@ -103,7 +103,7 @@ impl Wake for Flag {
 #[test]
 fn a_completion_queue_yields_commands_in_log_order() {
     for threads in PLANS {
-        let three = Three::start(|config| config.host.threads = threads.clone());
+        let three = Three::start(|builder| builder.threads(threads.clone()));
         let readers: Vec<_> = three
             .nodes
             .iter()
@@ -155,7 +155,7 @@ fn a_completion_queue_yields_commands_in_log_order() {
 #[test]
 fn a_node_has_fifteen_completion_queues_which_carry_reads_too() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, _journal) = alone(dir.path(), |_| ());
+    let (node, _journal) = alone(dir.path(), |it| it);
     let mut queues: Vec<_> = (0..15)
         .map(|_| node.completion_queue(|| ()).expect("up to fifteen"))
         .collect();
@@ -181,7 +181,7 @@ fn a_node_has_fifteen_completion_queues_which_carry_reads_too() {
 #[test]
 fn dropping_a_completion_queue_frees_its_requests() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, _journal) = alone(dir.path(), |_| ());
+    let (node, _journal) = alone(dir.path(), |it| it);
     for _ in 0..10 {
         let queue = node.completion_queue(|| ()).expect("a queue is free");
         for tag in 0..50 {
@@ -196,8 +196,8 @@ fn dropping_a_completion_queue_frees_its_requests() {
 fn a_node_with_a_full_request_table_is_busy_and_recovers() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| {
-            (config.host.threads, config.group.max_pending) = (threads.clone(), 64);
+        let (node, journal) = alone(dir.path(), |builder| {
+            builder.threads(threads.clone()).max_pending(64)
         });
         let gate = journal.shut();
         let taken: Vec<_> = (0..64)
@@ -222,8 +222,8 @@ fn a_node_with_a_full_request_table_is_busy_and_recovers() {
 #[test]
 fn the_bytes_of_large_commands_are_limited() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |config| {
-        (config.host.threads, config.group.max_queued_bytes) = (Threads::Shared, 1000);
+    let (node, journal) = alone(dir.path(), |builder| {
+        builder.threads(Threads::Shared).max_queued_bytes(1000)
     });
     assert_eq!(node.propose(&[0; 1001]).map(drop), Err(ProposeError::Busy));
     // Many times the budget in sequence: each command returns its part.
@@ -235,7 +235,7 @@ fn the_bytes_of_large_commands_are_limited() {
 
 #[test]
 fn a_follower_names_the_leader() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let named = Some(NodeId(leader as u32 + 1));
     for (at, node) in three.nodes.iter().enumerate() {
@@ -253,7 +253,7 @@ fn a_follower_names_the_leader() {
         }
     }
 
-    let three = Three::start(|config| config.group.forward = false);
+    let three = Three::start(|builder| builder.forward(false));
     let leader = three.until_leader(&[0, 1, 2]);
     let named = Some(NodeId(leader as u32 + 1));
     let follower = &three.nodes[three.follower_of(leader)];
@@ -265,7 +265,7 @@ fn a_follower_names_the_leader() {
 
 #[test]
 fn a_proposal_for_one_term_is_appended_in_no_other() {
-    let three = Three::start(|config| config.group.max_queued_bytes = MAX_ENTRY);
+    let three = Three::start(|builder| builder.max_queued_bytes(MAX_ENTRY));
     let propose = |at: usize, term, command: &[u8]| {
         three.nodes[at]
             .propose_in_term(term, command)
@@ -293,7 +293,7 @@ fn a_proposal_for_one_term_is_appended_in_no_other() {
 fn completion_queues_can_be_opened_and_dropped_without_end() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, _journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, _journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let mut others: Vec<_> = (0..14)
             .map(|_| node.completion_queue(|| ()).expect("up to fourteen"))
             .collect();
@@ -337,8 +337,8 @@ fn completion_queues_can_be_opened_and_dropped_without_end() {
 #[test]
 fn a_completion_queue_of_another_node_is_refused() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let (one, journal) = alone(dirs[0].path(), |_| ());
-    let (other, _) = alone(dirs[1].path(), |_| ());
+    let (one, journal) = alone(dirs[0].path(), |it| it);
+    let (other, _) = alone(dirs[1].path(), |it| it);
     let theirs = other.completion_queue(|| ()).expect("a queue is free");
     for has_own in [false, true] {
         let own = has_own.then(|| one.completion_queue(|| ()).expect("a queue is free"));
@@ -360,7 +360,7 @@ fn a_completion_queue_of_another_node_is_refused() {
 fn a_panic_of_a_completion_queues_owner_is_contained() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let rung = Arc::new(AtomicBool::new(false));
         let ring = rung.clone();
         let mut queue = node
@@ -399,7 +399,7 @@ fn a_panic_of_a_completion_queues_owner_is_contained() {
 fn handles_outlive_their_node() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let mut queue = node.completion_queue(|| ()).expect("a queue is free");
         let unread = node.completion_queue(|| ()).expect("a queue is free");
         let gate = journal.shut();

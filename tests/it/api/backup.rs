@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use ringraft::admin::{AdminError, Hosts};
 use ringraft::session::{Session, SessionError, SessionLimits, Sessions};
-use ringraft::{CapturedState, GroupConfig, Guard, Host, HostConfig, SnapshotError, restore};
+use ringraft::{CapturedState, Guard, Host, SnapshotError};
 
 use super::*;
 
@@ -37,36 +37,28 @@ impl StateMachine for Notes {
     }
 }
 
-/// A node of a cluster, which is not running yet.
-struct Planned {
-    listener: TcpListener,
-    config: Config,
-}
-
-impl Planned {
-    fn start(self) -> Node {
-        Node::start_on(self.listener, self.config, Notes::default()).expect("the node starts")
-    }
+fn start(planned: Builder) -> Node {
+    planned.start(Notes::default()).expect("the node starts")
 }
 
 /// Nodes with these ids that found a cluster.
-fn plan(dir: &TempDir, cluster: &str, ids: &[u32]) -> Vec<Planned> {
+fn plan(dir: &TempDir, cluster: &str, ids: &[u32]) -> Vec<Builder> {
     let (listeners, addrs): (Vec<_>, Vec<_>) = ids.iter().map(|_| listen()).unzip();
     let members = ids.iter().zip(addrs);
     let members = members.map(|(id, addr)| Member::voter(NodeId(*id), addr));
     let members: Vec<Member> = members.collect();
     let planned = ids.iter().zip(listeners).map(|(id, listener)| {
         let path = dir.path().join(format!("{cluster}-{id}"));
-        let mut config = small(Config::new(NodeId(*id), path, members.clone()));
-        config.host.cluster = cluster.into();
-        config.group.election_timeout = Duration::from_secs(1);
-        Planned { listener, config }
+        small(Node::builder(NodeId(*id), path, members.clone()))
+            .cluster(cluster)
+            .election_timeout(Duration::from_secs(1))
+            .listener(listener)
     });
     planned.collect()
 }
 
-fn start_all(planned: Vec<Planned>) -> Vec<Node> {
-    planned.into_iter().map(Planned::start).collect()
+fn start_all(planned: Vec<Builder>) -> Vec<Node> {
+    planned.into_iter().map(start).collect()
 }
 
 pub(super) fn notes(node: &Node) -> String {
@@ -88,8 +80,8 @@ fn back_up(node: &Node, file: &Path) -> Index {
     index
 }
 
-fn refused(backup: &Path, config: &Config) -> String {
-    restore(backup, config).expect_err("refused").to_string()
+fn refused(backup: &Path, builder: &Builder) -> String {
+    builder.restore(backup).expect_err("refused").to_string()
 }
 
 #[test]
@@ -105,7 +97,7 @@ fn a_cluster_with_other_members_begins_with_a_backup_of_a_running_one() {
 
     let planned = plan(&dir, "new", &[2, 5, 6]);
     for node in &planned {
-        assert_eq!(restore(&file, &node.config).expect("restored"), index);
+        assert_eq!(node.restore(&file).expect("restored"), index);
     }
     let new = start_all(planned);
     let last = commit(&new[0], b"e");
@@ -122,9 +114,9 @@ fn a_cluster_with_other_members_begins_with_a_backup_of_a_running_one() {
 /// The log goes on from the backup, so it has the indexes of the lost sessions once more.
 #[test]
 fn a_session_that_is_not_in_the_backup_is_not_that_of_another_client() {
-    let start = |planned: Planned| {
+    let start = |planned: Builder| {
         let machine = Sessions::new(Notes::default(), SessionLimits::default());
-        Node::start_on(planned.listener, planned.config, machine).expect("the node starts")
+        planned.start(machine).expect("the node starts")
     };
     let open = |node: &Node| Session::open([node.clone()], DEADLINE).expect("it is opened");
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -136,7 +128,7 @@ fn a_session_that_is_not_in_the_backup_is_not_that_of_another_client() {
     let mut lost: Vec<Session> = (0..8).map(|_| open(&old)).collect();
 
     let planned = plan(&dir, "new", &[2]).remove(0);
-    restore(&file, &planned.config).expect("restored");
+    planned.restore(&file).expect("restored");
     let new = start(planned);
     let mut others: Vec<Session> = (0..8).map(|_| open(&new)).collect();
     for session in &mut lost {
@@ -162,9 +154,9 @@ fn a_member_that_begins_with_something_else_is_refused() {
 
     let mut planned = plan(&dir, "new", &[1, 2, 3, 4]);
     planned.pop();
-    restore(&second, &planned[0].config).expect("restored");
-    restore(&second, &planned[1].config).expect("restored");
-    restore(&first, &planned[2].config).expect("restored");
+    planned[0].restore(&second).expect("restored");
+    planned[1].restore(&second).expect("restored");
+    planned[2].restore(&first).expect("restored");
     let new = start_all(planned);
     for (at, others) in [(0, 1), (1, 1), (2, 2)] {
         until("the others are refused", || {
@@ -187,7 +179,7 @@ fn a_restore_on_some_members_gives_all_the_state_of_the_backup() {
     for count in [1, 2] {
         let planned = plan(&dir, &format!("with-{count}"), &[1, 2, 3]);
         for node in &planned[..count] {
-            restore(&file, &node.config).expect("restored");
+            node.restore(&file).expect("restored");
         }
         let new = start_all(planned);
         assert_eq!(commit(&new[0], b"b").bytes, b"ab");
@@ -205,10 +197,7 @@ fn a_bad_backup_or_directory_is_refused_and_nothing_is_changed() {
     let file = dir.path().join("backup");
     back_up(&node, &file);
     let planned = plan(&dir, "new", &[1]).remove(0);
-    let (config, data) = (
-        &planned.config.clone(),
-        planned.config.host.data_dir.clone(),
-    );
+    let data = dir.path().join("new-1");
 
     let bytes = std::fs::read(&file).expect("written");
     let bad = dir.path().join("bad");
@@ -221,35 +210,31 @@ fn a_bad_backup_or_directory_is_refused_and_nothing_is_changed() {
         (&[&bytes[..], b"x"].concat(), "something else follows"),
     ] {
         std::fs::write(&bad, content).expect("written");
-        let error = refused(&bad, config);
+        let error = refused(&bad, &planned);
         assert!(error.contains(says) && error.contains("bad: "), "{error}");
     }
     for at in (0..bytes.len()).step_by(37) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 4;
         std::fs::write(&bad, damaged).expect("written");
-        refused(&bad, config);
+        refused(&bad, &planned);
     }
-    let missing = refused(&dir.path().join("nowhere"), config);
+    let missing = refused(&dir.path().join("nowhere"), &planned);
     assert!(missing.contains("cannot open"), "{missing}");
     assert!(!data.exists(), "nothing was created");
 
     std::fs::create_dir(&data).expect("created");
     std::fs::write(data.join("thesis"), "dear to someone").expect("written");
-    assert!(refused(&file, config).contains("is not empty"));
+    assert!(refused(&file, &planned).contains("is not empty"));
     std::fs::remove_file(data.join("thesis")).expect("removed");
-    restore(&file, config).expect("restored");
-    assert!(refused(&file, config).contains("has a directory already"));
-    let mut other = config.clone();
-    other.host.cluster = "another".into();
+    planned.restore(&file).expect("restored");
+    assert!(refused(&file, &planned).contains("has a directory already"));
+    let members = node.members().list;
+    let other = Node::builder(NodeId(1), &data, members.clone()).cluster("another");
     assert!(refused(&file, &other).contains("belongs to cluster"));
-    assert_eq!(notes(&planned.start()).len(), 1000);
+    assert_eq!(notes(&start(planned)).len(), 1000);
 
-    let running = Config::new(
-        NodeId(1),
-        dir.path().join("old-1"),
-        config.group.members.clone(),
-    );
+    let running = Node::builder(NodeId(1), dir.path().join("old-1"), members);
     assert!(refused(&file, &running).contains("already in use"));
 }
 
@@ -264,20 +249,26 @@ fn each_group_of_a_host_begins_with_its_backup() {
         back_up(&node, files.last().expect("pushed"));
     }
     let (listener, addr) = listen();
-    let mut host = HostConfig::new(NodeId(9), dir.path().join("new"), &addr);
-    host.cluster = "new".into();
-    let config = |group| {
-        let members = vec![Member::voter(NodeId(9), &addr)];
-        let group = GroupConfig::one_of_many(group, members);
-        let host = host.clone();
-        Config { host, group }
-    };
+    let data = dir.path().join("new");
+    let members = vec![Member::voter(NodeId(9), &addr)];
     for (group, file) in [4, 7].into_iter().zip(&files) {
-        restore(file, &config(group)).expect("restored");
+        Node::builder(NodeId(9), &data, members.clone())
+            .cluster("new")
+            .group_id(group)
+            .one_of_many()
+            .backup_of_group(0)
+            .restore(file)
+            .expect("restored");
     }
-    let running = Host::start_on(listener, host.clone()).expect("the host starts");
+    let running = Host::builder(NodeId(9), data, addr, "new")
+        .listener(listener)
+        .start()
+        .expect("the host starts");
     for (group, has) in [(4, "a"), (7, "ab")] {
-        let node = running.open(config(group).group, Notes::default());
+        let node = running
+            .group(group, members.clone())
+            .one_of_many()
+            .start(Notes::default());
         assert_eq!(notes(&node.expect("the group opens")), has);
     }
 }
@@ -310,7 +301,7 @@ fn an_export_fails_alone() {
     }
     commit(&node, b"b");
     assert!(node.status().error.is_none());
-    let (alone, _) = alone(&dir.path().join("other"), |_| ());
+    let (alone, _) = alone(&dir.path().join("other"), |it| it);
     commit(&alone, b"a");
     match alone.export_snapshot(&mut Vec::new()) {
         Err(SnapshotError::Failed(why)) => assert_eq!(why.kind(), io::ErrorKind::Unsupported),
@@ -321,7 +312,7 @@ fn an_export_fails_alone() {
     node.shutdown().expect("an orderly shutdown");
     let ended = node.export_snapshot(&mut Vec::new());
     assert!(matches!(ended, Err(SnapshotError::Stopped)), "{ended:?}");
-    let again = plan(&dir, "old", &[1]).remove(0).start();
+    let again = start(plan(&dir, "old", &[1]).remove(0));
     assert_eq!(notes(&again), "ab");
 }
 
@@ -362,8 +353,8 @@ fn an_administration_client_gets_a_backup_from_a_follower_one_at_a_time() {
     let file = dir.path().join("backup");
     std::fs::write(&file, out).expect("written");
     let new = plan(&dir, "new", &[1]).remove(0);
-    assert_eq!(restore(&file, &new.config).expect("restored"), index);
-    assert_eq!(notes(&new.start()).len(), 300 * MAX_ENTRY);
+    assert_eq!(new.restore(&file).expect("restored"), index);
+    assert_eq!(notes(&start(new)).len(), 300 * MAX_ENTRY);
 
     let (sender, receiver) = std::sync::mpsc::sync_channel(0);
     let mut slow = hosts(DEADLINE);

@@ -118,10 +118,11 @@ struct Group {
 impl Group {
     fn start(threads: &Threads, barrier: &Barrier) -> Self {
         let machine = |_: &Journal| Blocking(barrier.clone());
-        let three = Three::start_with(machine, |config| {
-            config.group.heartbeat = Some(Duration::from_millis(10));
-            config.host.threads = threads.clone();
-            config.group.forward = false;
+        let three = Three::start_with(machine, |builder| {
+            builder
+                .heartbeat(Duration::from_millis(10))
+                .threads(threads.clone())
+                .forward(false)
         });
         let nodes = &three.nodes;
         let (leader, term) = until_some("a leader on which all agree", || {
@@ -276,14 +277,15 @@ fn alone_with(
 ) -> (Node, Option<Driver>, Ports) {
     let mut ports = Ports::claim();
     let member = Member::voter(NodeId(1), format!("127.0.0.1:{}", ports.next()));
-    let mut config = small(Config::new(NodeId(1), dir.path(), vec![member]));
-    hasty(&mut config);
+    let builder = hasty(small(Node::builder(NodeId(1), dir.path(), vec![member])));
     let Some(threads) = threads else {
-        let (node, driver) = Node::start_driven(config, machine).expect("the node starts");
+        let (node, driver) = builder.driven().start(machine).expect("the node starts");
         return (node, Some(driver), ports);
     };
-    config.host.threads = threads.clone();
-    let node = Node::start(config, machine).expect("the node starts");
+    let node = builder
+        .threads(threads.clone())
+        .start(machine)
+        .expect("the node starts");
     (node, None, ports)
 }
 

@@ -9,10 +9,7 @@ use super::*;
 #[test]
 fn requests_without_a_reply_are_counted_by_what_became_of_them() {
     let dir = TempDir::new().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |config| {
-        hasty(config);
-        config.group.max_pending = 64;
-    });
+    let (node, journal) = alone(dir.path(), |builder| hasty(builder).max_pending(64));
     commit(&node.with_timeout(DEADLINE), b"+");
     let failed = || {
         let failed = node.status().failed;
@@ -44,7 +41,7 @@ fn requests_without_a_reply_are_counted_by_what_became_of_them() {
 #[test]
 fn a_slow_call_of_the_state_machine_shows_in_the_status() {
     let dir = TempDir::new().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |_| ());
+    let (node, journal) = alone(dir.path(), |it| it);
     commit(&node, b"+");
     let slow = || node.status().apply_times.buckets[15..].iter().sum::<u64>();
     let before = slow();
@@ -62,7 +59,7 @@ fn a_slow_call_of_the_state_machine_shows_in_the_status() {
 
 #[test]
 fn elections_are_counted() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let leads = |node: &Node| {
         let events = node.status().events;
         let leads = events.into_iter().find(|event| event.name == "leads");

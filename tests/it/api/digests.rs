@@ -65,10 +65,9 @@ impl StateMachine for Count {
 }
 
 fn start(places: &Places, at: usize, machine: &Count) -> Node {
-    let mut config = places.config(at);
-    config.group.rest_after = Some(Duration::from_millis(400));
+    let builder = places.founder(at).rest_after(Duration::from_millis(400));
     let machine = Sessions::new(machine.clone(), SessionLimits::default());
-    Node::start(config, machine).expect("the node starts")
+    builder.start(machine).expect("the node starts")
 }
 
 fn request(node: &Node, request: Request) -> Index {

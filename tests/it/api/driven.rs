@@ -12,7 +12,7 @@ use ringraft::{
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::hosts::{group_config, host_config};
+use super::hosts::{group_on, host_builder};
 use super::{DEADLINE, Machine, Places, number, three_members, until};
 
 /// Whether the descriptor of one of the drivers becomes readable in time.
@@ -72,8 +72,8 @@ impl Alone {
     fn start() -> (Self, Driver) {
         let places = Places::new();
         let member = places.members[0].clone();
-        let config = host_config(&member, places.path(1));
-        let (host, driver) = Host::start_driven(config).expect("it starts");
+        let builder = host_builder(&member, places.path(1));
+        let (host, driver) = builder.driven().start().expect("it starts");
         (
             Self {
                 host,
@@ -85,18 +85,17 @@ impl Alone {
     }
 
     fn open(&self, id: u32) -> Node {
-        let mut config = group_config(id, std::slice::from_ref(&self.member));
-        // No timer ends a sleep for which a wake-up is missing.
-        config.election_timeout = Duration::from_secs(600);
-        config.proposal_timeout = Duration::from_secs(2400);
-        self.host
-            .open(config, Machine::default())
+        group_on(&self.host, id, std::slice::from_ref(&self.member))
+            // No timer ends a sleep for which a wake-up is missing.
+            .election_timeout(Duration::from_secs(600))
+            .proposal_timeout(Duration::from_secs(2400))
+            .start(Machine::default())
             .expect("the group opens")
     }
 
     fn assert_free(&self) {
-        let config = host_config(&self.member, self.places.path(1));
-        let again = Host::start(config).expect("directory and address are free");
+        let builder = host_builder(&self.member, self.places.path(1));
+        let again = builder.start().expect("directory and address are free");
         again.shutdown().expect("it ends");
     }
 }
@@ -106,11 +105,15 @@ fn one_event_loop_drives_the_groups_of_three_hosts() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (listeners, members) = three_members();
     let started = members.iter().zip(listeners).map(|(member, listener)| {
-        let config = host_config(member, dir.path().join(member.id.to_string()));
-        Host::start_driven_on(listener, config).expect("it starts")
+        let builder = host_builder(member, dir.path().join(member.id.to_string()));
+        builder
+            .listener(listener)
+            .driven()
+            .start()
+            .expect("it starts")
     });
     let (hosts, mut drivers): (Vec<Host>, Vec<Driver>) = started.unzip();
-    let open = |host: &Host, id| host.open(group_config(id, &members), Machine::default());
+    let open = |host: &Host, id| group_on(host, id, &members).start(Machine::default());
     let open_all = |id| {
         hosts
             .iter()
@@ -136,14 +139,19 @@ fn a_leader_that_shuts_down_waits_for_its_follower() {
     let (listeners, mut members) = three_members();
     members.truncate(2);
     let started = members.iter().zip(listeners).map(|(member, listener)| {
-        let config = host_config(member, dir.path().join(member.id.to_string()));
-        Host::start_driven_on(listener, config).expect("it starts")
+        let builder = host_builder(member, dir.path().join(member.id.to_string()));
+        builder
+            .listener(listener)
+            .driven()
+            .start()
+            .expect("it starts")
     });
     let (hosts, mut drivers): (Vec<Host>, Vec<Driver>) = started.unzip();
     let open = |host: &Host| {
-        let mut config = group_config(0, &members);
-        config.proposal_timeout = DEADLINE;
-        host.open(config, Machine::default()).expect("it opens")
+        group_on(host, 0, &members)
+            .proposal_timeout(DEADLINE)
+            .start(Machine::default())
+            .expect("it opens")
     };
     let nodes: Vec<Node> = hosts.iter().map(open).collect();
     commit(&mut drivers, &nodes[0]);
@@ -232,10 +240,8 @@ fn dropping_the_driver_answers_every_request_and_ends_the_host() {
     let pending = node.propose(b"x").expect("there is room");
     drop(driver);
     assert!(pending.wait().is_err());
-    let config = group_config(1, std::slice::from_ref(&alone.member));
-    let refused = alone
-        .host
-        .open(config, Machine::default())
+    let refused = group_on(&alone.host, 1, std::slice::from_ref(&alone.member))
+        .start(Machine::default())
         .expect_err("it has ended");
     assert!(refused.to_string().contains("shut down"), "{refused}");
     alone.host.shutdown().expect("it has ended");

@@ -1,8 +1,8 @@
-//! Groups that only elect a leader: `Election` and `GroupConfig::election`.
+//! Groups that only elect a leader: `Election` and `Builder::election_only`.
 
 use std::sync::mpsc::{Receiver, channel};
 
-use ringraft::{Election, Flush, GroupConfig, Host, HostConfig, ProposeError};
+use ringraft::{Election, Flush, Host, ProposeError};
 
 use super::*;
 
@@ -45,10 +45,14 @@ fn each_leader_has_a_term_of_its_own_and_is_told_when_it_ends() {
     let (mut nodes, mut calls) = (Vec::new(), Vec::new());
     for (member, listener) in members.iter().zip(listeners) {
         let path = dir.path().join(format!("node-{}", member.id));
-        let mut config = Config::new(member.id, path, members.clone());
-        config.group = GroupConfig::election(0, members.clone());
+        let builder = Node::builder(member.id, path, members.clone()).election_only();
         let (election, called) = recorded();
-        nodes.push(Node::start_on(listener, config, election).expect("the node starts"));
+        nodes.push(
+            builder
+                .listener(listener)
+                .start(election)
+                .expect("the node starts"),
+        );
         calls.push(called);
     }
     let mut terms = Vec::new();
@@ -85,10 +89,8 @@ fn each_leader_has_a_term_of_its_own_and_is_told_when_it_ends() {
 fn the_log_is_compacted_after_many_elections() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (listener, addr) = listen();
-    let mut config = HostConfig::new(NodeId(1), dir.path(), &addr);
-    config.cluster = "tests".into();
-    config.flush = Flush::Never;
-    let host = Host::start_on(listener, config).expect("the host starts");
+    let builder = Host::builder(NodeId(1), dir.path(), &addr, "tests").flush(Flush::Never);
+    let host = builder.listener(listener).start().expect("the host starts");
     let members = vec![Member::voter(NodeId(1), addr)];
     let mut with_learner = members.clone();
     let learner = format!("{}:1", "nowhere".repeat(30));
@@ -97,8 +99,8 @@ fn the_log_is_compacted_after_many_elections() {
     let is_compacted = |node: &Node| node.status().first > 1;
     loop {
         let (election, calls) = recorded();
-        let group = GroupConfig::election(7, members.clone());
-        let node = host.open(group, election).expect("the group opens");
+        let group = host.group(7, members.clone()).election_only();
+        let node = group.start(election).expect("the group opens");
         let Ok(Call::Start(term)) = calls.recv_timeout(DEADLINE) else {
             panic!("the only voter leads");
         };

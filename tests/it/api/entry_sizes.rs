@@ -8,24 +8,28 @@ use super::*;
 const LONG: usize = 5 << 20;
 
 /// Node 1 has high limits, and the others have low ones.
-fn unequal(config: &mut Config) {
-    let group = &mut config.group;
-    group.proposal_timeout = DEADLINE;
-    group.election_timeout = Duration::from_secs(2);
-    if config.host.id == NodeId(1) {
-        (group.max_entry_bytes, group.segment_bytes) = (LONG, 64 << 20);
-        (group.max_append_bytes, group.max_inflight_bytes) = (32 << 20, 32 << 20);
+fn unequal(places: &Places, at: usize) -> Builder {
+    let low = places
+        .founder(at)
+        .proposal_timeout(DEADLINE)
+        .election_timeout(Duration::from_secs(2));
+    if at > 0 {
+        return low;
     }
+    low.max_entry_bytes(LONG)
+        .segment_bytes(64 << 20)
+        .max_append_bytes(32 << 20)
+        .max_inflight_bytes(32 << 20)
 }
 
 #[test]
 fn a_follower_takes_entries_and_appends_that_are_longer_than_its_own_limits() {
     let places = Places::new();
     let start = |at| {
-        let mut config = places.config(at);
-        unequal(&mut config);
         let journal = Journal::default();
-        Node::start(config, Machine::new(&journal)).expect("the node starts")
+        unequal(&places, at)
+            .start(Machine::new(&journal))
+            .expect("the node starts")
     };
     let nodes = [0, 1, 2].map(start);
     lead(&nodes, 1);
@@ -38,10 +42,12 @@ fn a_follower_takes_entries_and_appends_that_are_longer_than_its_own_limits() {
 
 #[test]
 fn a_leader_refuses_a_forwarded_command_by_its_limit_and_takes_the_others() {
-    let three = Three::start(unequal);
-    lead(&three.nodes, 2);
+    let places = Places::new();
+    let start = |at| unequal(&places, at).start(Machine::default());
+    let nodes = [0, 1, 2].map(|at| start(at).expect("the node starts"));
+    lead(&nodes, 2);
     let commands = [vec![1], vec![2; MAX_ENTRY + 1], vec![3]];
-    let pending = commands.map(|command| three.nodes[0].propose(&command).expect("there is room"));
+    let pending = commands.map(|command| nodes[0].propose(&command).expect("there is room"));
     let outcomes = pending.map(|pending| answer(pending).map(|reply| number(&reply)));
     let too_large = Err(ProposeError::TooLarge { max: MAX_ENTRY });
     assert_eq!(outcomes, [Ok(1), too_large, Ok(2)]);

@@ -58,7 +58,7 @@ fn all(mut events: Events) -> Vec<Event> {
 #[test]
 fn leaderships_are_reported_in_order_and_end_with_the_node() {
     for threads in PLANS {
-        let three = Three::start(|config| config.host.threads = threads.clone());
+        let three = Three::start(|builder| builder.threads(threads.clone()));
         let first = three.until_leader(&[0, 1, 2]);
         let left: Vec<usize> = (0..3).filter(|&at| at != first).collect();
         let awaited = three.nodes[left[0]].events();
@@ -88,7 +88,7 @@ fn leaderships_are_reported_in_order_and_end_with_the_node() {
 
 #[test]
 fn a_transfer_of_leadership_is_reported_on_both_sides() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let (old, new) = until_some("a transfer succeeds", || {
         let old = three.until_leader(&[0, 1, 2]);
         let new = three.follower_of(old);
@@ -176,7 +176,7 @@ fn committed_members_are_reported_learners_too_and_a_removed_node_hears_of_it() 
 #[test]
 fn a_slow_listener_delays_nothing_and_learns_how_many_events_it_missed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, _) = alone(dir.path(), |_| ());
+    let (node, _) = alone(dir.path(), |it| it);
     commit(
         &node,
         b"a leader changes members once it has committed an entry",
@@ -221,7 +221,7 @@ fn a_slow_listener_delays_nothing_and_learns_how_many_events_it_missed() {
 
 #[test]
 fn one_thread_follows_many_nodes_until_the_last_has_ended() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let mut merged = three.nodes[0].events();
     merged.merge(three.nodes[1].events());
     merged.merge(three.nodes[2].events());
@@ -252,7 +252,7 @@ fn one_thread_follows_many_nodes_until_the_last_has_ended() {
 fn the_last_event_is_the_fault_that_stopped_the_node() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, _) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, _) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let events = node.events();
         drop(node.propose(b"panic").expect("it is taken"));
         let mut events = all(events);
@@ -288,7 +288,7 @@ impl StateMachine for Waits {
 fn a_thread_of_the_node_does_not_wait_for_its_events() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (listener, addr) = listen();
-    let config = small(Config::new(
+    let builder = small(Node::builder(
         NodeId(1),
         dir.path(),
         vec![Member::voter(NodeId(1), addr)],
@@ -298,7 +298,10 @@ fn a_thread_of_the_node_does_not_wait_for_its_events() {
         events: events.clone(),
         told,
     };
-    let node = Node::start_on(listener, config, machine).expect("the node starts");
+    let node = builder
+        .listener(listener)
+        .start(machine)
+        .expect("the node starts");
     *events.lock().expect("no panic with the lock") = Some(node.events());
     commit(&node, b"x");
     assert_eq!(heard.recv_timeout(DEADLINE), Ok(WaitError::WouldDeadlock));

@@ -144,13 +144,13 @@ pub(super) fn snapshot_and_crash(node: &Node) {
 }
 
 pub(super) fn folder(places: &Places) -> PathBuf {
-    places.config(0).host.data_dir.join("group-0/feed")
+    places.data_dir(0).join("group-0/feed")
 }
 
 #[test]
 fn any_node_resumes_after_any_item_also_after_its_snapshot_and_a_crash() {
     let places = Places::new();
-    let start = |at| Node::start(places.config(at), in_sessions()).expect("it starts");
+    let start = |at| places.founder(at).start(in_sessions()).expect("it starts");
     let nodes = [0, 1, 2].map(start);
     lead(&nodes, 1);
     let session = session_of(&commit(&nodes[0], &request(Request::Open, "")).bytes);
@@ -195,9 +195,13 @@ fn any_node_resumes_after_any_item_also_after_its_snapshot_and_a_crash() {
 #[test]
 fn a_position_is_refused_after_a_restore_also_after_a_second_one_of_the_same_backup() {
     let places = Places::new();
-    let (backup, mut config) = (places.dir.path().join("backup"), places.config(0));
-    config.group.members.truncate(1);
-    let start = || Node::start(config.clone(), Words::default()).expect("it starts");
+    let backup = places.dir.path().join("backup");
+    let start = || {
+        places
+            .sole_founder()
+            .start(Words::default())
+            .expect("it starts")
+    };
     let mut node = start();
     let mut old = vec![commit_and_position(&node, b"saved")];
     let mut file = fs::File::create(&backup).expect("created");
@@ -205,8 +209,8 @@ fn a_position_is_refused_after_a_restore_also_after_a_second_one_of_the_same_bac
     for _ in 0..2 {
         old.push(commit_and_position(&node, b"lost"));
         node.shutdown().expect("it ends");
-        fs::remove_dir_all(&config.host.data_dir).expect("removed");
-        ringraft::restore(&backup, &config).expect("restored");
+        fs::remove_dir_all(places.data_dir(0)).expect("removed");
+        places.sole_founder().restore(&backup).expect("restored");
         node = start();
         let own = commit_and_position(&node, b"new");
         while commit(&node, b"new").index < old[old.len() - 1].index() {}
@@ -288,7 +292,7 @@ fn a_waiting_subscriber_is_told_that_its_node_was_removed() {
         }
     }
 
-    let three = Three::start(|_| {});
+    let three = Three::start(|it| it);
     lead(&three.nodes, 1);
     let position = commit_and_position(&three.nodes[2], b"before");
     let mut feed = three.nodes[2].subscribe_at(position).expect("it runs");
@@ -425,7 +429,7 @@ fn a_read_before_the_replay_names_the_last_entry_of_the_state_on_disk() {
             },
             SessionLimits::default(),
         );
-        Node::start(places.config(at), machine).expect("it starts")
+        places.founder(at).start(machine).expect("it starts")
     };
     let (nodes, plain) = ([0, 1, 2].map(start), request(Request::Plain, ""));
     let last = commit(&nodes[0], &plain).index;

@@ -8,9 +8,10 @@ use test_support::programs::ringraft;
 use super::*;
 
 fn quiescent_group() -> Three {
-    let three = Three::start(|config| {
-        config.group.election_timeout = Duration::from_millis(400);
-        config.group.rest_after = Some(Duration::from_secs(1));
+    let three = Three::start(|builder| {
+        builder
+            .election_timeout(Duration::from_millis(400))
+            .rest_after(Duration::from_secs(1))
     });
     until_fit_and_quiescent(&three);
     three
@@ -84,9 +85,10 @@ fn a_sole_voter_leads_on_and_is_unfit_while_its_state_machine_hangs() {
         (Threads::Shared, Unfit::Unresponsive),
     ] {
         let dir = TempDir::new().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| {
-            config.group.election_timeout = Duration::from_millis(100);
-            config.host.threads = threads;
+        let (node, journal) = alone(dir.path(), |builder| {
+            builder
+                .election_timeout(Duration::from_millis(100))
+                .threads(threads)
         });
         commit(&node, b"x");
         let term = node.status().term;

@@ -9,7 +9,7 @@ use crate::until;
 fn a_group_of_one_commits_by_itself_and_numbers_its_entries() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let mut last = 0;
         for n in 1..=50u64 {
             let reply = answer(node.propose(&n.to_le_bytes()).expect("it is taken")).expect("done");
@@ -43,7 +43,7 @@ fn a_group_of_one_commits_by_itself_and_numbers_its_entries() {
 #[test]
 fn every_node_accepts_commands_and_all_apply_the_same() {
     for threads in PLANS {
-        let three = Three::start(|config| config.host.threads = threads.clone());
+        let three = Three::start(|builder| builder.threads(threads.clone()));
         let mut under_way = Vec::new();
         for n in 0..200u32 {
             for (at, node) in three.nodes.iter().enumerate() {
@@ -76,10 +76,11 @@ fn every_node_accepts_commands_and_all_apply_the_same() {
 /// The acknowledgements that make room on the leader come on the same connections as the forwarded commands.
 #[test]
 fn a_leader_at_its_limit_answers_forwarded_commands_and_keeps_leading() {
-    let three = Three::start(|config| {
-        config.group.max_batch_bytes = 2 << 10;
-        config.group.max_append_bytes = 2 << 10;
-        config.group.max_uncommitted_bytes = 2 << 10;
+    let three = Three::start(|builder| {
+        builder
+            .max_batch_bytes(2 << 10)
+            .max_append_bytes(2 << 10)
+            .max_uncommitted_bytes(2 << 10)
     });
     let leader = three.until_leader(&[0, 1, 2]);
     let term = three.nodes[leader].status().term;
@@ -104,7 +105,7 @@ fn a_leader_at_its_limit_answers_forwarded_commands_and_keeps_leading() {
 
 #[test]
 fn long_commands_go_through_rings_segments_and_wire() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let long = |seed: u8, len: usize| (0..len).map(|n| n as u8 ^ seed).collect::<Vec<u8>>();
     // 60 times 64 KiB: several segments of 1 MiB.
@@ -139,7 +140,7 @@ fn long_commands_go_through_rings_segments_and_wire() {
 #[test]
 fn a_linearizable_read_on_any_node_sees_what_any_other_acknowledged() {
     for threads in PLANS {
-        let three = Three::start(|config| config.host.threads = threads.clone());
+        let three = Three::start(|builder| builder.threads(threads.clone()));
         for n in 1..=60 {
             commit(&three.nodes[n % 3], b"+");
             let seen = read(
@@ -169,7 +170,7 @@ fn a_linearizable_read_on_any_node_sees_what_any_other_acknowledged() {
 #[test]
 fn without_a_quorum_only_stale_reads_are_answered() {
     // The read's timeout is far beyond the two election timeouts in which the leader steps down.
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     commit(&three.nodes[0], b"+");
     let left = three.until_leader(&[0, 1, 2]);
     assert_eq!(read(&three.nodes[left], Consistency::Linearizable), 1);
@@ -203,7 +204,7 @@ fn without_a_quorum_only_stale_reads_are_answered() {
 
 #[test]
 fn ack_metadata_reaches_the_leader() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     // On a slow machine the leader may change at any time.
     let until_heard = |attached: &dyn Fn(u32) -> Vec<u8>| {
         until("a leader has heard from both", || {

@@ -11,8 +11,9 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ringraft::options::HasGroup;
 use ringraft::{
-    Builder, ChangeError, Config, Member, Node, NodeId, Role, StartError, StateMachine, Threads,
+    Builder, ChangeError, Member, Node, NodeId, Role, StartError, StateMachine, Threads,
 };
 use tempfile::TempDir;
 use test_support::ports::Ports;
@@ -22,20 +23,24 @@ use crate::{until, until_some};
 
 pub(super) const CLUSTER: &str = "members";
 
-pub(super) fn small(mut config: Config) -> Config {
-    config.host.connection_timeout = Duration::from_millis(900);
-    config.group.election_timeout = Duration::from_millis(300);
-    config.group.segment_bytes = 1 << 20;
-    config.group.max_entry_bytes = MAX_ENTRY;
-    config.group.max_pending = 1024;
-    config.group.propose_ring = 1024;
-    config
+pub(super) fn small(builder: Builder) -> Builder {
+    small_group(builder).connection_timeout(Duration::from_millis(900))
+}
+
+pub(super) fn small_group<T: HasGroup>(builder: Builder<T>) -> Builder<T> {
+    builder
+        .election_timeout(Duration::from_millis(300))
+        .segment_bytes(1 << 20)
+        .max_entry_bytes(MAX_ENTRY)
+        .max_pending(1024)
+        .propose_ring(1024)
 }
 
 /// Short time limits.
-pub(super) fn hasty(config: &mut Config) {
-    config.group.election_timeout = Duration::from_millis(300);
-    config.group.proposal_timeout = Duration::from_millis(600);
+pub(super) fn hasty(builder: Builder) -> Builder {
+    builder
+        .election_timeout(Duration::from_millis(300))
+        .proposal_timeout(Duration::from_millis(600))
 }
 
 pub(super) const PLANS: [Threads; 3] = [
@@ -52,26 +57,24 @@ pub(super) fn listen() -> (TcpListener, String) {
     (listener, addr)
 }
 
-/// The port and the configuration of a node without peers.
-pub(super) fn sole_member(dir: &Path) -> (TcpListener, Config) {
+/// The builder of a node without peers, on a free port.
+pub(super) fn sole_member(dir: &Path) -> Builder {
     let (listener, addr) = listen();
     let members = vec![Member::voter(NodeId(1), addr)];
-    (listener, small(Config::new(NodeId(1), dir, members)))
+    small(Node::builder(NodeId(1), dir, members)).listener(listener)
 }
 
 pub(super) fn start_alone(
     dir: &Path,
-    change: impl FnOnce(&mut Config),
+    change: impl FnOnce(Builder) -> Builder,
 ) -> Result<(Node, Journal), StartError> {
-    let (listener, mut config) = sole_member(dir);
-    change(&mut config);
     let journal = Journal::default();
     let machine = Machine::new(&journal);
-    Ok((Node::start_on(listener, config, machine)?, journal))
+    Ok((change(sole_member(dir)).start(machine)?, journal))
 }
 
 /// A node without peers that leads.
-pub(super) fn alone(dir: &Path, change: impl FnOnce(&mut Config)) -> (Node, Journal) {
+pub(super) fn alone(dir: &Path, change: impl FnOnce(Builder) -> Builder) -> (Node, Journal) {
     let (node, journal) = start_alone(dir, change).expect("the node starts");
     until("the only node leads", || node.status().role == Role::Leader);
     (node, journal)
@@ -94,26 +97,34 @@ pub(super) struct Three {
 }
 
 impl Three {
-    pub(super) fn start(change: impl Fn(&mut Config)) -> Self {
+    pub(super) fn start(change: impl Fn(Builder) -> Builder) -> Self {
         Self::start_with(Machine::new, change)
     }
 
     pub(super) fn start_with<M: StateMachine>(
         machine: impl Fn(&Journal) -> M,
-        change: impl Fn(&mut Config),
+        change: impl Fn(Builder) -> Builder,
+    ) -> Self {
+        Self::start_as(three_members(), machine, change)
+    }
+
+    /// Starts these members, from [`three_members`].
+    pub(super) fn start_as<M: StateMachine>(
+        (listeners, members): (Vec<TcpListener>, Vec<Member>),
+        machine: impl Fn(&Journal) -> M,
+        change: impl Fn(Builder) -> Builder,
     ) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (listeners, members) = three_members();
         let (mut nodes, mut journals) = (Vec::new(), Vec::new());
         for (id, listener) in (1..).zip(listeners) {
             let path = dir.path().join(format!("node-{id}"));
-            let mut config = small(Config::new(NodeId(id), path, members.clone()));
-            // Long, so that a slow machine with many tests does not cause elections.
-            config.group.election_timeout = Duration::from_secs(1);
-            change(&mut config);
+            let builder = small(Node::builder(NodeId(id), path, members.clone()))
+                // Long, so that a slow machine with many tests does not cause elections.
+                .election_timeout(Duration::from_secs(1))
+                .listener(listener);
             let journal = Journal::default();
             let machine = machine(&journal);
-            nodes.push(Node::start_on(listener, config, machine).expect("the node starts"));
+            nodes.push(change(builder).start(machine).expect("the node starts"));
             journals.push(journal);
         }
         let three = Self {
@@ -180,16 +191,22 @@ impl Places {
         self.dir.path().join(format!("node-{id}"))
     }
 
-    pub(super) fn config(&self, at: usize) -> Config {
-        let id = self.members[at].id;
-        let mut config = small(Config::new(id, self.path(id.0), self.members.clone()));
-        config.host.cluster = "places".into();
-        config.group.election_timeout = Duration::from_secs(1);
-        config
+    pub(super) fn data_dir(&self, at: usize) -> PathBuf {
+        self.path(self.members[at].id.0)
+    }
+
+    /// The builder of the founder `members[at]`.
+    pub(super) fn founder(&self, at: usize) -> Builder {
+        placed(&self.members[at], &self.data_dir(at), &self.members)
+    }
+
+    /// The builder of the first member, which founds a group alone.
+    pub(super) fn sole_founder(&self) -> Builder {
+        placed(&self.members[0], &self.data_dir(0), &self.members[..1])
     }
 
     pub(super) fn start(&self, at: usize, machine: impl StateMachine) -> Node {
-        Node::start(self.config(at), machine).expect("the node starts")
+        self.founder(at).start(machine).expect("the node starts")
     }
 
     /// The builder of a founder with a short log.
@@ -217,25 +234,27 @@ impl Places {
 
     /// Removes the data directory.
     pub(super) fn wipe(&self, at: usize) {
-        std::fs::remove_dir_all(self.config(at).host.data_dir).expect("it is removed");
+        std::fs::remove_dir_all(self.data_dir(at)).expect("it is removed");
     }
 
     /// Copies the data directory of a node that is stopped.
     pub(super) fn copy(&self, at: usize) {
-        copy_dir(
-            &self.config(at).host.data_dir,
-            &self.dir.path().join("copy"),
-        );
+        copy_dir(&self.data_dir(at), &self.dir.path().join("copy"));
     }
 
     /// Replaces the data directory by that copy.
     pub(super) fn roll_back(&self, at: usize) {
         self.wipe(at);
-        copy_dir(
-            &self.dir.path().join("copy"),
-            &self.config(at).host.data_dir,
-        );
+        copy_dir(&self.dir.path().join("copy"), &self.data_dir(at));
     }
+}
+
+/// The builder of a member of [`Places`], with any directory and list.
+pub(super) fn placed(own: &Member, dir: &Path, list: &[Member]) -> Builder {
+    small(Node::builder(own.id, dir, list.to_vec()))
+        .addr(&own.addr)
+        .cluster("places")
+        .election_timeout(Duration::from_secs(1))
 }
 
 pub(super) fn copy_dir(from: &Path, to: &Path) {
@@ -290,18 +309,17 @@ impl Nodes {
         let addr = self.addr(id);
         // A directory records the cluster.
         let cluster = if path.exists() { "" } else { self.cluster };
-        let mut config = Config::joining(NodeId(id), path, addr, cluster);
-        for founder in founders {
-            let member = Member::voter(NodeId(*founder), self.addr(*founder));
-            config.group.members.push(member);
-        }
-        config = small(config);
-        config.group.election_timeout = self.election_timeout;
-        config.group.heartbeat = Some(Duration::from_millis(50));
-        config.group.proposal_timeout = config.group.proposal_timeout.max(self.election_timeout);
+        let member = |id: &u32| Member::voter(NodeId(*id), self.addr(*id));
+        let members = founders.iter().map(member).collect();
+        let builder = small(Node::builder(NodeId(id), path, members))
+            .addr(addr)
+            .cluster(cluster)
+            .election_timeout(self.election_timeout)
+            .heartbeat(Duration::from_millis(50))
+            .proposal_timeout(self.election_timeout.max(Duration::from_secs(10)));
         let journal = Journal::default();
         let machine = Machine::new(&journal);
-        let node = Node::start(config, machine).expect("the node starts");
+        let node = builder.start(machine).expect("the node starts");
         self.running.insert(id, (node, journal));
     }
 

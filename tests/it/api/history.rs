@@ -82,9 +82,11 @@ fn running(places: &Places, tells_stamp: bool) -> ([OnDisk; 3], [Node; 3]) {
 }
 
 /// The start is refused, and so is the next one.
-fn assert_refused(config: &Config, machine: &OnDisk, says: &str) {
+fn assert_refused(builder: impl Fn() -> Builder, machine: &OnDisk, says: &str) {
     for _ in 0..2 {
-        let error = Node::start(config.clone(), machine.clone()).expect_err("another history");
+        let error = builder()
+            .start(machine.clone())
+            .expect_err("another history");
         assert!(matches!(error, StartError::ForeignState { .. }), "{error}");
         assert!(error.to_string().contains(says), "{error}");
     }
@@ -107,15 +109,14 @@ fn a_directory_that_has_not_run_refuses_an_old_state() {
     }
 
     let says = "nothing has been applied from it";
-    assert_refused(&places.config(0), &machines[0], says);
+    assert_refused(|| places.founder(0), &machines[0], says);
     places.wipe(0);
-    let mut joiner = places.config(0);
-    joiner.group.members.clear();
-    assert_refused(&joiner, &machines[0], says);
+    let joiner = || placed(&places.members[0], &places.data_dir(0), &[]);
+    assert_refused(joiner, &machines[0], says);
     places.wipe(0);
     for (at, machine) in machines.iter().enumerate() {
-        ringraft::restore(&backup, &places.config(at)).expect("it is restored");
-        assert_refused(&places.config(at), machine, says);
+        places.founder(at).restore(&backup).expect("it is restored");
+        assert_refused(|| places.founder(at), machine, says);
     }
 
     let nodes = [0, 1, 2].map(|at| places.start(at, OnDisk::default()));
@@ -127,10 +128,11 @@ fn a_directory_that_has_not_run_refuses_an_old_state() {
     lead(&nodes, 1);
     nodes[2].shutdown().expect("an orderly end");
     places.wipe(2);
-    let mut config = places.config(2);
-    config.group.rejoin_with_empty_dir = true;
+    let builder = || places.founder(2).rejoin_with_empty_dir(true);
     for _ in 0..2 {
-        let node = Node::start(config.clone(), machines[2].clone()).expect("it cannot know yet");
+        let node = builder()
+            .start(machines[2].clone())
+            .expect("it cannot know yet");
         let fault = until_some("it stops", || node.status().error);
         assert!(matches!(fault, Fault::ForeignState { .. }), "{fault}");
         assert!(node.shutdown().is_err());
@@ -143,7 +145,11 @@ fn a_state_whose_last_entry_is_not_that_of_the_log_is_refused() {
     let (machines, nodes) = running(&places, true);
     nodes[2].shutdown().expect("an orderly end");
     machines[2].saved().stamp.time_us += 1;
-    assert_refused(&places.config(2), &machines[2], "the log has another entry");
+    assert_refused(
+        || places.founder(2),
+        &machines[2],
+        "the log has another entry",
+    );
     machines[2].saved().stamp.time_us -= 1;
     let node = places.start(2, machines[2].clone());
     assert_eq!(read(&node, Consistency::Linearizable), 2);
@@ -172,9 +178,10 @@ fn a_state_ahead_of_the_log_answers_only_after_its_last_entry_was_compared() {
     lead(&nodes, 1);
     let rejoin = || {
         places.wipe(2);
-        let mut config = places.config(2);
-        config.group.rejoin_with_empty_dir = true;
-        Node::start(config, machines[2].clone()).expect("the operator vouches for it")
+        let builder = places.founder(2).rejoin_with_empty_dir(true);
+        builder
+            .start(machines[2].clone())
+            .expect("the operator vouches for it")
     };
     nodes[2].shutdown().expect("an orderly end");
     let node = rejoin();
@@ -200,14 +207,14 @@ fn a_reset_of_the_members_refuses_a_state_with_an_entry_that_the_log_had_lost() 
     for node in &nodes {
         node.shutdown().expect("an orderly end");
     }
-    let (config, cluster) = (places.config(0), nodes[0].status().cluster);
-    let disk = storage::Disk::new(config.host.data_dir.join("group-0"));
+    let cluster = nodes[0].status().cluster;
+    let disk = storage::Disk::new(places.data_dir(0).join("group-0"));
     let opened = storage::Log::open(disk, storage::Options::default(), cluster, 0, 1);
     let (mut log, recovered) = opened.expect("an intact log");
     log.reset_members(&recovered).expect("it is a member");
     log.close().expect("it is closed");
     machines[0].saved().index = recovered.last_index + 1;
-    assert_refused(&config, &machines[0], "the members were reset");
+    assert_refused(|| places.founder(0), &machines[0], "the members were reset");
 }
 
 /// Lets the leader add a learner that never runs.
@@ -241,9 +248,8 @@ fn a_state_ahead_of_its_log_keeps_the_members_of_the_gap() {
         let mut places = Places::new();
         let machines = [(); 3].map(|()| OnDisk::default());
         let start = |places: &Places, at: usize| {
-            let mut config = places.config(at);
-            short_log(&mut config.group);
-            Node::start(config, machines[at].clone()).expect("it starts")
+            let builder = short_log(places.founder(at));
+            builder.start(machines[at].clone()).expect("it starts")
         };
         let mut nodes = [0, 1, 2].map(|at| start(&places, at));
         lead(&nodes, 1);
@@ -276,9 +282,8 @@ fn a_snapshot_of_another_history_does_not_replace_the_log_at_the_next_start() {
     places.members.truncate(2);
     places.members[1].votes = false;
     let start = |at: usize| {
-        let mut config = places.config(at);
-        short_log(&mut config.group);
-        Node::start(config, Tally::default()).expect("it starts")
+        let builder = short_log(places.founder(at));
+        builder.start(Tally::default()).expect("it starts")
     };
     let commit_in_a_new_term = || {
         let voter = start(0);

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use ringraft::options::Group;
 use ringraft::{
-    Batch, Config, Consistency, Flush, GroupConfig, Host, HostConfig, Index, Member, Node, NodeId,
-    ProposeError, Role, ShutdownError, StateMachine,
+    Batch, Builder, Consistency, Flush, Host, Index, Member, Node, NodeId, ProposeError, Role,
+    ShutdownError, StateMachine,
 };
 use tempfile::TempDir;
 use test_support::ports::Ports;
 
-use super::{
-    DEADLINE, Journal, Machine, PLANS, Places, answer, number, small, three_members, until,
-};
+use super::harness::small_group;
+use super::{DEADLINE, Journal, Machine, PLANS, Places, answer, number, three_members, until};
 
 /// Three hosts, and the address of each.
 pub(super) struct Hosts {
@@ -45,7 +45,7 @@ impl Hosts {
     fn start_again(mut self) -> Self {
         let hosts = self.members.iter().map(|member| {
             let path = self.dir.path().join(format!("host-{}", member.id));
-            Host::start(host_config(member, path)).expect("the host starts")
+            host_builder(member, path).start().expect("the host starts")
         });
         self.hosts = hosts.collect();
         self
@@ -55,8 +55,12 @@ impl Hosts {
         self.dir.path().join(format!("host-{}/group-{id}", at + 1))
     }
 
+    pub(super) fn group(&self, at: usize, id: u32) -> Builder<Group> {
+        group_on(&self.hosts[at], id, &self.members)
+    }
+
     fn open(&self, at: usize, id: u32) -> Node {
-        let opened = self.hosts[at].open(group_config(id, &self.members), Machine::default());
+        let opened = self.group(at, id).start(Machine::default());
         opened.expect("the group opens")
     }
 
@@ -66,18 +70,13 @@ impl Hosts {
     }
 }
 
-pub(super) fn host_config(member: &Member, path: PathBuf) -> HostConfig {
-    let mut config = HostConfig::new(member.id, path, &member.addr);
-    config.cluster = "tests".into();
-    config
+pub(super) fn host_builder(member: &Member, path: PathBuf) -> Builder<Host> {
+    Host::builder(member.id, path, &member.addr, "tests")
 }
 
-pub(super) fn group_config(id: u32, members: &[Member]) -> GroupConfig {
-    let mut config = small(Config::new(NodeId(1), ".", members.to_vec())).group;
-    config.id = id;
+pub(super) fn group_on(host: &Host, id: u32, members: &[Member]) -> Builder<Group> {
     // Long, so that a slow machine causes no elections.
-    config.election_timeout = Duration::from_secs(1);
-    config
+    small_group(host.group(id, members.to_vec())).election_timeout(Duration::from_secs(1))
 }
 
 /// Proposes a command until it is applied, and returns the number of commands so far.
@@ -104,10 +103,13 @@ fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
         return test_support::skip::skip(reason);
     }
     let (mut listeners, members) = three_members();
-    let mut config = host_config(&members[0], dir.path().into());
-    (config.threads, config.flush) = (PLANS[2].clone(), Flush::IoUring);
-    let host = Host::start_on(listeners.remove(0), config).expect("the host starts");
-    let open = |id| host.open(group_config(id, &members[..1]), Machine::default());
+    let host = host_builder(&members[0], dir.path().into())
+        .threads(PLANS[2].clone())
+        .flush(Flush::IoUring)
+        .listener(listeners.remove(0))
+        .start()
+        .expect("the host starts");
+    let open = |id| group_on(&host, id, &members[..1]).start(Machine::default());
     let groups: Vec<Node> = (0..16).map(|id| open(id).expect("it opens")).collect();
     groups.iter().for_each(|node| _ = commit(node, b"first"));
     // A single group gets a journal only at a certain rate of flushes. Groups that flush together get one at any speed.
@@ -209,13 +211,13 @@ fn a_group_opens_and_closes_while_the_others_run() {
     for host in &hosts.hosts {
         host.shutdown().expect("an orderly shutdown");
     }
-    let late = hosts.hosts[0].open(group_config(8, &hosts.members), Machine::default());
+    let late = hosts.group(0, 8).start(Machine::default());
     let late = late.expect_err("the host has ended").to_string();
     assert!(late.contains("has been shut down"), "{late}");
     // Directory and address are free.
     for member in &hosts.members {
         let path = hosts.dir.path().join(format!("host-{}", member.id));
-        Host::start(host_config(member, path)).expect("it starts again");
+        host_builder(member, path).start().expect("it starts again");
     }
 }
 
@@ -239,7 +241,7 @@ fn a_shutdown_returns_when_the_state_machine_is_dropped() {
     let machine = Slow {
         _held: held.clone(),
     };
-    let node = hosts.hosts[0].open(group_config(1, &hosts.members), machine);
+    let node = hosts.group(0, 1).start(machine);
     node.expect("it opens")
         .shutdown()
         .expect("an orderly shutdown");
@@ -295,10 +297,9 @@ fn a_blocked_state_machine_with_its_own_thread_delays_no_other_group() {
     assert_eq!(commit(&steady[0], b"x"), 1);
     let journal = Journal::default();
     let open = |at: usize| {
-        let mut config = group_config(2, &hosts.members);
-        config.own_apply_thread = true;
+        let builder = hosts.group(at, 2).own_apply_thread(true);
         let machine = Machine::new(&journal);
-        hosts.hosts[at].open(config, machine).expect("it opens")
+        builder.start(machine).expect("it opens")
     };
     let blocked: Vec<Node> = (0..3).map(open).collect();
     blocked[0].wait_for_leader(DEADLINE).expect("a leader");
@@ -336,16 +337,16 @@ fn user_code_cannot_wait_for_another_group_of_its_host() {
 fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
     let places = Places::new();
     let member = places.members[0].clone();
-    let config = host_config(&member, places.path(1));
-    let host = Host::start(config.clone()).expect("the host starts");
+    let start = || host_builder(&member, places.path(1)).start();
+    let host = start().expect("the host starts");
     let journal = Journal::default();
     let nodes: Vec<Node> = (0..3)
         .map(|id| {
-            let mut config = group_config(id, std::slice::from_ref(&member));
-            config.election_timeout = Duration::from_millis(300);
-            config.proposal_timeout = Duration::from_millis(600);
+            let builder = group_on(&host, id, std::slice::from_ref(&member))
+                .election_timeout(Duration::from_millis(300))
+                .proposal_timeout(Duration::from_millis(600));
             let machine = Machine::new(&journal);
-            host.open(config, machine).expect("it opens")
+            builder.start(machine).expect("it opens")
         })
         .collect();
     for node in &nodes {
@@ -363,7 +364,7 @@ fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
     );
     gate.open();
     until("a second call succeeds", || host.shutdown().is_ok());
-    Host::start(config).expect("directory and address are free");
+    start().expect("directory and address are free");
 }
 
 /// A state machine whose state is on a disk that does not answer for a while.
@@ -385,14 +386,10 @@ fn a_host_gives_up_on_a_state_machine_that_hangs_in_open() {
     let hosts = Hosts::start();
     let host = &hosts.hosts[0];
     let steady = hosts.open(0, 1);
-    let config = |id| {
-        let mut config = group_config(id, &hosts.members);
-        config.proposal_timeout = config.election_timeout;
-        config
-    };
+    let group = hosts.group(0, 2).proposal_timeout(Duration::from_secs(1));
     let (release, blocked) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
-        let opener = scope.spawn(|| host.open(config(2), Unreachable(blocked)));
+        let opener = scope.spawn(|| group.start(Unreachable(blocked)));
         until("it is being opened", || host.groups() == [1, 2]);
         let error = host.shutdown().expect_err("open does not return");
         let ShutdownError::StillRunning { stages, .. } = &error else {
@@ -401,10 +398,7 @@ fn a_host_gives_up_on_a_state_machine_that_hangs_in_open() {
         assert_eq!(stages, &["open"], "{error}");
         let late = steady.propose(b"x").expect_err("the others have ended");
         assert_eq!(late, ProposeError::Stopped);
-        let in_use = Host::start(host_config(
-            &hosts.members[0],
-            hosts.dir.path().join("host-1"),
-        ));
+        let in_use = host_builder(&hosts.members[0], hosts.dir.path().join("host-1")).start();
         let in_use = in_use.expect_err("one of its groups is being opened");
         assert!(in_use.to_string().contains("in use"), "{in_use}");
         drop(release);
@@ -412,7 +406,9 @@ fn a_host_gives_up_on_a_state_machine_that_hangs_in_open() {
     });
     until("a second call succeeds", || host.shutdown().is_ok());
     let path = hosts.dir.path().join("host-1");
-    Host::start(host_config(&hosts.members[0], path)).expect("directory and address are free");
+    host_builder(&hosts.members[0], path)
+        .start()
+        .expect("directory and address are free");
 }
 
 /// Groups are opened until the host refuses; none of them may keep it from ending.
@@ -425,7 +421,7 @@ fn a_host_shuts_down_while_groups_are_being_opened() {
             .map(|opener| {
                 let members = &hosts.members;
                 scope.spawn(move || {
-                    let open = |id| host.open(group_config(id, members), Machine::default());
+                    let open = |id| group_on(host, id, members).start(Machine::default());
                     let mut nodes = Vec::new(); // A group closes with its last handle.
                     loop {
                         match open(2 * nodes.len() as u32 + opener) {
@@ -450,37 +446,34 @@ fn a_host_shuts_down_while_groups_are_being_opened() {
 fn a_host_refuses_what_would_mix_groups_or_clusters() {
     let hosts = Hosts::start();
     let _open = hosts.open(0, 5);
-    let refused = |host: &Host, config: GroupConfig, machine: Machine| {
-        host.open(config, machine)
+    let refused = |group: Builder<Group>| {
+        group
+            .start(Machine::default())
             .expect_err("it is refused")
             .to_string()
     };
-    let twice = refused(
-        &hosts.hosts[0],
-        group_config(5, &hosts.members),
-        Machine::default(),
-    );
+    let twice = refused(hosts.group(0, 5));
     assert!(twice.contains("group 5 is open on this host"), "{twice}");
 
     let other = hosts.members[1..].to_vec();
-    let not_a_member = refused(&hosts.hosts[0], group_config(6, &other), Machine::default());
+    let not_a_member = refused(group_on(&hosts.hosts[0], 6, &other));
     assert!(not_a_member.contains("not in the list"), "{not_a_member}");
     assert_eq!(hosts.hosts[0].groups(), [5], "the number is free again");
 
     let member = &hosts.members[0];
     let path = || hosts.dir.path().join("host-1");
-    let unnamed = HostConfig::new(member.id, path(), &member.addr);
-    let unnamed = Host::start(unnamed)
-        .expect_err("it has no name")
-        .to_string();
+    let unnamed = Host::builder(member.id, path(), &member.addr, "");
+    let unnamed = unnamed.start().expect_err("it has no name").to_string();
     assert!(unnamed.contains("a name in common"), "{unnamed}");
-    let in_use = Host::start(host_config(member, path())).expect_err("it is in use");
+    let in_use = host_builder(member, path())
+        .start()
+        .expect_err("it is in use");
     assert!(in_use.to_string().contains("in use"), "{in_use}");
 
     hosts.hosts[0].shutdown().expect("an orderly shutdown");
-    let mut foreign = host_config(member, path());
-    foreign.cluster = "another".into();
-    let foreign = Host::start(foreign)
+    let foreign = host_builder(member, path())
+        .cluster("another")
+        .start()
         .expect_err("it belongs to another")
         .to_string();
     assert!(foreign.contains("cluster"), "{foreign}");
@@ -499,7 +492,7 @@ fn a_host_refuses_the_directory_of_another_group_or_node() {
     let path = |id: u32, group: &str| hosts.dir.path().join(format!("host-{id}/{group}"));
     let rename = |from: &PathBuf, to: &PathBuf| std::fs::rename(from, to).expect("renamed");
     let refused = |group: u32| {
-        let opened = hosts.hosts[0].open(group_config(group, &hosts.members), Machine::default());
+        let opened = hosts.group(0, group).start(Machine::default());
         opened.expect_err("it belongs to another").to_string()
     };
 
@@ -518,9 +511,9 @@ fn a_host_refuses_the_directory_of_another_group_or_node() {
     assert_eq!(commit(&steady[0], b"x"), 1, "the others continue");
 
     hosts.hosts[0].shutdown().expect("an orderly shutdown");
-    let mut config = host_config(&hosts.members[0], hosts.dir.path().join("host-1"));
-    config.id = NodeId(4);
-    let other_node = Host::start(config).expect_err("it is node 1").to_string();
+    let fourth = Member::voter(NodeId(4), &hosts.members[0].addr);
+    let builder = host_builder(&fourth, hosts.dir.path().join("host-1"));
+    let other_node = builder.start().expect_err("it is node 1").to_string();
     assert!(other_node.contains("belongs to node 1"), "{other_node}");
 }
 
@@ -531,14 +524,14 @@ fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
     let steady = hosts.open_all(1);
     let mut members = hosts.members.clone();
     members[2] = Member::voter(NodeId(3), "no-such-host.invalid:7100");
-    let open = |at: usize| hosts.hosts[at].open(group_config(9, &members), Machine::default());
+    let open = |at: usize| group_on(&hosts.hosts[at], 9, &members).start(Machine::default());
     let two = [0, 1].map(|at| open(at).expect("the name may resolve later"));
     assert_eq!(commit(&two[0], b"x"), 1);
 
     hosts.hosts[2].shutdown().expect("an orderly shutdown");
     assert_eq!(commit(&steady[0], b"x"), 1);
     let path = hosts.dir.path().join("host-3");
-    let restarted = Host::start(host_config(&hosts.members[2], path));
+    let restarted = host_builder(&hosts.members[2], path).start();
     hosts.hosts[2] = restarted.expect("directory and address are free");
     let back = hosts.open(2, 1);
     let reply = back.until_applied(2).and_then(answer);
@@ -553,7 +546,7 @@ fn a_group_that_was_founded_twice_does_not_mix() {
     let three: Vec<Node> = (0..2).map(|at| hosts.open(at, 1)).collect();
     assert_eq!(commit(&three[0], b"x"), 1);
     let other = [hosts.members[0].clone(), hosts.members[2].clone()];
-    let stray = hosts.hosts[2].open(group_config(1, &other), Machine::default());
+    let stray = group_on(&hosts.hosts[2], 1, &other).start(Machine::default());
     let stray = stray.expect("its directory is empty");
     // It has no entries, and the other side has: it gives up its own founding.
     until("it has dropped its own members", || {

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringraft::{
-    Batch, CapturedState, Config, Consistency, Fault, Member, Node, NodeId, ProposeError,
-    ReadError, Role, ShutdownError, StateMachine, Threads,
+    Batch, CapturedState, Consistency, Fault, Member, Node, NodeId, ProposeError, ReadError, Role,
+    ShutdownError, StateMachine, Threads,
 };
 use test_support::ports::Ports;
 
@@ -22,7 +22,7 @@ fn a_failing_state_machine_stops_its_node_and_answers_all_requests() {
     for threads in PLANS {
         for (bad, says) in [(&b"panic"[..], "panicked"), (b"error", "error")] {
             let dir = tempfile::tempdir().expect("a temporary directory");
-            let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+            let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
             let gate = journal.shut();
             let before = node.propose(b"good").expect("it is taken");
             gate.until_apply_blocks();
@@ -63,7 +63,7 @@ fn a_failing_state_machine_stops_its_node_and_answers_all_requests() {
 #[test]
 fn time_limits_of_any_length_are_accepted() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, _) = alone(dir.path(), |_| ());
+    let (node, _) = alone(dir.path(), |it| it);
     for limit in [Duration::MAX, Duration::from_secs(u64::MAX / 2)] {
         assert_eq!(node.wait_for_leader(limit), Ok(NodeId(1)));
         let pending = node.propose(b"x").expect("it is taken");
@@ -117,10 +117,7 @@ impl StateMachine for Touchy {
 #[test]
 fn errors_are_sentences_with_the_message_of_the_panic() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let start = |machine: Touchy| {
-        let (listener, config) = sole_member(dir.path());
-        Node::start_on(listener, config, machine)
-    };
+    let start = |machine: Touchy| sole_member(dir.path()).start(machine);
     let node = start(Touchy::Writing).expect("the node starts");
     until("it leads", || node.status().role == Role::Leader);
     commit(&node, b"x");
@@ -167,18 +164,19 @@ fn a_peer_with_an_unknown_host_name_counts_as_down() {
     let nodes: Vec<Node> = (1..)
         .zip(&addrs)
         .map(|(id, addr)| {
-            let mut config =
-                Config::new(NodeId(id), dir.path().join(id.to_string()), members.clone());
-            config.host.listen = Some(addr.replace("127.0.0.1", "0.0.0.0"));
-            Node::start(small(config), machine()).expect("the node starts")
+            let builder =
+                Node::builder(NodeId(id), dir.path().join(id.to_string()), members.clone())
+                    .listen(addr.replace("127.0.0.1", "0.0.0.0"));
+            small(builder).start(machine()).expect("the node starts")
         })
         .collect();
     until("two of three lead", || {
         nodes.iter().all(|node| node.leader().is_some())
     });
-    let mut config = Config::new(NodeId(1), dir.path().join("other"), members);
-    config.host.listen = Some(unknown.clone());
-    let error = Node::start(small(config), machine())
+    let builder =
+        Node::builder(NodeId(1), dir.path().join("other"), members).listen(unknown.clone());
+    let error = small(builder)
+        .start(machine())
         .expect_err("its own address it needs")
         .to_string();
     assert!(
@@ -191,7 +189,7 @@ fn a_peer_with_an_unknown_host_name_counts_as_down() {
 fn a_panic_in_a_query_is_an_error_of_its_caller_and_the_node_goes_on() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, _) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, _) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         commit(&node, b"1");
         let consistencies = [
             Consistency::Stale,
@@ -212,10 +210,7 @@ fn a_panic_in_a_query_is_an_error_of_its_caller_and_the_node_goes_on() {
 #[test]
 fn shutdown_answers_every_request() {
     for threads in PLANS {
-        let three = Three::start(|config| {
-            config.host.threads = threads.clone();
-            hasty(config);
-        });
+        let three = Three::start(|builder| hasty(builder.threads(threads.clone())));
         let leader = three.until_leader(&[0, 1, 2]);
         let node = &three.nodes[leader];
         for at in (0..3).filter(|&at| at != leader) {
@@ -256,7 +251,7 @@ fn shutdown_answers_every_request() {
 fn shutdown_finishes_accepted_requests() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let waiting: Vec<_> = (0..500)
             .map(|_| node.propose(b"x").expect("it is taken"))
             .collect();
@@ -274,7 +269,7 @@ fn a_restart_replays_the_log_in_order_after_a_shutdown_and_after_a_crash() {
     let mut acknowledged: Vec<Vec<u8>> = Vec::new();
     let payload = vec![b'.'; 20_000]; // 60 per round: more than a segment.
     for (round, threads) in PLANS.iter().cycle().take(4).enumerate() {
-        let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         until("the log is replayed", || {
             journal.count() >= acknowledged.len() as u64
         });
@@ -304,8 +299,8 @@ fn a_restart_replays_the_log_in_order_after_a_shutdown_and_after_a_crash() {
 fn a_directory_is_used_by_one_process_and_one_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let named = dir.path().display().to_string();
-    let (node, _) = alone(dir.path(), |_| ());
-    let error = start_alone(dir.path(), |_| ())
+    let (node, _) = alone(dir.path(), |it| it);
+    let error = start_alone(dir.path(), |it| it)
         .expect_err("the directory is in use")
         .to_string();
     assert!(
@@ -315,14 +310,14 @@ fn a_directory_is_used_by_one_process_and_one_cluster() {
     commit(&node, b"the first is not disturbed");
     node.shutdown().expect("an orderly shutdown");
 
-    let error = start_alone(dir.path(), |config| config.host.cluster = "another".into())
+    let error = start_alone(dir.path(), |builder| builder.cluster("another"))
         .expect_err("the directory is another cluster's")
         .to_string();
     assert!(
         error.contains(&named) && error.contains("cluster"),
         "{error}"
     );
-    let (node, journal) = alone(dir.path(), |_| ());
+    let (node, journal) = alone(dir.path(), |it| it);
     until("nothing was changed by the attempts", || {
         journal.count() == 1
     });
@@ -332,7 +327,7 @@ fn a_directory_is_used_by_one_process_and_one_cluster() {
 #[test]
 fn the_state_machine_is_notified_of_terms_and_leadership() {
     for threads in PLANS {
-        let three = Three::start(|config| config.host.threads = threads.clone());
+        let three = Three::start(|builder| builder.threads(threads.clone()));
         let first = three.until_leader(&[0, 1, 2]);
         let first_term = three.nodes[first].status().term;
         commit(&three.nodes[first], b"x");
@@ -398,10 +393,10 @@ fn an_embedder_can_drive_a_node_from_its_own_loop() {
     let mut ports = Ports::claim();
     let addr = format!("127.0.0.1:{}", ports.next());
     let members = vec![Member::voter(NodeId(1), addr)];
-    let config = small(Config::new(NodeId(1), dir.path(), members));
+    let builder = small(Node::builder(NodeId(1), dir.path(), members));
     let journal = Journal::default();
     let machine = Machine::new(&journal);
-    let (node, mut driver) = Node::start_driven(config, machine).expect("the node starts");
+    let (node, mut driver) = builder.driven().start(machine).expect("the node starts");
 
     let turn = |driver: &mut ringraft::Driver| {
         if !driver.poll() {
@@ -458,7 +453,7 @@ fn an_embedder_can_drive_a_node_from_its_own_loop() {
 #[test]
 fn a_log_without_its_first_segment_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, _journal) = alone(dir.path(), |_| ());
+    let (node, _journal) = alone(dir.path(), |it| it);
     let long = vec![7; 60_000];
     for _ in 0..20 {
         commit(&node, &long);
@@ -466,7 +461,7 @@ fn a_log_without_its_first_segment_is_refused() {
     node.shutdown().expect("an orderly shutdown");
     let log = dir.path().join("group-0/log");
     std::fs::remove_file(log.join("0000000000000001.seg")).expect("there is a first segment");
-    let error = start_alone(dir.path(), |_| ())
+    let error = start_alone(dir.path(), |it| it)
         .map(drop)
         .expect_err("those entries are more than one segment");
     let error = error.to_string();

@@ -22,9 +22,10 @@ fn expires_after(node: &Node) -> Duration {
 fn a_short_limit_beside_a_long_one_is_kept() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| {
-            config.host.threads = threads.clone();
-            config.group.proposal_timeout = Duration::from_secs(60);
+        let (node, journal) = alone(dir.path(), |builder| {
+            builder
+                .threads(threads.clone())
+                .proposal_timeout(Duration::from_secs(60))
         });
         let gate = journal.shut();
         let long = node.propose(b"long").expect("it is taken");
@@ -48,8 +49,8 @@ fn a_short_limit_beside_a_long_one_is_kept() {
 #[test]
 fn a_short_limit_wakes_the_thread_that_sleeps_until_a_long_one() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |config| {
-        config.group.proposal_timeout = Duration::from_secs(60);
+    let (node, journal) = alone(dir.path(), |builder| {
+        builder.proposal_timeout(Duration::from_secs(60))
     });
     let gate = journal.shut();
     let long = node.propose(b"long").expect("it is taken");
@@ -64,7 +65,7 @@ fn a_short_limit_wakes_the_thread_that_sleeps_until_a_long_one() {
 #[test]
 fn limits_from_many_threads_are_all_kept() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |_| ());
+    let (node, journal) = alone(dir.path(), |it| it);
     let gate = journal.shut();
     std::thread::scope(|scope| {
         for thread in 0..4 {

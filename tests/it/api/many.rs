@@ -39,7 +39,7 @@ fn pluses(count: u64) -> Vec<(u64, &'static str)> {
 
 #[test]
 fn short_and_long_commands_are_applied_in_order_from_a_leader_and_a_follower() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let len = |tag: u64| match tag {
         0 | 200 | 201 | 699 => 257,
@@ -65,7 +65,7 @@ fn short_and_long_commands_are_applied_in_order_from_a_leader_and_a_follower() {
 #[test]
 fn a_full_table_accepts_a_prefix() {
     let dir = TempDir::new().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |config| config.group.max_pending = 256);
+    let (node, journal) = alone(dir.path(), |builder| builder.max_pending(256));
     let (mut queue, commands) = (queue_of(&node), pluses(300));
     let id = queue.id();
     assert_eq!(node.propose_many_to(id, &commands[..10]), Ok(10));
@@ -86,9 +86,8 @@ fn a_full_table_accepts_a_prefix() {
 #[test]
 fn a_full_ring_accepts_a_prefix_and_the_rest_takes_no_slots() {
     let dir = TempDir::new().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |config| {
-        config.host.threads = Threads::Shared;
-        config.group.propose_ring = 64;
+    let (node, journal) = alone(dir.path(), |builder| {
+        builder.threads(Threads::Shared).propose_ring(64)
     });
     // The only thread of the node is blocked, so nothing leaves the ring.
     let gate = journal.shut();
@@ -108,7 +107,7 @@ fn a_full_ring_accepts_a_prefix_and_the_rest_takes_no_slots() {
 #[test]
 fn the_error_is_that_of_the_first_command() {
     let dir = TempDir::new().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |_| ());
+    let (node, journal) = alone(dir.path(), |it| it);
     let mut queue = queue_of(&node);
     let (id, long) = (queue.id(), vec![0; MAX_ENTRY + 1]);
     let commands: [(u64, &[u8]); 4] = [(0, b"a"), (1, b"b"), (2, &long), (3, b"c")];
@@ -132,7 +131,7 @@ fn the_error_is_that_of_the_first_command() {
 #[test]
 fn each_command_has_its_time_limit() {
     let dir = TempDir::new().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |_| ());
+    let (node, journal) = alone(dir.path(), |it| it);
     let (mut queue, gate) = (queue_of(&node), journal.shut());
     let hasty = node.with_timeout(Duration::from_millis(20));
     assert_eq!(hasty.propose_many_to(queue.id(), &pluses(200)), Ok(200));
@@ -155,7 +154,7 @@ fn a_panic_of_as_ref_leaves_nothing_behind() {
         }
     }
     let dir = TempDir::new().expect("a temporary directory");
-    let (node, _) = alone(dir.path(), |_| ());
+    let (node, _) = alone(dir.path(), |it| it);
     let queue = queue_of(&node);
     let commands = [(0, Command(true)), (1, Command(true)), (2, Command(false))];
     let call = || node.propose_many_to(queue.id(), &commands);
@@ -168,7 +167,7 @@ fn a_panic_of_as_ref_leaves_nothing_behind() {
 fn commands_before_one_that_stops_the_node_have_their_replies() {
     for last in ["panic", "error"] {
         let dir = TempDir::new().expect("a temporary directory");
-        let (node, _) = alone(dir.path(), |_| ());
+        let (node, _) = alone(dir.path(), |it| it);
         let mut queue = queue_of(&node);
         let commands = [(0, "+"), (1, "+"), (2, last)];
         assert_eq!(node.propose_many_to(queue.id(), &commands), Ok(3));
@@ -196,11 +195,9 @@ fn a_slow_command_does_not_hold_back_the_answers_before_it() {
     }
     for threads in PLANS {
         let places = Places::new();
-        let mut config = places.config(0);
-        config.group.members.truncate(1);
-        config.host.threads = threads;
+        let builder = places.sole_founder().threads(threads);
         let (test, waits) = mpsc::channel();
-        let node = Node::start(config, Waiting(waits)).expect("the node starts");
+        let node = builder.start(Waiting(waits)).expect("the node starts");
         node.wait_for_leader(DEADLINE).expect("it leads");
         let mut queue = queue_of(&node);
         let commands = [(0, "+"), (1, "+"), (2, "wait")];

@@ -7,7 +7,7 @@ use crate::until;
 
 #[test]
 fn the_leader_receives_messages_of_every_member_and_appends_nothing() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     commit(&three.nodes[leader], b"1");
     let last = three.nodes[leader].status().last;

@@ -5,6 +5,7 @@ mod answers;
 mod backup;
 mod blocking;
 mod clients;
+mod compat;
 mod counts;
 mod digests;
 mod driven;
@@ -61,13 +62,13 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use ringraft::{
-    Batch, Config, Consistency, Index, Member, Node, NodeId, Pending, ReadError, Reply, Role,
+    Batch, Builder, Consistency, Index, Member, Node, NodeId, Pending, ReadError, Reply, Role,
     StartError, StateMachine, Term, Threads,
 };
 use tempfile::TempDir;
 
 use self::harness::{
-    Nodes, PLANS, Places, Three, alone, copy_dir, hasty, lead, listen, small, sole_member,
+    Nodes, PLANS, Places, Three, alone, copy_dir, hasty, lead, listen, placed, small, sole_member,
     start_alone, three_members,
 };
 use crate::{DEADLINE, until, until_some};

@@ -5,15 +5,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ringraft::compat::GroupConfig;
 use ringraft::session::{Request, SessionLimits};
 use ringraft::sim::TestCluster;
 use ringraft::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, Consistency, DurableState, GroupConfig,
-    Host, Index, Node, NodeId, ReadError, Session, Sessions, StartError, StateMachine,
+    Batch, Builder, CapturedState, Checkpoint, CheckpointFlush, Consistency, DurableState, Host,
+    Index, Node, NodeId, ReadError, Session, Sessions, StartError, StateMachine,
 };
 
 use super::history::{add_learner, compact_and_stop};
-use super::hosts::{group_config, host_config};
+use super::hosts::{group_on, host_builder};
 use super::{DEADLINE, Journal, Places, alone, answer, commit, lead, read, until};
 
 /// The state that outlasts the processes of a [`Tally`].
@@ -145,12 +146,18 @@ impl DurableState for Tally {
 }
 
 /// Each snapshot compacts the log by whole segments of 64 KiB.
-pub(super) fn short_log(group: &mut GroupConfig) {
-    (
-        group.trailing_entries,
-        group.max_entry_bytes,
-        group.segment_bytes,
-    ) = (0, 8192, 65536);
+pub(super) fn short_log(builder: Builder) -> Builder {
+    builder
+        .trailing_entries(0)
+        .max_entry_bytes(8192)
+        .segment_bytes(65536)
+}
+
+/// [`short_log`] for a [`TestCluster`].
+pub(super) fn short_simulated_log(group: &mut GroupConfig) {
+    group.trailing_entries = 0;
+    group.max_entry_bytes = 8192;
+    group.segment_bytes = 65536;
 }
 
 /// The only member of a group with a short log.
@@ -158,10 +165,7 @@ pub(super) fn start_single(
     places: &Places,
     machine: impl StateMachine,
 ) -> Result<Node, StartError> {
-    let mut config = places.config(0);
-    config.group.members.truncate(1);
-    short_log(&mut config.group);
-    Node::start(config, machine)
+    short_log(places.sole_founder()).start(machine)
 }
 
 /// Fills three segments with 24 commands, and takes two snapshots: the log is compacted up to the older one.
@@ -176,9 +180,8 @@ pub(super) fn fill_and_snapshot(node: &Node) {
 fn the_state_is_copied_only_for_a_follower_or_a_backup() {
     let (places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
     let start = |at: usize| {
-        let mut config = places.config(at);
-        short_log(&mut config.group);
-        Node::start(config, Tally::on(&disks[at])).expect("it starts")
+        let builder = short_log(places.founder(at));
+        builder.start(Tally::on(&disks[at])).expect("it starts")
     };
     let copies = || {
         disks
@@ -211,10 +214,11 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
     let mut file = std::fs::File::create(&backup).expect("created");
     nodes[0].export_snapshot(&mut file).expect("exported");
     let elsewhere = Places::new();
-    let mut config = elsewhere.config(0);
-    config.group.members.truncate(1);
-    ringraft::restore(&backup, &config).expect("restored");
-    let restored = Node::start(config, Tally::on(&Arc::default())).expect("it starts");
+    let builder = elsewhere.sole_founder();
+    builder.restore(&backup).expect("restored");
+    let restored = builder
+        .start(Tally::on(&Arc::default()))
+        .expect("it starts");
     assert_eq!(read(&restored, Consistency::Linearizable), 26);
 }
 
@@ -264,11 +268,10 @@ fn sessions_and_timers_continue_from_a_checkpoint() {
 fn a_checkpoint_ahead_of_its_log_keeps_the_members_settings_and_timers_of_the_gap() {
     let (mut places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
     let start = |places: &Places, at: usize| {
-        let mut config = places.config(at);
-        short_log(&mut config.group);
+        let builder = short_log(places.founder(at));
         let machine = Sessions::new(Tally::on(&disks[at]), SessionLimits::default());
         let metrics = machine.metrics();
-        (Node::start(config, machine).expect("it starts"), metrics)
+        (builder.start(machine).expect("it starts"), metrics)
     };
     let encoded = |request: Request, command: &[u8]| {
         let mut bytes = Vec::new();
@@ -333,7 +336,7 @@ fn a_state_without_checkpoints_does_not_start_once_it_had_a_timer() {
                 WithoutCheckpoints(Tally::default(), stored.clone()),
             )
         };
-        let file = places.config(0).host.data_dir.join("group-0/timers");
+        let file = places.data_dir(0).join("group-0/timers");
         let node = start_single(&places, Tally::default()).expect("it starts");
         commit(&node, b"timer 1 cancel");
         assert!(!file.exists());
@@ -380,9 +383,9 @@ fn a_state_that_does_not_fit_its_log_is_refused_and_nothing_changes() {
 }
 
 fn single_host(places: &Places, bytes_per_second: Option<u64>) -> Host {
-    let mut config = host_config(&places.members[0], places.dir.path().into());
-    config.snapshot_bytes_per_second = bytes_per_second;
-    Host::start(config).expect("it starts")
+    let builder = host_builder(&places.members[0], places.dir.path().into())
+        .snapshot_bytes_per_second(bytes_per_second);
+    builder.start().expect("it starts")
 }
 
 #[test]
@@ -390,7 +393,8 @@ fn a_snapshot_that_hangs_delays_no_other_group() {
     let places = Places::new();
     let (host, gate) = (single_host(&places, None), Journal::default());
     let open = |id, machine| {
-        host.open(group_config(id, &places.members[..1]), machine)
+        group_on(&host, id, &places.members[..1])
+            .start(machine)
             .expect("it opens")
     };
     let (slow, other) = (
@@ -423,7 +427,8 @@ fn the_limit_of_snapshots_bounds_the_sum_of_all_groups() {
             padding: 256 << 10,
             ..Tally::default()
         };
-        host.open(group_config(id, &places.members[..1]), machine)
+        group_on(&host, id, &places.members[..1])
+            .start(machine)
             .expect("it opens")
     };
     let nodes = [1, 2, 3, 4].map(open);
@@ -447,7 +452,7 @@ fn a_follower_catches_up_by_one_snapshot_under_load() {
         ..Tally::default()
     };
     let mut cluster = TestCluster::configured(1, 3, machine, |group| {
-        short_log(group);
+        short_simulated_log(group);
         (group.snapshot_every_entries, group.snapshot_window_bytes) = (Some(16), 2 << 10);
     });
     let leader = cluster.leader();
@@ -487,7 +492,7 @@ fn a_follower_catches_up_by_one_snapshot_under_load() {
 #[test]
 fn a_read_on_a_node_that_lags_fails_at_once_if_asked_to() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (node, journal) = alone(dir.path(), |_| ());
+    let (node, journal) = alone(dir.path(), |it| it);
     let last = commit(&node, b"x").index + 10;
     let gate = journal.shut();
     let pending: Vec<_> = (0..10)

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use ringraft::sim::TestCluster;
 use ringraft::{
-    Batch, Builder, CapturedState, Node, NodeId, Position, StateDigest, StateMachine,
-    SubscribeError,
+    Batch, CapturedState, Node, NodeId, Position, StateDigest, StateMachine, SubscribeError,
 };
 
 use super::feed::{Words, after, folder, snapshot_and_crash};
 use super::on_disk::start_single;
 use super::snapshots::Volume;
-use super::{Places, answer, commit, until};
+use super::{Places, answer, commit, placed, until};
 
 fn single(places: &Places) -> Node {
     start_single(places, Words::default()).expect("it starts")
@@ -32,10 +31,12 @@ fn a_full_disk_costs_no_output_whether_the_node_waits_or_restarts() {
             return;
         };
         let (places, filler) = (Places::new(), volume.0.path().join("filler"));
-        let mut config = places.config(0);
-        config.group.members.truncate(1);
-        config.host.data_dir = volume.0.path().join("node");
-        let start = || Node::start(config.clone(), Words::default()).expect("it starts");
+        let dir = volume.0.path().join("node");
+        let start = || {
+            placed(&places.members[0], &dir, &places.members[..1])
+                .start(Words::default())
+                .expect("it starts")
+        };
         let (mut node, mut commands) = (start(), vec!["first".to_owned()]);
         commit(&node, b"first");
         let mut file = fs::File::create(&filler).expect("created");
@@ -87,9 +88,8 @@ fn the_scrub_and_the_tool_name_damaged_outputs() {
         finding.contains(&format!("entries {index} to {index} ")),
         "{finding}"
     );
-    let mut config = places.config(0);
-    config.group.members.truncate(1);
-    let builder = Builder::from(config)
+    let builder = places
+        .sole_founder()
         .scrub_every(Duration::from_millis(10))
         .scrub_bytes_per_second(1 << 30);
     let node = builder.start(Words::default()).expect("it starts");
@@ -171,8 +171,12 @@ impl StateMachine for Partial {
 #[test]
 fn the_only_node_with_an_output_differs_from_each_peer() {
     let places = Places::new();
-    let start =
-        |at| Node::start(places.config(at), Partial { has_digest: false }).expect("it starts");
+    let start = |at| {
+        places
+            .founder(at)
+            .start(Partial { has_digest: false })
+            .expect("it starts")
+    };
     let nodes = [0, 1, 2].map(start);
     commit(&nodes[0], b"own");
     until("both sides report it", || {

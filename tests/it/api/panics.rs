@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use ringraft::{Config, Consistency, Fault, Member, Node, NodeId, ProposeError, ReadError, Role};
+use ringraft::{Builder, Consistency, Fault, Member, Node, NodeId, ProposeError, ReadError, Role};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
@@ -32,7 +32,7 @@ impl Wake for Bad {
 fn a_panic_in_a_tasks_waker_is_contained() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| config.host.threads = threads.clone());
+        let (node, journal) = alone(dir.path(), |builder| builder.threads(threads.clone()));
         let gate = journal.shut();
         let mut awaited = pin!(node.propose(b"1").expect("it is taken"));
         let bad = Arc::new(Bad(AtomicBool::new(false)));
@@ -97,9 +97,9 @@ impl Subscriber for Trap {
     fn exit(&self, _: &Id) {}
 }
 
-fn config(dir: &Path, addr: String) -> Config {
+fn builder(dir: &Path, addr: String) -> Builder {
     let members = vec![Member::voter(NodeId(NODE), addr)];
-    small(Config::new(NodeId(NODE), dir, members))
+    small(Node::builder(NodeId(NODE), dir, members))
 }
 
 /// Checks a node after a panic in a stage: all requests are answered, it has no leader, and the status has the fault.
@@ -135,9 +135,10 @@ fn a_panic_in_a_stage_stops_the_node_and_answers_all_requests() {
         armed.store(false, Ordering::SeqCst);
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (listener, addr) = listen();
-        let mut config = config(dir.path(), addr);
-        config.host.threads = threads;
-        let node = Node::start_on(listener, config, Counting(Machine::default()))
+        let builder = builder(dir.path(), addr).threads(threads);
+        let node = builder
+            .listener(listener)
+            .start(Counting(Machine::default()))
             .expect("the node starts");
         until("it leads", || node.status().role == Role::Leader);
         commit(&node, b"1");
@@ -170,8 +171,10 @@ fn a_panic_in_a_stage_stops_a_driven_node_too() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (listener, addr) = listen();
     drop(listener);
-    let (node, mut driver) =
-        Node::start_driven(config(dir.path(), addr), Machine::default()).expect("the node starts");
+    let (node, mut driver) = builder(dir.path(), addr)
+        .driven()
+        .start(Machine::default())
+        .expect("the node starts");
     let pending = node.propose(b"1").expect("it is taken");
     let trap = Trap {
         text: "",

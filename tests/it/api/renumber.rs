@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use ringraft::{
-    Builder, Config, Consistency, Member, Node, NodeId, Position, StartError, StartOptions,
-    StoredNode, SubscribeError,
+    Consistency, Member, Node, NodeId, Position, StartError, StoredNode, SubscribeError,
 };
 use test_support::ports::Ports;
 
@@ -15,9 +14,11 @@ use super::{Places, commit, read, small};
 
 fn start(dir: &Path, id: u32, list: &[(u32, u16)]) -> Result<Node, StartError> {
     let member = |(id, port): &(u32, u16)| Member::voter(NodeId(*id), format!("127.0.0.1:{port}"));
-    let config = Config::new(NodeId(id), dir, list.iter().map(member).collect());
-    let options = StartOptions::new().follow_list(true).renumber(true);
-    options.start(small(config), Tally::default())
+    let builder = Node::builder(NodeId(id), dir, list.iter().map(member).collect());
+    small(builder)
+        .follow_list(true)
+        .renumber(true)
+        .start(Tally::default())
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn a_restore_and_another_id_keep_the_generation() {
     let path = |name| places.dir.path().join(name);
     let builder = |dir, id, generation| {
         let members = vec![Member::voter(NodeId(id), &places.members[0].addr)];
-        Builder::from(small(Config::new(NodeId(id), path(dir), members)))
+        small(Node::builder(NodeId(id), path(dir), members))
             .generation(generation)
             .renumber(true)
     };

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use ringraft::{Consistency, Node, Role};
 
-use super::hosts::{Hosts, commit, group_config};
+use super::hosts::{Hosts, commit, group_on};
 use super::{DEADLINE, Machine, answer, until};
 
 /// Opens groups that quiesce soon, on all hosts, and waits until they do. Each has applied a command.
 fn open_resting(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
     let open = |id| {
-        let mut config = group_config(id, &hosts.members);
-        config.rest_after = Some(Duration::from_millis(200));
-        let open = |host: &ringraft::Host| host.open(config.clone(), Machine::default());
+        let open = |host| {
+            group_on(host, id, &hosts.members)
+                .rest_after(Duration::from_millis(200))
+                .start(Machine::default())
+        };
         let nodes = hosts.hosts.iter().map(open);
         let nodes: Result<Vec<Node>, _> = nodes.collect();
         nodes.expect("the group opens")
@@ -42,10 +44,10 @@ fn messages<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> u64 {
 fn a_group_at_rest_exchanges_no_messages_and_answers_as_usual() {
     let hosts = Hosts::start();
     let groups = open_resting(&hosts, 0..8);
-    let mut config = group_config(100, &hosts.members);
-    config.rest_after = None;
-    let open = |host: &ringraft::Host| {
-        host.open(config.clone(), Machine::default())
+    let open = |host| {
+        group_on(host, 100, &hosts.members)
+            .rest_after(None)
+            .start(Machine::default())
             .expect("it opens")
     };
     let awake: Vec<Node> = hosts.hosts.iter().map(open).collect();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ringraft::session::{
     Answer, AsyncSession, Request, Session, SessionError, SessionLimits, Sessions,
 };
-use ringraft::{Config, Consistency, Member, Node, NodeId, Pending, ProposeError, Role};
+use ringraft::{Consistency, Member, Node, NodeId, Pending, ProposeError, Role};
 use tempfile::TempDir;
 
 use crate::api::{Journal, Machine, Places, Three, answer, block_on, commit, small, sole_member};
@@ -40,11 +40,14 @@ impl Restless {
         let listener = until_some("its port is free again", || {
             TcpListener::bind(&self.places.members[at].addr).ok()
         });
-        let config = small(self.places.config(at));
+        let builder = small(self.places.founder(at));
         let journal = Journal::default();
         self.journals[at] = journal.clone();
         let machine = Sessions::new(Machine::new(&journal), limits);
-        Node::start_on(listener, config, machine).expect("the node starts")
+        builder
+            .listener(listener)
+            .start(machine)
+            .expect("the node starts")
     }
 
     fn nodes(&self) -> Vec<Node> {
@@ -289,10 +292,11 @@ fn wrapping_or_unwrapping_an_existing_state_machine_is_refused() {
     let machine = || Machine::default();
     let wrapped = || Sessions::new(machine(), SessionLimits::default());
     let start = |dir: &TempDir, is_wrapped: bool| {
-        let (listener, config) = sole_member(dir.path());
-        match is_wrapped {
-            true => Node::start_on(listener, config, wrapped()),
-            false => Node::start_on(listener, config, machine()),
+        let builder = sole_member(dir.path());
+        if is_wrapped {
+            builder.start(wrapped())
+        } else {
+            builder.start(machine())
         }
     };
     for is_wrapped in [false, true] {
@@ -336,15 +340,13 @@ fn nodes_with_different_kinds_of_state_machine_refuse_each_other() {
         .collect();
     let nodes = (1..).zip(listeners).map(|(id, listener)| {
         let path = dir.path().join(id.to_string());
-        let config = small(Config::new(NodeId(id), path, members.clone()));
+        let builder = small(Node::builder(NodeId(id), path, members.clone()));
         let machine = Machine::default();
         let started = match id {
-            1 => Node::start_on(listener, config, machine),
-            _ => Node::start_on(
-                listener,
-                config,
-                Sessions::new(machine, SessionLimits::default()),
-            ),
+            1 => builder.listener(listener).start(machine),
+            _ => builder
+                .listener(listener)
+                .start(Sessions::new(machine, SessionLimits::default())),
         };
         started.expect("the node starts")
     });
@@ -374,7 +376,7 @@ fn open_either(nodes: Vec<Node>, is_async: bool) -> Box<dyn FnOnce() + Send> {
 fn three_with_short_timeouts() -> Three {
     Three::start_with(
         |journal| Sessions::new(Machine::new(journal), SessionLimits::default()),
-        |config| config.group.proposal_timeout = config.group.election_timeout,
+        |builder| builder.proposal_timeout(Duration::from_secs(1)),
     )
 }
 

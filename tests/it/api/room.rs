@@ -24,8 +24,8 @@ async fn propose_patiently(node: &Node, command: &[u8]) -> Reply {
 fn a_task_sleeps_until_there_is_room() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| {
-            (config.host.threads, config.group.max_pending) = (threads.clone(), 64);
+        let (node, journal) = alone(dir.path(), |builder| {
+            builder.threads(threads.clone()).max_pending(64)
         });
         let gate = journal.shut();
         let hasty = node.with_timeout(Duration::from_millis(20));
@@ -69,7 +69,7 @@ fn all_tasks_get_their_turn_on_a_busy_node() {
     const TASKS: u64 = 160;
     const EACH: u64 = 20;
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |config| config.group.max_pending = 64);
+    let (node, journal) = alone(dir.path(), |builder| builder.max_pending(64));
     std::thread::scope(|scope| {
         let gate = journal.shut();
         for _ in 0..TASKS {

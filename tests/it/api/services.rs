@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 use ringraft::session::SessionLimits;
-use ringraft::{CapturedState, Service, Sessions, StorageError, restore};
+use ringraft::{CapturedState, Service, Sessions, StorageError};
 
 use super::*;
 
@@ -68,8 +68,7 @@ impl StateMachine for Lengths {
 }
 
 fn start(dir: &Path, machine: impl StateMachine) -> Result<Node, StartError> {
-    let (listener, config) = sole_member(dir);
-    Node::start_on(listener, config, machine)
+    sole_member(dir).start(machine)
 }
 
 fn refused(dir: &Path, machine: impl StateMachine) -> String {
@@ -122,7 +121,7 @@ fn a_directory_is_read_by_its_service_and_no_earlier_version() {
     // A backup remembers its service, too.
     let (file, new) = (dir.path().join("backup"), dir.path().join("new"));
     std::fs::write(&file, backup).expect("written");
-    restore(&file, &sole_member(&new).1).expect("restored");
+    sole_member(&new).restore(&file).expect("restored");
     assert!(refused(&new, bills).contains("the service \"orders\""));
     let new = start(&new, Lengths::new("orders", 2)).expect("its own service");
     assert_eq!(read(&new, Consistency::Linearizable), 5);
@@ -182,11 +181,13 @@ impl Rolling {
     }
 
     fn open(&self, at: usize, machine: Lengths) -> Node {
-        let mut config = self.places.config(at);
-        config.group.segment_bytes = 256 << 10;
-        config.group.snapshot_every_bytes = Some(400 << 10);
-        config.group.trailing_entries = 0;
-        Node::start(config, machine).expect("the node starts")
+        let builder = self
+            .places
+            .founder(at)
+            .segment_bytes(256 << 10)
+            .snapshot_every_bytes(400 << 10)
+            .trailing_entries(0);
+        builder.start(machine).expect("the node starts")
     }
 
     fn restart(&mut self, at: usize, machine: Lengths) {

@@ -97,9 +97,8 @@ fn start(places: &Places, at: usize, (sessions, dial): Setting) -> (Node, Sessio
     };
     let machine = Sessions::new(dial, limits(sessions));
     let metrics = machine.metrics();
-    let mut config = places.config(at);
-    config.group.forward = false;
-    (Node::start(config, machine).expect("it starts"), metrics)
+    let builder = places.founder(at).forward(false);
+    (builder.start(machine).expect("it starts"), metrics)
 }
 
 const DIFFERENT: [Setting; 3] = [(1, 1), (2, 2), (3, 3)];
@@ -127,7 +126,11 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
     for (at, node) in group.nodes.iter().enumerate() {
         node.shutdown().expect("an orderly end");
         group.places.wipe(at);
-        ringraft::restore(&backup, &group.places.config(at)).expect("it is restored");
+        group
+            .places
+            .founder(at)
+            .restore(&backup)
+            .expect("it is restored");
     }
     assert_eq!(Group::start(group.places, [(9, 9); 3]).in_force(), founded);
 }
@@ -138,7 +141,7 @@ fn the_first_start_after_a_release_without_settings_keeps_the_limits_in_force() 
     lead(&group.nodes, 1);
     commit(&group.nodes[0], &encoded(Request::SetLimits(limits(5))));
     assert_eq!(group.in_force(), [(5, 1); 3]);
-    let dir = group.places.config(1).host.data_dir;
+    let dir = group.places.data_dir(1);
     std::fs::remove_file(dir.join("group-0/settings")).expect("it is there");
     group.restart(1, (1, 2));
     // The limits would be proposed before the setting of the machine inside.
@@ -168,12 +171,7 @@ fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
     until_in_force(&group, (7, 2));
 
     // It is proposed once, or the next change would be preceded by it.
-    let file = group
-        .places
-        .config(1)
-        .host
-        .data_dir
-        .join("group-0/settings");
+    let file = group.places.data_dir(1).join("group-0/settings");
     let recorded = encoded(Request::SetLimits(limits(7)));
     until("the node has noted that", || {
         let bytes = std::fs::read(&file).expect("it is there");

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use ringraft::{
-    Batch, CapturedState, Config, Driver, Member, Node, NodeId, ProposeError, Role, ShutdownError,
+    Batch, Builder, CapturedState, Driver, Member, Node, NodeId, ProposeError, Role, ShutdownError,
     StateMachine, Threads,
 };
 use test_support::ports::Ports;
@@ -28,9 +28,9 @@ fn in_time<T: Send + 'static>(what: &str, run: impl FnOnce() -> T + Send + 'stat
         .unwrap_or_else(|_| panic!("not within {DEADLINE:?}: {what}"))
 }
 
-fn lone(port: u16, dir: &Path) -> Config {
+fn lone(port: u16, dir: &Path) -> Builder {
     let members = vec![Member::voter(NodeId(1), format!("127.0.0.1:{port}"))];
-    small(Config::new(NodeId(1), dir, members))
+    small(Node::builder(NodeId(1), dir, members))
 }
 
 fn until_it_leads(node: &Node) {
@@ -56,8 +56,8 @@ fn drive(mut driver: Driver) -> JoinHandle<()> {
 fn concurrent_shutdowns_wait_and_return_the_same_result() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| {
-            (config.host.threads, config.group.proposal_timeout) = (threads.clone(), NEVER);
+        let (node, journal) = alone(dir.path(), |builder| {
+            builder.threads(threads.clone()).proposal_timeout(NEVER)
         });
         let gate = journal.shut();
         let pending = node.propose(b"x").expect("it is taken");
@@ -102,10 +102,10 @@ fn directory_and_address_are_free_when_shutdown_returns() {
     let (mut done, mut drivers) = (0, Vec::new());
     for round in 0..6 {
         for threads in PLANS {
-            let mut config = lone(port, dir.path());
-            config.host.threads = threads;
+            let builder = lone(port, dir.path()).threads(threads);
             let journal = Journal::default();
-            let node = Node::start(config, Machine::new(&journal))
+            let node = builder
+                .start(Machine::new(&journal))
                 .expect("directory and address are free");
             until_it_leads(&node);
             let pending = node.propose(b"x").expect("it is taken");
@@ -115,9 +115,10 @@ fn directory_and_address_are_free_when_shutdown_returns() {
             }
             done += u64::from(answer(pending).is_ok());
         }
-        let (node, driver) =
-            Node::start_driven(lone(port, dir.path()), Machine::new(&Journal::default()))
-                .expect("directory and address are free");
+        let (node, driver) = lone(port, dir.path())
+            .driven()
+            .start(Machine::new(&Journal::default()))
+            .expect("directory and address are free");
         drivers.push(drive(driver));
         until_it_leads(&node);
         node.shutdown().expect("an orderly shutdown");
@@ -126,7 +127,8 @@ fn directory_and_address_are_free_when_shutdown_returns() {
         driver.join().expect("no panic");
     }
     let journal = Journal::default();
-    let node = Node::start(lone(port, dir.path()), Machine::new(&journal))
+    let node = lone(port, dir.path())
+        .start(Machine::new(&journal))
         .expect("directory and address are free");
     until("all that was acknowledged is there", || {
         journal.count() >= done
@@ -139,11 +141,12 @@ fn a_driven_node_finishes_requests_during_shutdown() {
     let mut ports = Ports::claim();
     for is_own_thread in [false, true] {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut config = lone(ports.next(), dir.path());
-        config.group.proposal_timeout = NEVER;
+        let builder = lone(ports.next(), dir.path()).proposal_timeout(NEVER);
         let journal = Journal::default();
-        let (node, mut driver) =
-            Node::start_driven(config, Machine::new(&journal)).expect("the node starts");
+        let (node, mut driver) = builder
+            .driven()
+            .start(Machine::new(&journal))
+            .expect("the node starts");
         until("it leads", || {
             if !driver.poll() {
                 driver.wait(Duration::from_millis(5));
@@ -193,9 +196,9 @@ fn shutdown_on_a_thread_of_the_node_does_not_deadlock() {
     let mut ports = Ports::claim();
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut config = lone(ports.next(), dir.path());
-        config.host.threads = threads.clone();
-        config.group.proposal_timeout = NEVER;
+        let builder = lone(ports.next(), dir.path())
+            .threads(threads.clone())
+            .proposal_timeout(NEVER);
         let (slot, heard) = (Arc::new(OnceLock::new()), Arc::new(Mutex::new(Vec::new())));
         let journal = Journal::default();
         let meddles = Meddles {
@@ -203,7 +206,7 @@ fn shutdown_on_a_thread_of_the_node_does_not_deadlock() {
             node: slot.clone(),
             heard: heard.clone(),
         };
-        let node = Node::start(config, meddles).expect("the node starts");
+        let node = builder.start(meddles).expect("the node starts");
         until_it_leads(&node);
         let gate = journal.shut();
         let before = node.propose(b"x").expect("it is taken");
@@ -256,10 +259,11 @@ fn shutdown_on_a_thread_of_the_node_does_not_deadlock() {
 fn dropping_a_driver_answers_every_request() {
     let mut ports = Ports::claim();
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut config = lone(ports.next(), dir.path());
-    config.group.proposal_timeout = NEVER;
-    let (node, mut driver) =
-        Node::start_driven(config, Machine::new(&Journal::default())).expect("the node starts");
+    let builder = lone(ports.next(), dir.path()).proposal_timeout(NEVER);
+    let (node, mut driver) = builder
+        .driven()
+        .start(Machine::new(&Journal::default()))
+        .expect("the node starts");
     driver.poll();
     let pending = node.propose(b"x").expect("it is taken");
     drop(driver);
@@ -271,10 +275,11 @@ fn dropping_a_driver_answers_every_request() {
 fn shutdown_on_the_driving_thread_does_not_deadlock() {
     let mut ports = Ports::claim();
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut config = lone(ports.next(), dir.path());
-    config.group.proposal_timeout = NEVER;
-    let (node, mut driver) =
-        Node::start_driven(config, Machine::new(&Journal::default())).expect("the node starts");
+    let builder = lone(ports.next(), dir.path()).proposal_timeout(NEVER);
+    let (node, mut driver) = builder
+        .driven()
+        .start(Machine::new(&Journal::default()))
+        .expect("the node starts");
     driver.poll();
     let left = node.shutdown();
     assert!(
@@ -294,9 +299,10 @@ fn shutdown_on_the_driving_thread_does_not_deadlock() {
 fn shutdown_gives_up_on_user_code_that_does_not_return() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, journal) = alone(dir.path(), |config| {
-            config.host.threads = threads.clone();
-            config.group.proposal_timeout = Duration::from_millis(600);
+        let (node, journal) = alone(dir.path(), |builder| {
+            builder
+                .threads(threads.clone())
+                .proposal_timeout(Duration::from_millis(600))
         });
         let gate = journal.shut();
         let pending = node.propose(b"x").expect("it is taken");
@@ -322,9 +328,8 @@ fn shutdown_gives_up_on_user_code_that_does_not_return() {
 #[test]
 fn dropping_the_last_handle_does_not_wait_for_blocked_user_code() {
     for threads in PLANS {
-        let three = Three::start(|config| {
-            (config.host.threads, config.group.proposal_timeout) = (threads.clone(), NEVER);
-        });
+        let three =
+            Three::start(|builder| builder.threads(threads.clone()).proposal_timeout(NEVER));
         let leader = three.until_leader(&[0, 1, 2]);
         for at in (0..3).filter(|&at| at != leader) {
             three.nodes[at].abort();
@@ -340,9 +345,12 @@ fn a_node_dropped_in_its_own_callback_frees_its_directory() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut ports = Ports::claim();
-        let mut config = lone(ports.next(), dir.path());
-        config.host.threads = threads.clone();
-        let start = || Node::start(config.clone(), Machine::new(&Journal::default()));
+        let port = ports.next();
+        let start = || {
+            lone(port, dir.path())
+                .threads(threads.clone())
+                .start(Machine::new(&Journal::default()))
+        };
         let node = start().expect("the node starts");
         until_it_leads(&node);
         let pending = node.propose(b"x").expect("it is taken");
@@ -396,16 +404,16 @@ fn shutdown_abandons_a_restore() {
     let restores = Arc::new(AtomicBool::new(false));
     let start = |id: u32, threads: Threads| {
         let path = dir.path().join(format!("node-{id}"));
-        let mut config = small(Config::new(NodeId(id), path, members.clone()));
-        config.host.threads = threads;
-        config.group.proposal_timeout = NEVER;
-        config.group.snapshot_every_bytes = Some(400 << 10);
-        config.group.trailing_entries = 0;
+        let builder = small(Node::builder(NodeId(id), path, members.clone()))
+            .threads(threads)
+            .proposal_timeout(NEVER)
+            .snapshot_every_bytes(400 << 10)
+            .trailing_entries(0);
         let machine = Endless {
             count: 0,
             restores: restores.clone(),
         };
-        Node::start(config, machine).expect("the node starts")
+        builder.start(machine).expect("the node starts")
     };
     let others = [start(1, Threads::Shared), start(2, Threads::Shared)];
     let long = vec![b'x'; 32 << 10];

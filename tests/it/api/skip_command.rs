@@ -141,7 +141,7 @@ fn a_timer_that_stops_the_node_can_be_skipped_and_does_not_fire_again() {
         panic!("{}", node.status());
     };
     node.shutdown().expect_err("it has failed");
-    let dir = places.config(0).host.data_dir;
+    let dir = places.data_dir(0);
     let output = repair(&dir, error.index);
     assert!(output.contains("the key 7 ends without firing"), "{output}");
     assert!(repair(&dir, error.index).contains("is skipped already"));
@@ -201,7 +201,7 @@ fn a_claim_that_stops_the_node_can_be_skipped() {
     drop(server);
     node.shutdown().expect_err("it has failed");
 
-    let path = places.config(0).host.data_dir.join("group-0");
+    let path = places.data_dir(0).join("group-0");
     let dir = storage::Disk::new(&path);
     match skippable(&dir, &inspect(&path).expect("read"), error.index) {
         Ok(Skippable::Command { order, .. }) => order.order(&dir).expect("written"),

@@ -26,12 +26,15 @@ fn a_slow_state_machine_gets_small_batches() {
     let dir = TempDir::new().expect("a temporary directory");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let member = Member::voter(NodeId(1), listener.local_addr().expect("bound").to_string());
-    let mut config = Config::new(NodeId(1), dir.path(), vec![member]);
-    config.group.segment_bytes = 1 << 20;
-    config.group.max_entry_bytes = MAX_ENTRY;
-    config.host.threads = Threads::Shared;
+    let builder = Node::builder(NodeId(1), dir.path(), vec![member])
+        .segment_bytes(1 << 20)
+        .max_entry_bytes(MAX_ENTRY)
+        .threads(Threads::Shared);
     let calls = Arc::new(Mutex::new(Vec::new()));
-    let node = Node::start_on(listener, config, Slow(calls.clone())).expect("the node starts");
+    let node = builder
+        .listener(listener)
+        .start(Slow(calls.clone()))
+        .expect("the node starts");
     node.wait_for_leader(DEADLINE).expect("it elects itself");
     let proposed: Vec<Pending> = (0..600)
         .map(|_| node.propose(b"takes long").expect("there is room"))

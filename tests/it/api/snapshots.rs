@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringraft::{
-    Batch, CapturedState, Config, Consistency, Index, Member, Node, NodeId, ReadCommittedError,
+    Batch, Builder, CapturedState, Consistency, Index, Member, Node, NodeId, ReadCommittedError,
     Role, SnapshotError, StartError, StateMachine,
 };
 
@@ -97,20 +97,17 @@ fn try_start(
     dir: &Path,
     hold: &Hold,
     own_disk: bool,
-    change: impl FnOnce(&mut Config),
+    change: impl FnOnce(Builder) -> Builder,
 ) -> Result<Node, StartError> {
-    let (listener, mut config) = sole_member(dir);
-    config.group.trailing_entries = 0;
-    change(&mut config);
     let machine = Tally {
         hold: hold.clone(),
         count: 0,
         own_disk,
     };
-    Node::start_on(listener, config, machine)
+    change(sole_member(dir).trailing_entries(0)).start(machine)
 }
 
-fn start(dir: &Path, hold: &Hold, own_disk: bool, change: impl FnOnce(&mut Config)) -> Node {
+fn start(dir: &Path, hold: &Hold, own_disk: bool, change: impl FnOnce(Builder) -> Builder) -> Node {
     let node = try_start(dir, hold, own_disk, change).expect("the node starts");
     until("the only node leads", || node.status().role == Role::Leader);
     node
@@ -132,8 +129,8 @@ fn a_requested_snapshot_is_restored_at_the_next_start() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let hold = Hold::default();
-        let node = start(dir.path(), &hold, false, |c| {
-            c.host.threads = threads.clone()
+        let node = start(dir.path(), &hold, false, |builder| {
+            builder.threads(threads.clone())
         });
         let indexes = [0; 20].map(|_| commit(&node, b"+").index);
         let taken = snapshot(&node).expect("there is something new");
@@ -153,8 +150,8 @@ fn a_requested_snapshot_is_restored_at_the_next_start() {
         node.shutdown().expect("an orderly shutdown");
 
         let again = Hold::default();
-        let node = start(dir.path(), &again, false, |c| {
-            c.host.threads = threads.clone()
+        let node = start(dir.path(), &again, false, |builder| {
+            builder.threads(threads.clone())
         });
         assert_eq!(read(&node, Consistency::Linearizable), 21);
         assert_eq!(
@@ -170,7 +167,7 @@ fn a_requested_snapshot_is_restored_at_the_next_start() {
 fn commands_are_applied_while_a_snapshot_is_written() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let hold = Hold::default();
-    let node = start(dir.path(), &hold, false, |_| ());
+    let node = start(dir.path(), &hold, false, |it| it);
     let first = commit(&node, b"+").index;
     hold.shut.store(true, Ordering::Relaxed);
     let slow = node.snapshot().expect("taken");
@@ -192,7 +189,7 @@ fn commands_are_applied_while_a_snapshot_is_written() {
 fn a_failed_snapshot_does_not_stop_the_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let hold = Hold::default();
-    let node = start(dir.path(), &hold, false, |_| ());
+    let node = start(dir.path(), &hold, false, |it| it);
     commit(&node, b"+");
     hold.fails.store(true, Ordering::Relaxed);
     assert!(cause(snapshot(&node)).contains("the test said so"));
@@ -209,9 +206,7 @@ fn a_failed_snapshot_does_not_stop_the_node() {
 #[test]
 fn a_state_machine_without_snapshots_keeps_its_log() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, _) = alone(dir.path(), |config| {
-        config.group.snapshot_every_entries = Some(1)
-    });
+    let (node, _) = alone(dir.path(), |builder| builder.snapshot_every_entries(1));
     for _ in 0..10 {
         commit(&node, b"+");
     }
@@ -232,8 +227,8 @@ fn a_state_machine_without_snapshots_is_warned_about_once() {
         free.local_addr().expect("it is bound").to_string()
     };
     let members = vec![Member::voter(NodeId(1), addr)];
-    let mut config = small(Config::new(NodeId(1), dir.path().join("node"), members));
-    config.group.snapshot_every_entries = Some(2);
+    let builder =
+        small(Node::builder(NodeId(1), dir.path().join("node"), members)).snapshot_every_entries(2);
     let machine = crate::api::Machine::default();
     let log = dir.path().join("log");
     let file = Mutex::new(File::create(&log).expect("a new file"));
@@ -246,7 +241,7 @@ fn a_state_machine_without_snapshots_is_warned_about_once() {
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     // The stages of a driven node run on this thread, and so does its log.
     tracing::dispatcher::with_default(&lines, || {
-        let (node, mut driver) = Node::start_driven(config, machine).expect("the node starts");
+        let (node, mut driver) = builder.driven().start(machine).expect("the node starts");
         let mut drive_until = |what, condition: &dyn Fn() -> bool| {
             until(what, || {
                 if !driver.poll() {
@@ -272,9 +267,10 @@ fn a_state_machine_without_snapshots_is_warned_about_once() {
 fn the_log_is_compacted_up_to_the_older_snapshot_and_the_rest_can_be_read() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let hold = Hold::default();
-    let node = start(dir.path(), &hold, false, |config| {
-        config.group.segment_bytes = 256 << 10;
-        config.group.snapshot_every_bytes = Some(400 << 10);
+    let node = start(dir.path(), &hold, false, |builder| {
+        builder
+            .segment_bytes(256 << 10)
+            .snapshot_every_bytes(400 << 10)
     });
     let long = vec![b'x'; 32 << 10];
     let last = until_some("the front of the log goes", || {
@@ -295,8 +291,8 @@ fn the_log_is_compacted_up_to_the_older_snapshot_and_the_rest_can_be_read() {
     let count = read(&node, Consistency::Linearizable);
     node.shutdown().expect("an orderly shutdown");
 
-    let node = start(dir.path(), &Hold::default(), false, |config| {
-        config.group.segment_bytes = 256 << 10;
+    let node = start(dir.path(), &Hold::default(), false, |builder| {
+        builder.segment_bytes(256 << 10)
     });
     assert_eq!(read(&node, Consistency::Linearizable), count);
     assert!(node.status().first >= first, "what is gone stays gone");
@@ -306,8 +302,8 @@ fn the_log_is_compacted_up_to_the_older_snapshot_and_the_rest_can_be_read() {
 fn a_snapshot_can_be_of_an_exact_index() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let node = start(dir.path(), &Hold::default(), false, |c| {
-            c.host.threads = threads
+        let node = start(dir.path(), &Hold::default(), false, |builder| {
+            builder.threads(threads)
         });
         let under_way: Vec<_> = (0..100)
             .map(|n| if n == 40 { &b"snap"[..] } else { b"+" })
@@ -329,21 +325,21 @@ fn a_snapshot_can_be_of_an_exact_index() {
 fn a_durable_state_continues_where_it_ended() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let hold = Hold::default();
-    let node = start(dir.path(), &hold, true, |_| ());
+    let node = start(dir.path(), &hold, true, |it| it);
     for _ in 0..30 {
         commit(&node, b"+");
     }
     node.shutdown().expect("an orderly shutdown");
     assert_eq!(hold.applied.swap(0, Ordering::Relaxed), 30);
 
-    let node = start(dir.path(), &hold, true, |_| ());
+    let node = start(dir.path(), &hold, true, |it| it);
     assert_eq!(read(&node, Consistency::Linearizable), 30);
     assert_eq!(hold.applied.load(Ordering::Relaxed), 0, "it has them");
     node.shutdown().expect("an orderly shutdown");
 
     // A copy of another node's disk, or an older log.
     hold.disk.lock().expect("sound").0 += 1000;
-    let refused = try_start(dir.path(), &hold, true, |_| ()).expect_err("it is ahead of the log");
+    let refused = try_start(dir.path(), &hold, true, |it| it).expect_err("it is ahead of the log");
     let says = refused.to_string();
     assert!(
         matches!(refused, StartError::StateAheadOfLog { applied, last } if applied > last),
@@ -424,9 +420,10 @@ fn a_durable_state_ahead_of_the_log_waits_for_the_peers() {
 fn a_durable_state_behind_the_log_gets_a_snapshot() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let hold = Hold::default();
-    let tiny = |config: &mut Config| {
-        config.group.segment_bytes = 256 << 10;
-        config.group.snapshot_every_bytes = Some(300 << 10);
+    let tiny = |builder: Builder| {
+        builder
+            .segment_bytes(256 << 10)
+            .snapshot_every_bytes(300 << 10)
     };
     let node = start(dir.path(), &hold, true, tiny);
     let long = vec![b'x'; 32 << 10];
@@ -447,9 +444,10 @@ fn trailing_entries_are_also_limited_by_their_bytes() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let hold = Hold::default();
     let every = 2 << 20;
-    let node = start(dir.path(), &hold, false, |config| {
-        config.group.snapshot_every_bytes = Some(every);
-        config.group.trailing_entries = 1 << 16;
+    let node = start(dir.path(), &hold, false, |builder| {
+        builder
+            .snapshot_every_bytes(every)
+            .trailing_entries(1 << 16)
     });
     // Counted in entries, all of these could stay in the log.
     let long = vec![7; 60_000];
@@ -494,8 +492,8 @@ fn a_full_disk_is_freed_by_an_early_snapshot() {
     let Some(volume) = Volume::of("4m") else {
         return;
     };
-    let node = start(volume.0.path(), &Hold::default(), false, |config| {
-        config.group.trailing_entries = 1 << 20;
+    let node = start(volume.0.path(), &Hold::default(), false, |builder| {
+        builder.trailing_entries(1 << 20)
     });
     // Three times the volume, whose three long segments take 384 commands. The node asks for a
     // snapshot after 372 at most, and the wait gives its threads the time for that.
@@ -513,8 +511,8 @@ fn a_node_that_starts_on_a_full_disk_drops_the_log_that_its_snapshot_covers() {
     };
     let (dir, hold) = (volume.0.path(), Hold::default());
     let start = || {
-        start(dir, &hold, false, |config| {
-            config.group.trailing_entries = 1 << 20
+        start(dir, &hold, false, |builder| {
+            builder.trailing_entries(1 << 20)
         })
     };
     let node = start();

@@ -1,20 +1,22 @@
 //! The life of a group on running hosts: listed, deleted, restored, and its leader moved.
 
 use std::process::Command;
+use std::time::Duration;
 
-use ringraft::{Consistency, DeleteError, Election, Node, NodeId, Role, StartError, StartOptions};
+use ringraft::options::Group;
+use ringraft::{Builder, Consistency, DeleteError, Election, Node, NodeId, Role, StartError};
 use test_support::programs::ringraft;
 
-use super::hosts::{Hosts, commit, group_config};
+use super::hosts::{Hosts, commit};
 use super::on_disk::Tally;
 use super::{answer, lead, read, until};
 
-fn open(hosts: &Hosts, at: usize, id: u32, options: &StartOptions) -> Result<Node, StartError> {
-    hosts.hosts[at].open_with(group_config(id, &hosts.members), options, Tally::default())
+fn open(group: Builder<Group>) -> Result<Node, StartError> {
+    group.start(Tally::default())
 }
 
 fn open_all(hosts: &Hosts, id: u32) -> [Node; 3] {
-    [0, 1, 2].map(|at| open(hosts, at, id, &StartOptions::new()).expect("it opens"))
+    [0, 1, 2].map(|at| open(hosts.group(at, id)).expect("it opens"))
 }
 
 /// A group with one command, and its backup.
@@ -47,12 +49,12 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
         old[at].shutdown().expect("it ends");
         hosts.hosts[at].delete_group(2).expect("deleted");
         assert_eq!(hosts.hosts[at].stored_groups().expect("listed"), [1]);
-        let same = open(&hosts, at, 2, &StartOptions::new());
+        let same = open(hosts.group(at, 2));
         assert!(
             matches!(same, Err(StartError::GroupDeleted { .. })),
             "{same:?}"
         );
-        open(&hosts, at, 2, &StartOptions::new().generation(1)).expect("it opens")
+        open(hosts.group(at, 2).generation(1)).expect("it opens")
     });
     assert_eq!(commit(&new[0], b"x"), 1);
     assert_eq!([&old[2], &new[0]].map(|it| it.status().generation), [0, 1]);
@@ -60,11 +62,10 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
         !old[2].status().refusals.is_empty() && old[2].leader().is_none()
     });
     old[2].abort();
-    let mixed =
-        open(&hosts, 2, 2, &StartOptions::new().generation(1)).expect_err("it has the old one");
+    let mixed = open(hosts.group(2, 2).generation(1)).expect_err("it has the old one");
     assert!(mixed.to_string().contains("delete it"), "{mixed}");
     hosts.hosts[2].delete_group(2).expect("deleted");
-    let late = open(&hosts, 2, 2, &StartOptions::new().generation(1)).expect("it opens");
+    let late = open(hosts.group(2, 2).generation(1)).expect("it opens");
     assert_eq!(read(&late, Consistency::Linearizable), 1);
     assert_eq!(commit(&steady[0], b"x"), 1);
 }
@@ -72,9 +73,8 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
 #[test]
 fn a_lost_directory_of_a_later_generation_heals_by_itself() {
     let hosts = Hosts::start();
-    let follows = StartOptions::new().follow_list(true);
-    let later = follows.clone().generation(1);
-    let nodes = [0, 1, 2].map(|at| open(&hosts, at, 1, &later).expect("it opens"));
+    let follows = |at| hosts.group(at, 1).follow_list(true);
+    let nodes = [0, 1, 2].map(|at| open(follows(at).generation(1)).expect("it opens"));
     commit(&nodes[0], b"x");
     assert_eq!(read(&nodes[2], Consistency::Linearizable), 1);
     until("each seat is held", || {
@@ -83,7 +83,7 @@ fn a_lost_directory_of_a_later_generation_heals_by_itself() {
     nodes[2].shutdown().expect("it ends");
     std::fs::remove_dir_all(hosts.group_dir(2, 1)).expect("removed");
 
-    let empty = open(&hosts, 2, 1, &follows).expect("it opens");
+    let empty = open(follows(2)).expect("it opens");
     until("it has its seat", || empty.is_member());
     assert_eq!(empty.status().generation, 1);
     assert_eq!(read(&empty, Consistency::Linearizable), 1);
@@ -93,17 +93,18 @@ fn a_lost_directory_of_a_later_generation_heals_by_itself() {
 fn a_group_is_restored_while_the_others_run() {
     let hosts = Hosts::start();
     let (source, backup) = backed_up(&hosts, 1);
-    let (group, options) = (|id| group_config(id, &hosts.members), StartOptions::new());
+    let from_backup = |id| hosts.group(0, id).backup(&backup);
     let host = &hosts.hosts[0];
-    let other = host.restore_group(&backup, group(2), &options, Election::new(|_| (), |_| ()));
+    let other = from_backup(2).start(Election::new(|_| (), |_| ()));
     assert!(
         matches!(other, Err(StartError::StateMachineKind { .. })),
         "{other:?}"
     );
-    host.restore_group(&backup, group(1), &options, Tally::default())
+    from_backup(1)
+        .start(Tally::default())
         .expect_err("it is open");
     assert_eq!(host.stored_groups().expect("listed"), [1]);
-    let mistaken = host.restore_group(&backup, group(2), &options, Tally::default());
+    let mistaken = from_backup(2).start(Tally::default());
     let text = mistaken.expect_err("nobody asked for a copy").to_string();
     assert!(text.contains("backup of group 1, not of group 2"), "{text}");
     let copy = |at: usize, source| {
@@ -153,11 +154,8 @@ fn leaders_spread_except_one_that_was_transferred() {
     let hosts = Hosts::start();
     // Only the first host can win the first elections.
     let group = |id, at: usize| {
-        let mut group = group_config(id, &hosts.members);
-        group.election_timeout *= if at == 0 { 1 } else { 3 };
-        hosts.hosts[at]
-            .open(group, Tally::default())
-            .expect("it opens")
+        let timeout = Duration::from_secs(if at == 0 { 1 } else { 3 });
+        open(hosts.group(at, id).election_timeout(timeout)).expect("it opens")
     };
     let groups: Vec<[Node; 3]> = (0..9).map(|id| [0, 1, 2].map(|at| group(id, at))).collect();
     groups.iter().for_each(|nodes| _ = commit(&nodes[0], b"x"));

@@ -30,7 +30,7 @@ fn until_applied(node: &Node) {
 #[test]
 fn a_waiting_subscriber_on_any_node_gets_each_command_in_order() {
     for threads in PLANS {
-        let three = Three::start(|config| config.host.threads = threads.clone());
+        let three = Three::start(|builder| builder.threads(threads.clone()));
         let readers = three.nodes.iter().enumerate().map(|(at, node)| {
             let mut feed = node.subscribe(0).expect("from the beginning");
             std::thread::spawn(move || {
@@ -191,12 +191,11 @@ fn the_directory_stays_locked_while_the_state_machine_holds_an_entry() {
 
     let places = Places::new();
     let ((holds, is_holding), (release, is_released)) = (mpsc::channel(), mpsc::channel());
-    let mut config = places.config(0);
-    config.group.members.truncate(1);
-    config.host.threads = ringraft::Threads::SeparateApply;
-    hasty(&mut config);
-    let lock = config.host.data_dir.join("group-0/LOCK");
-    let node = Node::start(config, Holder(holds, is_released)).expect("it starts");
+    let builder = hasty(places.sole_founder()).threads(ringraft::Threads::SeparateApply);
+    let lock = places.data_dir(0).join("group-0/LOCK");
+    let node = builder
+        .start(Holder(holds, is_released))
+        .expect("it starts");
     node.wait_for_leader(DEADLINE).expect("it leads");
     let _pending = node.propose(b"held").expect("proposed");
     is_holding.recv_timeout(DEADLINE).expect("it is applied");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ringraft::sim::TestCluster;
 use ringraft::{Batch, Index, NodeId, Reply, StateMachine, Subscription, TestLog};
 
-use super::on_disk::{Tally, short_log};
+use super::on_disk::{Tally, short_simulated_log};
 
 pub(super) fn commit(cluster: &mut TestCluster, command: impl AsRef<[u8]>) -> Reply {
     let leader = cluster.leader();
@@ -32,7 +32,7 @@ fn fired(feed: &mut Subscription) -> Vec<(Index, u64)> {
 #[test]
 fn timers_survive_snapshots_and_leaders_and_wake_a_group_that_rests() {
     let mut cluster = TestCluster::configured(1, 3, Tally::default, |group| {
-        short_log(group);
+        short_simulated_log(group);
         group.rest_after = Some(Duration::from_secs(2));
     });
     for command in [
@@ -97,7 +97,7 @@ fn a_timer_in_the_past_or_ten_years_ahead_is_refused_and_the_pending_one_stays()
 fn timers_are_on_time_under_a_leader_that_has_caught_up_with_old_entries() {
     for by_snapshot in [false, true] {
         let mut cluster = TestCluster::configured(1, 3, Tally::default, |group| {
-            short_log(group);
+            short_simulated_log(group);
             group.rest_after = Some(Duration::from_secs(2));
         });
         let first = cluster.leader();

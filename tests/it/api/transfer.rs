@@ -32,18 +32,18 @@ impl Loaded {
     }
 
     fn launch(&self, id: u32) -> (Node, Journal) {
-        let mut config = Config::new(
+        let builder = Node::builder(
             NodeId(id),
             self.places.path(id),
             self.places.members.clone(),
-        );
-        config.group.segment_bytes = 1 << 20;
-        config.group.max_entry_bytes = MAX_ENTRY;
+        )
+        .segment_bytes(1 << 20)
+        .max_entry_bytes(MAX_ENTRY)
         // Long, so that a slow machine causes no elections.
-        config.group.election_timeout = Duration::from_secs(3);
+        .election_timeout(Duration::from_secs(3));
         let journal = Journal::default();
         let machine = Machine::new(&journal);
-        let node = Node::start(config, machine).expect("the node starts");
+        let node = builder.start(machine).expect("the node starts");
         (node, journal)
     }
 
@@ -205,13 +205,14 @@ fn a_leader_that_is_removed_costs_clients_of_the_others_no_error() {
 
 #[test]
 fn the_voter_with_the_highest_priority_leads() {
-    let three = Three::start(|config| {
-        config.group.election_timeout = Duration::from_millis(300);
-        config.group.fail_back = Duration::ZERO;
-        let members = &mut config.group.members;
-        for (member, priority) in members.iter_mut().zip([1, 2, 3]) {
-            member.priority = Some(priority);
-        }
+    let (listeners, mut members) = three_members();
+    for (member, priority) in members.iter_mut().zip([1, 2, 3]) {
+        member.priority = Some(priority);
+    }
+    let three = Three::start_as((listeners, members), Machine::new, |builder| {
+        builder
+            .election_timeout(Duration::from_millis(300))
+            .fail_back(Duration::ZERO)
     });
     until("node 3 leads", || three.until_leader(&[0, 1, 2]) == 2);
 
@@ -229,7 +230,7 @@ fn the_voter_with_the_highest_priority_leads() {
 
 #[test]
 fn a_transfer_that_cannot_succeed_is_refused() {
-    let three = Three::start(|_| ());
+    let three = Three::start(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let transfer = |at: usize, to| match three.nodes[at].transfer_leadership(to) {
         Ok(pending) => answer(pending),

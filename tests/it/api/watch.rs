@@ -39,7 +39,7 @@ fn handles_can_be_sent_and_shared_between_threads() {
 #[test]
 fn a_watch_follows_elections_and_ends_with_its_node() {
     for threads in PLANS {
-        let three = Three::start(|config| config.host.threads = threads.clone());
+        let three = Three::start(|builder| builder.threads(threads.clone()));
         let leader = three.until_leader(&[0, 1, 2]);
         let follower = three.nodes[three.follower_of(leader)].clone();
         let old = NodeId(leader as u32 + 1);
@@ -81,7 +81,7 @@ fn a_watch_follows_elections_and_ends_with_its_node() {
 #[test]
 fn a_watch_reports_the_fault_that_stopped_its_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, _) = alone(dir.path(), |_| ());
+    let (node, _) = alone(dir.path(), |it| it);
     let (mut watch, mut awaited) = (node.watch(), node.watch());
     drop(node.propose(b"panic").expect("it is taken"));
     let fault = loop {
@@ -101,10 +101,13 @@ fn a_watch_reports_the_fault_that_stopped_its_node() {
 fn waiting_for_a_leader_ends_with_the_time_limit() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("127.0.0.1:{id}")));
-    let config = small(Config::new(NodeId(1), dir.path(), members.collect()));
+    let builder = small(Node::builder(NodeId(1), dir.path(), members.collect()));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let machine = Machine::default();
-    let node = Node::start_on(listener, config, machine).expect("the node starts");
+    let node = builder
+        .listener(listener)
+        .start(machine)
+        .expect("the node starts");
     let begin = Instant::now();
     let limit = Duration::from_millis(100);
     assert_eq!(node.wait_for_leader(limit), Err(WaitError::TimedOut));
@@ -119,8 +122,8 @@ fn waiting_for_a_leader_ends_with_the_time_limit() {
 fn no_wake_up_is_lost_at_the_end_of_a_node() {
     for round in 0..60 {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (node, _) = alone(dir.path(), |config| {
-            config.host.threads = PLANS[round % PLANS.len()].clone();
+        let (node, _) = alone(dir.path(), |builder| {
+            builder.threads(PLANS[round % PLANS.len()].clone())
         });
         let watchers: Vec<_> = (0..4)
             .map(|at| {
@@ -152,7 +155,7 @@ fn a_watcher_that_blocks_its_waker_holds_up_no_thread_that_waits() {
             drop(self.1.wait_while(shut, |shut| *shut).expect("no panic"));
         }
     }
-    let three = Three::start(|config| config.host.threads = Threads::SeparateApply);
+    let three = Three::start(|builder| builder.threads(Threads::SeparateApply));
     let leader = three.until_leader(&[0, 1, 2]);
     let follower = &three.nodes[three.follower_of(leader)];
     let blocking = Arc::new(Blocking(

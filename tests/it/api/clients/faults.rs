@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use ringraft::session::{SessionLimits, Sessions};
-use ringraft::{Batch, Config, Node, ServeOptions, Server, StateMachine};
+use ringraft::{Batch, Builder, Node, ServeOptions, Server, StateMachine};
 use ringraft_client::{
     Client, Consistency, Error, Feed, FeedEvent, Options, Pending, Position, Reply,
 };
@@ -20,7 +20,7 @@ use test_support::rng::Rng;
 use super::relay::Relay;
 use super::{Echo, outcome, total};
 use crate::api::snapshots::Volume;
-use crate::api::{Places, lead};
+use crate::api::{Places, lead, placed};
 use crate::{until, until_some};
 
 const IN_FLIGHT: usize = 24;
@@ -368,7 +368,8 @@ pub(super) struct Site {
     peers: Vec<Relay>,
     pub(super) ports: Vec<Relay>,
     gates: Vec<Arc<Mutex<()>>>,
-    configs: Vec<Config>,
+    /// Makes the builder of the node with this index.
+    builder: Box<dyn Fn(usize) -> Builder + Send + Sync>,
     /// The disks of the nodes, if they have their own.
     volumes: Vec<Volume>,
     _places: Places,
@@ -387,23 +388,24 @@ impl Site {
         for (member, relay) in places.members.iter_mut().zip(&peers) {
             member.addr = relay.addr.to_string();
         }
-        let configs = Vec::from_iter((0..count).map(|at| {
-            let mut config = places.config(at);
-            config.host.listen = Some(behind[at].addr.clone());
-            if let Some(volume) = volumes.get(at) {
-                config.host.data_dir = volume.0.path().join("node");
-            }
-            config.group.election_timeout = election_timeout;
-            config.group.proposal_timeout = election_timeout.max(Duration::from_secs(1));
-            config.group.max_entry_bytes = 16 << 10;
-            config.group.segment_bytes = 128 << 10;
-            config
+        let dirs = Vec::from_iter((0..count).map(|at| match volumes.get(at) {
+            Some(volume) => volume.0.path().join("node"),
+            None => places.data_dir(at),
         }));
+        let members = places.members.clone();
+        let builder = Box::new(move |at: usize| {
+            placed(&members[at], &dirs[at], &members)
+                .listen(&behind[at].addr)
+                .election_timeout(election_timeout)
+                .proposal_timeout(election_timeout.max(Duration::from_secs(1)))
+                .max_entry_bytes(16 << 10)
+                .segment_bytes(128 << 10)
+        });
         let gates = Vec::from_iter((0..count).map(|_| Arc::default()));
         let (nodes, servers): (Vec<_>, Vec<_>) = (0..count)
             .map(|at| {
                 start_node(
-                    &configs[at],
+                    builder(at),
                     &gates[at],
                     ([127, 0, 0, 1], places.ports.next()).into(),
                 )
@@ -422,7 +424,7 @@ impl Site {
             peers,
             ports,
             gates,
-            configs,
+            builder,
             volumes,
             _places: places,
         }
@@ -448,18 +450,18 @@ impl Site {
     pub(super) fn restart(&mut self, at: usize) {
         let addr = self.servers.remove(at).local_addr();
         self.nodes[at].abort();
-        let (node, server) = start_node(&self.configs[at], &self.gates[at], addr);
+        let (node, server) = start_node((self.builder)(at), &self.gates[at], addr);
         self.nodes[at] = node;
         self.servers.insert(at, server);
     }
 }
 
-fn start_node(config: &Config, gate: &Arc<Mutex<()>>, addr: SocketAddr) -> (Node, Server) {
+fn start_node(builder: Builder, gate: &Arc<Mutex<()>>, addr: SocketAddr) -> (Node, Server) {
     let machine = Sessions::new(
         Gated(Echo::default(), gate.clone()),
         SessionLimits::default(),
     );
-    let node = Node::start(config.clone(), machine).expect("the node starts");
+    let node = builder.start(machine).expect("the node starts");
     // A process that another test starts may hold the old socket for a moment.
     let server = until_some("the port is free", || {
         node.serve(addr, &ServeOptions::new()).ok()

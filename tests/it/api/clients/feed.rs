@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use ringraft::feed::FeedItem;
 use ringraft::{Batch, ServeOptions, StateMachine};
 use ringraft_client::{Error, Feed, FeedEvent, Options, Position};
 use ringraft_session::wire::{self, Call, Fetch, Outcome, Response};
@@ -12,17 +13,19 @@ use super::{Service, count, echo, outcome};
 use crate::api::answer;
 use crate::{DEADLINE, until_some};
 
+/// Takes the items of a node and those of a client.
+fn describe(item: FeedItem<'_>) -> (String, Position) {
+    let text = format!("{:?} {} {}", item.event, item.index, item.time_us);
+    (text, item.position)
+}
+
 /// Reads at least `count` items.
 fn take(feed: &mut Feed, count: usize) -> Vec<(String, Position)> {
     let mut items = Vec::new();
     while items.len() < count {
         let batch = feed.wait(DEADLINE).expect("no error").expect("a batch");
         assert_eq!(batch.position(), feed.position());
-        items.extend(
-            batch
-                .items()
-                .map(|item| (format!("{:?}", item.event), item.position)),
-        );
+        items.extend(batch.items().map(|item| describe(item.into())));
     }
     items
 }
@@ -60,11 +63,7 @@ fn a_client_gets_the_feed_of_a_node_and_resumes_after_any_item_on_another() {
     let mut expected = Vec::new();
     while expected.len() < items.len() {
         let batch = local.wait(DEADLINE).expect("no error").expect("a batch");
-        expected.extend(
-            batch
-                .items()
-                .map(|item| (format!("{:?}", item.event), item.position)),
-        );
+        expected.extend(batch.items().map(describe));
     }
     assert_eq!(items, expected);
     for (at, (_, position)) in (1..).zip(&items) {
@@ -122,10 +121,10 @@ fn a_client_gets_from_another_node_what_its_own_has_dropped() {
     let mut feed = reader.subscribe_at(Position::at(1)).outputs_only();
     assert_eq!(take(&mut feed, sent).len(), sent);
     count(client.propose(b"+"));
-    assert_eq!(take(&mut feed, 1)[0].0, "Output([43])");
+    assert!(take(&mut feed, 1)[0].0.starts_with("Output([43])"));
     service.nodes[1].abort();
     count(client.propose(b"-"));
-    assert_eq!(take(&mut feed, 1)[0].0, "Output([45])");
+    assert!(take(&mut feed, 1)[0].0.starts_with("Output([45])"));
 }
 
 #[test]

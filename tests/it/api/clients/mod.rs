@@ -85,7 +85,7 @@ impl Service {
         let mut places = Places::new();
         places.members.truncate(count);
         let start = |at| {
-            change(Builder::from(places.config(at)))
+            change(places.founder(at))
                 .start(machine())
                 .expect("the node starts")
         };

@@ -9,8 +9,10 @@ use super::*;
 impl Site {
     /// Starts a node that is no server of this site.
     fn start_stranger(&self, id: u32, dir: &Path, list: &[Member]) -> Node {
-        let config = small(Config::new(NodeId(id), dir, list.to_vec()));
-        Node::start(config, Machine::new(&Journal::default())).expect("the node starts")
+        let builder = small(Node::builder(NodeId(id), dir, list.to_vec()));
+        builder
+            .start(Machine::new(&Journal::default()))
+            .expect("the node starts")
     }
 
     /// Stops a node, and returns a copy of its directory.
@@ -117,7 +119,7 @@ fn a_node_whose_address_is_spelled_otherwise_has_not_moved() {
     let mut list = site.list("1 2 3");
     let (host, port) = list[2].addr.rsplit_once(':').expect("it has a port");
     list[2].addr = format!("{host}:0{port}");
-    site.start_with(3, Config::new(NodeId(3), site.path(3), list));
+    site.start_with(3, Node::builder(NodeId(3), site.path(3), list));
     commit_at_least_once(site.node(3), b"second");
 }
 
@@ -213,8 +215,8 @@ impl StateMachine for Server {
 fn a_node_from_a_trial_stops_no_group_with_data() {
     let site = Site::new(false);
     let start = |id| {
-        let config = small(Config::new(NodeId(id), site.path(id), site.list("1 2 3")));
-        Node::start(config, Server::default()).expect("the node starts")
+        let builder = small(Node::builder(NodeId(id), site.path(id), site.list("1 2 3")));
+        builder.start(Server::default()).expect("the node starts")
     };
     let trial = [1, 2, 3].map(start);
     commit_at_least_once(&trial[2], b"own address");

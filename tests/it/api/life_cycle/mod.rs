@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use ringraft::admin::Hosts;
 use ringraft::{
-    Config, Consistency, ExclusionCause, Guard, Member, MemberChange, Node, NodeId, Role,
-    StartOptions, Status,
+    Builder, Consistency, ExclusionCause, Guard, Member, MemberChange, Node, NodeId, Role, Status,
 };
 
 use super::{DEADLINE, Journal, Machine, Nodes, answer, commit, copy_dir, read, small};
@@ -19,7 +18,7 @@ struct Site {
     nodes: Nodes,
     follows: bool,
     founds_with_all: bool,
-    tune: fn(&mut Config),
+    tune: fn(Builder) -> Builder,
 }
 
 impl Site {
@@ -28,7 +27,7 @@ impl Site {
             nodes: Nodes::new(),
             follows,
             founds_with_all: false,
-            tune: |_| (),
+            tune: |it| it,
         };
         (4..=5).for_each(|id| site.new_address(id));
         site
@@ -61,21 +60,25 @@ impl Site {
         ids(list).map(member).collect()
     }
 
-    fn start_with(&mut self, id: u32, mut config: Config) {
+    fn start_with(&mut self, id: u32, builder: Builder) {
         self.stop(id);
-        config = small(config);
-        (self.tune)(&mut config);
+
         let journal = Journal::default();
         let machine = Machine::new(&journal);
-        let options = StartOptions::new().follow_list(self.follows);
-        let options = options.found_with_all(self.founds_with_all);
-        let node = options.start(config, machine).expect("the node starts");
+        let node = (self.tune)(small(builder))
+            .follow_list(self.follows)
+            .found_with_all(self.founds_with_all)
+            .start(machine)
+            .expect("the node starts");
         self.nodes.running.insert(id, (node, journal));
     }
 
     /// Starts a node, or restarts it.
     fn start(&mut self, id: u32, list: &str) {
-        self.start_with(id, Config::new(NodeId(id), self.path(id), self.list(list)));
+        self.start_with(
+            id,
+            Node::builder(NodeId(id), self.path(id), self.list(list)),
+        );
     }
 
     fn start_all(&mut self, nodes: &str, list: &str) {
@@ -333,8 +336,8 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
     let mut site = Site::three(false);
     let backup = stop_and_back_up(&mut site);
     site.wipe(1);
-    let config = Config::new(NodeId(1), site.path(1), site.list("1"));
-    ringraft::restore(&backup, &config).expect("restored");
+    let builder = Node::builder(NodeId(1), site.path(1), site.list("1"));
+    builder.restore(&backup).expect("restored");
     site.start(1, "1");
     site.start(2, "1 2 3");
     until("they have met", || !site.status(2).refusals.is_empty());
@@ -351,8 +354,8 @@ fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
     let backup = stop_and_back_up(&mut site);
     for id in [1, 2] {
         site.wipe(id);
-        let config = Config::new(NodeId(id), site.path(id), site.list("1 2 3"));
-        ringraft::restore(&backup, &config).expect("restored");
+        let builder = Node::builder(NodeId(id), site.path(id), site.list("1 2 3"));
+        builder.restore(&backup).expect("restored");
     }
     site.start_all("1 2 3", "1 2 3");
     commit(site.node(1), b"second");
@@ -375,8 +378,8 @@ fn a_restored_group_gets_its_seats_while_a_founder_that_it_has_met_is_away() {
     (1..=3).for_each(|id| site.wipe(id));
     let list = "1 2 3 4 5";
     for id in 1..=5 {
-        let config = Config::new(NodeId(id), site.path(id), site.list(list));
-        ringraft::restore(&backup, &config).expect("restored");
+        let builder = Node::builder(NodeId(id), site.path(id), site.list(list));
+        builder.restore(&backup).expect("restored");
     }
     // Two of five elect nobody.
     site.start(5, list);
@@ -418,8 +421,8 @@ fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
     let backup = stop_and_back_up(&mut site);
     for id in 1..=3 {
         site.wipe(id);
-        let config = Config::new(NodeId(id), site.path(id), site.list("1 2 3"));
-        ringraft::restore(&backup, &config).expect("restored");
+        let builder = Node::builder(NodeId(id), site.path(id), site.list("1 2 3"));
+        builder.restore(&backup).expect("restored");
     }
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"second");
@@ -465,8 +468,8 @@ fn a_learner_names_the_reset_when_the_only_voter_has_lost_its_directory() {
     commit(site.node(1), b"first");
     let mut list = site.list("1 2");
     list[1].votes = false;
-    site.start_with(1, Config::new(NodeId(1), site.path(1), list.clone()));
-    site.start_with(2, Config::new(NodeId(2), site.path(2), list));
+    site.start_with(1, Node::builder(NodeId(1), site.path(1), list.clone()));
+    site.start_with(2, Node::builder(NodeId(2), site.path(2), list));
     until("it is a learner", || site.status(2).members.index > 0);
     site.wipe(1);
     site.start(1, "1 2");
@@ -503,7 +506,7 @@ fn a_node_with_entries_of_a_term_that_was_led_twice_is_excluded() {
 #[test]
 fn groups_with_entries_that_share_no_member_only_refuse_each_other() {
     let mut site = Site::new(false);
-    site.tune = |config| config.host.cluster = "one name".into();
+    site.tune = |builder| builder.cluster("one name");
     for (id, commands) in [(1, 1), (2, 2)] {
         site.start(id, &id.to_string());
         (0..commands).for_each(|_| drop(commit(site.node(id), b"own")));
@@ -569,7 +572,10 @@ fn a_second_machine_with_a_members_id_displaces_nobody() {
     let before = site.status(1).members;
     let (original, _) = site.nodes.running.remove(&3).expect("it runs");
     site.new_address(3);
-    site.start_with(3, Config::new(NodeId(3), site.path(4), site.list("1 2 3")));
+    site.start_with(
+        3,
+        Node::builder(NodeId(3), site.path(4), site.list("1 2 3")),
+    );
     until("it is refused", || !site.status(3).refusals.is_empty());
     site.stop(2);
     commit(site.node(1), b"with the original");
@@ -736,10 +742,10 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
 #[test]
 fn a_lost_directory_heals_while_its_group_rests() {
     let mut site = Site::new(true);
-    site.tune = |config| {
+    site.tune = |builder| {
         // A leader ends quiescence by itself after 40 election timeouts, which is later than the test's deadline.
-        config.group.election_timeout = Duration::from_secs(1);
-        config.group.rest_after = Some(config.group.election_timeout);
+        let timeout = Duration::from_secs(1);
+        builder.election_timeout(timeout).rest_after(timeout)
     };
     site.start_all("1 2 3", "1 2 3");
     commit(site.node(1), b"first");
@@ -765,7 +771,7 @@ fn a_node_rejoins_with_consent_after_the_members_were_changed() {
     let before = site.status(site.leader()).members.index;
     site.wipe(3);
     site.new_address(3);
-    site.tune = |config| config.group.rejoin_with_empty_dir = true;
+    site.tune = |builder| builder.rejoin_with_empty_dir(true);
     site.start(3, "1 2 3");
     until("it was replaced", || site.status(3).members.index > before);
     site.until_members("1 2 3");
@@ -785,7 +791,7 @@ fn a_move_that_has_succeeded_is_in_the_log() {
     site.until_members("1 2 3");
     site.start_with(
         1,
-        Config::joining(NodeId(1), site.path(1), &site.nodes.addrs[&1], ""),
+        Node::builder(NodeId(1), site.path(1), Vec::new()).addr(&site.nodes.addrs[&1]),
     );
     assert_eq!(site.status(1).members.list, site.list("1 2 3"));
 }
@@ -794,7 +800,7 @@ fn a_move_that_has_succeeded_is_in_the_log() {
 fn a_leader_counts_a_follower_that_returns_from_an_earlier_copy() {
     let mut site = Site::new(false);
     // The leader has to stay.
-    site.tune = |config| config.group.election_timeout = Duration::from_secs(2);
+    site.tune = |builder| builder.election_timeout(Duration::from_secs(2));
     site.start_all("1 2 3", "1 2 3");
     let leader = site.leader();
     let back = leader % 3 + 1;
