@@ -180,7 +180,7 @@ fn an_operator_lets_a_user_read_a_namespace() {
     page.click("Add role");
     page.until("document.querySelector('.role h2').innerText === 'Role readers'");
     assert_eq!(read(), 403);
-    page.until("(document.querySelector('[name=namespace]').value = 'dev') === 'dev'");
+    page.until("document.querySelector('[name=namespace] [value=dev]').selected = true");
     page.click("Add permission");
     page.until("document.querySelector('.permissions .name').innerText === 'dev:*:*'");
     assert_eq!(read(), 200);
@@ -195,6 +195,7 @@ fn an_operator_lets_a_user_read_a_namespace() {
     page.click("Delete it now?");
     page.until("document.querySelectorAll('nav.list .row').length === 1");
     assert_eq!(log_in(&servers, 0, "ann", "second").status, 403);
+    page.until("!document.querySelector('.detail')");
     // Nobody can remove the last administrator.
     page.until("document.querySelector('nav.list .row').click() || true");
     page.until("document.querySelector('.detail').innerText.includes('Administrator')");

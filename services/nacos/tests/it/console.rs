@@ -78,6 +78,8 @@ fn an_operator_creates_changes_and_deletes_a_namespace() {
     page.until("document.querySelectorAll('.namespaces .row').length === 2");
     assert_eq!(names(), ["public", "Development"]);
 
+    // The form of the new namespace has a field with the same name and value.
+    page.until("!document.querySelector('.detail')");
     page.until("document.querySelector('a.row').click() || true");
     page.until("document.querySelector('[name=name]').value === 'Development'");
     page.fill("name", "Test");
@@ -88,6 +90,7 @@ fn an_operator_creates_changes_and_deletes_a_namespace() {
     let detail = servers.get(0, "console/namespaces", &detail).json();
     assert_eq!(detail["namespaceDesc"], "for all");
     // The fields have the new values, and not the first ones.
+    page.until("document.querySelector('[name=description]').defaultValue === 'for all'");
     page.until("document.querySelector('[name=description]').value === 'for all'");
 
     page.click("Delete");

@@ -104,6 +104,8 @@ fn a_beta_reaches_its_clients_first_and_the_console_shows_who_listens() {
     page.shows(".failure", "Name the IP addresses");
     page.fill("betaIps", "127.0.0.7, 127.0.0.8");
     page.click("Publish as a beta");
+    // The review has the same differences. Only the published beta lists its clients.
+    page.shows(".facts", "127.0.0.7, 127.0.0.8");
     page.shows(".diff .added", "12");
     assert_eq!([content("127.0.0.8"), content("127.0.0.9")], ["12", "1"]);
     page.click("Publish for all");
@@ -263,6 +265,7 @@ fn an_operator_edits_the_metadata_of_an_instance_and_the_settings_of_its_service
     page.fill("expression", expression);
     save(&mut page, r#"{"team": "first"}"#);
     page.shows(".facts", "first");
+    page.until("!document.querySelector('.settings')");
     // The fields that are not touched keep their values.
     page.click("Settings");
     save(&mut page, r#"{"team": "second"}"#);
@@ -328,6 +331,7 @@ fn an_operator_selects_configurations_to_export_clone_and_delete() {
 
     // No selection reaches into another namespace.
     page.with("[aria-label='Select b']", "it.click()");
+    page.shows(".selection", "1 selected");
     page.until("location.hash = '#/configurations?namespace=dev&tool=delete'");
     page.shows(".detail", "Select configurations in the list first.");
     assert!(page.errors.is_empty(), "{:#?}", page.errors);
