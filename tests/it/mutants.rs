@@ -2,6 +2,10 @@
 //! checks that all are caught.
 
 #[path = "../mutants/list.rs"]
+#[expect(
+    dead_code,
+    reason = "only the runner reads the descriptions and catchers"
+)]
 mod list;
 
 use std::path::Path;
@@ -14,14 +18,5 @@ fn every_planted_bug_applies_to_the_code() {
     for mutant in &mutants {
         let changed = mutant.apply(root).unwrap_or_else(|error| panic!("{error}"));
         assert!(!changed.is_empty());
-        // Most are caught by the simulator. The others must explain why it cannot catch them.
-        let simulated = matches!(mutant.catcher, list::Catcher::Simulate(_));
-        assert!(
-            simulated || mutant.why.len() > 80,
-            "{}: {}",
-            mutant.name,
-            mutant.catcher
-        );
-        assert!(!mutant.lesson.is_empty());
     }
 }

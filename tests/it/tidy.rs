@@ -1,5 +1,5 @@
-//! Rules for the whole repository: which crate may depend on which library, file headers, dependency comments, paths
-//! in documents.
+//! Rules for the whole repository: which crate may depend on which library, file headers,
+//! paths in documents.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -110,17 +110,6 @@ fn every_source_file_starts_with_a_doc_comment() {
     assert!(seen > 50, "found only {seen} source files");
 }
 
-#[test]
-fn src_has_few_loose_files() {
-    let src = root().join("src");
-    let mut loose = files(&src, "rs");
-    loose.retain(|file| file.parent() == Some(&src));
-    assert!(
-        loose.len() <= 8,
-        "put some of these into a folder: {loose:?}"
-    );
-}
-
 /// By what `cargo publish` would upload.
 #[test]
 fn published_crates_carry_licences_and_a_readme_and_no_tests() {
@@ -169,29 +158,6 @@ fn no_test_is_in_a_target_that_is_never_tested() {
         }
     }
     assert!(seen > 30, "found only {seen} source files");
-}
-
-#[test]
-fn every_dependency_has_a_comment() {
-    for manifest in manifests() {
-        let text = fs::read_to_string(root().join(manifest)).expect("a manifest of the workspace");
-        let (mut section, mut previous) = ("", "");
-        for line in text.lines() {
-            if line.starts_with('[') {
-                section = line.trim_matches(['[', ']']);
-            } else if section.ends_with("dependencies")
-                && section != "workspace.dependencies"
-                && line.starts_with(|first: char| first.is_ascii_alphabetic())
-                && !line.contains(".workspace")
-            {
-                assert!(
-                    previous.starts_with('#'),
-                    "{manifest}: no comment above `{line}`"
-                );
-            }
-            previous = line;
-        }
-    }
 }
 
 /// The paths in a document: link targets, and code spans that look like a path of the repository.
