@@ -14,13 +14,13 @@ mod pods;
 mod scenario;
 mod systemd;
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::Path;
+use std::process::ExitCode;
 use std::time::Instant;
 use std::{env, fs, thread};
 
 use test_support::network::Network;
-use test_support::sandbox;
+use test_support::{programs, sandbox};
 
 use crate::clients::Kind;
 use crate::container::Site;
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if !sandbox::is_inside() {
-        return sandbox::enter(Some(&build_programs()));
+        return sandbox::enter(Some(&programs::build(&["--bins", "--test", "deploy"])));
     }
     let image = Image::build(&sandbox::server());
     Network::create(plays.iter().map(|(_, play, _)| play.1).sum()).expect("a network");
@@ -93,30 +93,6 @@ fn is_selected(name: &str) -> bool {
         }
     }
     filters.is_empty() || filters.iter().any(|filter| name.contains(filter))
-}
-
-/// Returns their folder. With a test among the targets Cargo chooses the features of `cargo test --workspace`, which leaves nothing to do.
-fn build_programs() -> PathBuf {
-    let own = env::current_exe().expect("this program");
-    let folder = own.ancestors().nth(2).expect("target/<profile>/deps");
-    let profile = match folder.file_name().and_then(|name| name.to_str()) {
-        Some("debug") | None => "test",
-        Some(other) => other,
-    };
-    let mut cargo = Command::new(env!("CARGO"));
-    // Build scripts watch some of the variables that Cargo has set for this program.
-    for (name, _) in env::vars_os() {
-        let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_"];
-        if prefixes.map(|it| name.to_string_lossy().starts_with(it)) != [false; 2] {
-            cargo.env_remove(name);
-        }
-    }
-    cargo.args(["build", "--quiet", "--workspace", "--bins"]);
-    cargo.args(["--test", "deploy", "--profile", profile]);
-    cargo.env("CARGO_TARGET_DIR", folder.parent().expect("target"));
-    let built = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).status();
-    assert!(built.expect("cargo runs").success(), "the build failed");
-    folder.into()
 }
 
 /// The text of a file in `deploy/`.

@@ -36,6 +36,7 @@ impl Program {
         let mut command = Command::new(&self.executable);
         command.current_dir(&self.dir);
         command.env("CARGO_MANIFEST_DIR", &self.dir);
+        command.env(test_support::programs::ARE_CURRENT, "1");
         command.envs([("LOOM_MAX_PREEMPTIONS", "3"), ("RUST_BACKTRACE", "0")]);
         command
     }
@@ -74,7 +75,7 @@ impl<'a> Builds<'a> {
             });
         }
         commands.extend(self.for_tests(mutants).map(|it| ("tests", it)));
-        // The tests build a program that is missing, and take any that exists.
+        // With `ARE_CURRENT`, the tests build only a program that is missing.
         let programs = self.sandbox.dir.join("tests/debug");
         let _ = fs::remove_dir_all(programs.join("examples"));
         let _ = fs::remove_file(programs.join("ringraft"));

@@ -92,14 +92,11 @@ impl Build {
     pub(crate) fn current() -> &'static Self {
         static BUILT: OnceLock<Build> = OnceLock::new();
         BUILT.get_or_init(|| {
-            let own = env::current_exe().expect("the path of this executable");
-            let profile = own.ancestors().nth(2).expect("target/PROFILE/deps/NAME");
-            let mut cargo = Command::new(env!("CARGO"));
-            cargo.args(["build", "--workspace", "--bins", "--example", "counter"]);
-            cargo.args(profile.ends_with("release").then_some("--release"));
-            cargo.env("CARGO_TARGET_DIR", profile.parent().expect("target"));
-            run(cargo.current_dir(root()));
-            Self(profile.to_owned())
+            Self(test_support::programs::build(&[
+                "--bins",
+                "--example",
+                "counter",
+            ]))
         })
     }
 

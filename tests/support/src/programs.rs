@@ -1,39 +1,69 @@
-//! Finds the executables of this workspace that Cargo does not name to a test.
+//! Builds and finds the executables of this workspace that Cargo does not name to a test.
+//!
+//! `cargo test --workspace` builds all of them, but `--test it` or `--package` leaves an outdated
+//! one in place. So a test process asks Cargo once for each executable that it uses.
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::env;
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
+
+/// A caller sets this variable to state that the existing executables are up to date. Its tests
+/// then do not wait for Cargo's locks, which a build beside them may hold for minutes.
+pub const ARE_CURRENT: &str = "RINGRAFT_TEST_PROGRAMS_ARE_CURRENT";
 
 /// The `ringraft` command-line tool.
 pub fn ringraft() -> PathBuf {
-    built("ringraft", &["--package=ringraft-cli", "--bin=ringraft"])
+    current("ringraft", &["--bin", "ringraft", "--example", "embed"])
 }
 
 /// An example of the library.
 pub fn example(name: &str) -> PathBuf {
-    built(
-        &format!("examples/{name}"),
-        &["--package=ringraft", "--example", name],
-    )
+    current(&format!("examples/{name}"), &["--example", name])
 }
 
-/// Builds the executable if it is missing. `cargo test --workspace` builds all executables, but `--test it` does not.
-fn built(name: &str, selection: &[&str]) -> PathBuf {
-    static BUILD: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = BUILD.lock();
-    let own = std::env::current_exe().expect("the path of this executable");
-    let profile = own.parent().and_then(Path::parent);
-    let profile = profile.expect("target/<profile>/deps/<test>");
-    let path = profile.join(name);
-    if !path.exists() {
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["build", "--quiet"]).args(selection);
-        cargo.args(profile.ends_with("release").then_some("--release"));
-        cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
-        cargo.env("CARGO_TARGET_DIR", profile.parent().expect("target"));
-        let built = cargo.status().expect("cargo runs");
-        assert!(built.success(), "building {name}: {built}");
+fn current(name: &str, targets: &[&str]) -> PathBuf {
+    static BUILT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+    let path = folder().join(name);
+    let is_current = env::var_os(ARE_CURRENT).is_some() && path.exists();
+    if !is_current && !built.contains(&path) {
+        build(targets);
+        built.insert(path.clone());
     }
     assert!(path.exists(), "{} was not built", path.display());
     path
+}
+
+/// Brings these targets up to date, in the profile of this test, and returns their folder.
+///
+/// Name an example or a test among them. Cargo then chooses the features of
+/// `cargo test --workspace`, after which it has nothing to do.
+pub fn build(targets: &[&str]) -> PathBuf {
+    let folder = folder();
+    let profile = match folder.file_name().and_then(|name| name.to_str()) {
+        Some("debug") | None => "test",
+        Some(other) => other,
+    };
+    let mut cargo = Command::new(env!("CARGO"));
+    // Build scripts watch some of the variables that Cargo has set for this program.
+    for (name, _) in env::vars_os() {
+        let is_own = |prefix| name.to_string_lossy().starts_with(prefix);
+        if is_own("CARGO_PKG_") || is_own("CARGO_MANIFEST_") {
+            cargo.env_remove(name);
+        }
+    }
+    cargo.args(["build", "--quiet", "--workspace", "--profile", profile]);
+    cargo.args(targets).current_dir(env!("CARGO_MANIFEST_DIR"));
+    cargo.env("CARGO_TARGET_DIR", folder.parent().expect("target"));
+    let status = cargo.status().expect("cargo runs");
+    assert!(status.success(), "building {targets:?}: {status}");
+    folder
+}
+
+fn folder() -> PathBuf {
+    let own = env::current_exe().expect("the path of this executable");
+    let folder = own.ancestors().nth(2);
+    folder.expect("target/<profile>/deps/<test>").into()
 }
