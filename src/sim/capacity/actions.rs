@@ -161,6 +161,8 @@ impl Testbed<'_> {
     pub(super) fn set_fault(&mut self, fault: Fault, hosts: &[usize], is_on: bool) -> CheckResult {
         if is_on {
             self.fault_us = self.now_us;
+        } else {
+            self.note_missed_commits();
         }
         for &host in hosts {
             let verb = if is_on { "begins" } else { "ends" };

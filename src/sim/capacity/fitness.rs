@@ -7,8 +7,8 @@ use crate::unfit::Unfit;
 
 /// The time after which a node that does no work must say so.
 pub(super) const ADMIT_US: u64 = 13 * ELECTION_US;
-/// A node that recovers may serve and be unfit at so many checks in a row.
-const MAX_FALSE_ALARMS: u32 = 2;
+/// A node that recovers may serve new requests and be unfit at so many checks.
+const MAX_FALSE_ALARMS: u32 = 1;
 
 impl Testbed<'_> {
     /// Runs once a second. A node whose clients have had no success for long must be unfit. A node
@@ -26,16 +26,7 @@ impl Testbed<'_> {
             + 2 * link.time_us(self.plan.command_bytes)
             + 2 * ELECTION_US;
         for &(at, loaded_us) in &self.clients.loaded {
-            let hosts = self.servers.iter().filter_map(|it| it.running.as_ref());
-            let commits = hosts.map(|it| {
-                it.nodes.all[at.group]
-                    .process
-                    .shared
-                    .watermarks
-                    .committed
-                    .get()
-            });
-            let commit = commits.fold(0, u64::max);
+            let missed = self.missed_commits.get(at.group).copied().unwrap_or(0);
             let server = &mut self.servers[at.host];
             let Some(running) = &mut server.running else {
                 continue;
@@ -48,6 +39,7 @@ impl Testbed<'_> {
             match node.process.node.fitness() {
                 Ok(()) => {
                     node.false_alarms = 0;
+                    node.serving_unfit_since_us = None;
                     let fit_us = *node.fit_since_us.get_or_insert(self.now_us);
                     let served_us = last.map_or(loaded_us, |it| it.ended_us);
                     // A node that has caught up needs the usual time to notice the next fault.
@@ -63,11 +55,18 @@ impl Testbed<'_> {
                 }
                 Err(unfit) => {
                     self.counts.add("path: node is unfit");
-                    (node.fit_since_us, node.missed) = (None, commit);
+                    (node.fit_since_us, node.missed) = (None, missed);
                     let serves = last.is_some_and(|it| self.now_us < it.ended_us + SECOND_US);
                     let is_wrong =
                         serves && !server.disk.hangs && !(unfit == Unfit::Disk && is_stalled);
-                    node.false_alarms = if is_wrong { node.false_alarms + 1 } else { 0 };
+                    if !is_wrong {
+                        node.false_alarms = 0;
+                        node.serving_unfit_since_us = None;
+                        continue;
+                    }
+                    // A node that is behind or cut off answers old requests as it applies them.
+                    let since_us = *node.serving_unfit_since_us.get_or_insert(self.now_us);
+                    node.false_alarms += u32::from(last.is_some_and(|it| it.begun_us >= since_us));
                     if node.false_alarms > MAX_FALSE_ALARMS {
                         let facts = format!("n{id} g{group} serves, and stays unfit: {unfit:?}");
                         return violation(TELLS_TRUTH, facts);
@@ -76,6 +75,17 @@ impl Testbed<'_> {
             }
         }
         Ok(())
+    }
+
+    /// A fault ends. A node has caught up once it has applied what is committed now.
+    pub(super) fn note_missed_commits(&mut self) {
+        for running in self.servers.iter().filter_map(|it| it.running.as_ref()) {
+            let nodes = &running.nodes.all;
+            self.missed_commits.resize(nodes.len(), 0);
+            for (missed, node) in self.missed_commits.iter_mut().zip(nodes) {
+                *missed = node.process.shared.watermarks.committed.get().max(*missed);
+            }
+        }
     }
 
     /// These servers have had a fault for [`ADMIT_US`], so all of their nodes must be unfit.

@@ -60,6 +60,8 @@ struct Testbed<'a> {
     now_us: u64,
     /// When the last fault has begun.
     fault_us: u64,
+    /// The highest commit index of each group when the last fault ended.
+    missed_commits: Vec<u64>,
     steps: u64,
     most_steps: u64,
     number: HostNumber,
@@ -131,6 +133,7 @@ impl<'a> Testbed<'a> {
             plan,
             now_us: 0,
             fault_us: 0,
+            missed_commits: Vec::new(),
             steps: 0,
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),

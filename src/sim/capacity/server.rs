@@ -154,9 +154,11 @@ pub(super) struct ScheduledNode {
     pub(super) process: Process,
     /// The first of the consecutive checks at which it was fit.
     pub(super) fit_since_us: Option<u64>,
-    /// The highest commit index in its group when it was last seen unfit.
+    /// The commit index at the end of the last fault after which it was seen unfit.
     pub(super) missed: u64,
-    /// The consecutive checks at which it was unfit although it served.
+    /// The first of the consecutive checks at which it was unfit although it served.
+    pub(super) serving_unfit_since_us: Option<u64>,
+    /// The number of those checks at which it had answered a request that began after the first.
     pub(super) false_alarms: u32,
     directory: Memory,
     wake_us: u64,
@@ -297,6 +299,7 @@ impl Testbed<'_> {
                 process,
                 fit_since_us: None,
                 missed: 0,
+                serving_unfit_since_us: None,
                 false_alarms: 0,
                 directory: directory.clone(),
                 wake_us: 0,
