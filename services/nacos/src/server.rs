@@ -113,15 +113,17 @@ impl Setup {
     /// Takes the list of servers from `--pod`, if that was given. All pods have the port on which this one listens.
     ///
     /// # Errors
-    /// There is a list already, or the number of replicas is unknown.
+    /// The members do not follow the list, or the number of replicas is unknown.
     pub fn take_pod(&mut self, options: &PodOptions) -> Result<(), String> {
         let Some(pod) = options.load(&self.options.data_dir)? else {
             return Ok(());
         };
-        if !self.options.servers.is_empty() || !self.follows_list {
-            return Err(
-                "with --pod the servers are the replicas. Remove cluster.conf, nacos.member.list, --servers and --no-follow-list".into(),
-            );
+        if !self.follows_list {
+            return Err("with --pod the servers are the replicas. Remove --no-follow-list".into());
+        }
+        if !self.options.servers.is_empty() {
+            let list = "for the list of servers (with --pod they are the replicas)";
+            self.options.ignored.push(list.into());
         }
         let port = self.options.listen.port;
         let lines = pod.hosts().map(|(_, host)| format!("{host}:{port}"));
@@ -561,4 +563,23 @@ async fn handshake(
         Err(_) => clients::cut_off(client, "its TLS handshake has timed out"),
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn the_replicas_of_a_pod_replace_a_leftover_list() {
+        let flags = ["nacos", "--pod", "a-0.b.c.svc", "--replicas", "3"];
+        let flags = PodOptions::augment_args(Command::new("nacos")).get_matches_from(flags);
+        let pod = PodOptions::from_arg_matches(&flags).expect("valid");
+        let mut setup = Setup::from(Options::default());
+        setup.options.set_servers(["stale"]).expect("a server");
+        setup.take_pod(&pod).expect("it starts");
+        assert_eq!(setup.options.servers.len(), 3);
+        assert!(setup.options.ignored.concat().contains("--pod"));
+    }
 }

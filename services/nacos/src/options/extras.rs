@@ -4,9 +4,9 @@ use std::path::Path;
 
 use common::timing::Timing;
 
-use super::Options;
 use super::settings::{context_path, is_plain_path, server_ip};
 use super::sources::{Setting, Sources, environment};
+use super::{OWN_HOST_KEYS, Options};
 
 pub(super) const ELECTION_TIMEOUT: &str = "nacos.core.protocol.raft.data.election_timeout_ms";
 /// This server's own option: Nacos does not limit the rate.
@@ -44,9 +44,18 @@ impl Options {
     }
 
     pub(super) fn take_extras(&mut self, sources: &Sources<'_>) -> Result<Extras, String> {
+        let server_ip = server_ip(sources)?;
+        for setting in OWN_HOST_KEYS.iter().flat_map(|key| sources.in_force(key)) {
+            if sources
+                .value(setting)
+                .is_ok_and(|it| !it.is_empty() && Some(it) != server_ip)
+            {
+                self.ignore(&setting.describe(), true);
+            }
+        }
         Ok(Extras {
             timing: self.take_timing(sources)?,
-            server_ip: server_ip(sources)?,
+            server_ip,
             probes: self.take_probes(sources),
         })
     }

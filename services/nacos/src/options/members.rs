@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use common::{java, properties};
 
 use super::Options;
-use super::sources::{Rank, Sources};
+use super::sources::{Rank, STANDALONE, Setting, Sources};
 
 const LIST: &str = "nacos.member.list";
 const LOOKUP: &str = "nacos.core.member.lookup.type";
-const STANDALONE: &str = "nacos.standalone";
 const ADDRESS_SERVER: &str = "address.server.domain";
 /// Nacos's chart sets all of these for its peer finder, which lists the pods of a service by DNS.
 const PEER_FINDER: [&str; 4] = [
@@ -35,23 +34,24 @@ impl Options {
         }
         // Releases have formed a cluster from the main file and the list beside it in any mode.
         self.list_from_file(file.map(|it| it.with_file_name("cluster.conf")))?;
-        let is_alone = is_standalone(sources);
-        if !is_alone {
+        let (main, others): (Vec<_>, Vec<_>) = sources
+            .in_force(LIST)
+            .rev()
+            .partition(|it| it.source.0 == Rank::MainFile);
+        self.list_from_settings(&main, sources)?;
+        if sources.is_standalone() != Some(true) {
             self.list_from_file(sources.variable("CLUSTER_CONF").map(Into::into))?;
             let home = sources.text("nacos.home");
             self.list_from_file(home.map(|it| Path::new(&it).join("conf/cluster.conf")))?;
             self.list_from_variable("MEMBER_LIST", sources)?;
+            self.list_from_settings(&others, sources)?;
         }
-        // Nacos's scripts always pass the option, mostly empty. That hides no other list.
-        for setting in sources.in_force(LIST).rev() {
-            if self.servers.is_empty() && (!is_alone || setting.source.0 == Rank::MainFile) {
-                self.ignore(&setting.key, false);
-                let list = sources.value(setting)?;
-                let set = self.set_servers(list.split([',', ' ']).filter(|it| !it.is_empty()));
-                set.map_err(|error| setting.error(error))?;
-            }
+        if sources
+            .named(STANDALONE)
+            .all(|it| it.source.0 == Rank::SystemProperty)
+        {
+            self.take_setting(STANDALONE, sources);
         }
-        self.take_setting(STANDALONE, sources);
         if !has_other_lookup(sources) {
             self.take_setting(LOOKUP, sources);
         }
@@ -78,32 +78,58 @@ impl Options {
         }
     }
 
+    /// Takes the list that `set` gives, unless there is one. The log names one that differs.
+    fn offer_list(
+        &mut self,
+        name: &str,
+        set: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        if self.servers.is_empty() {
+            return set(self);
+        }
+        let mut other = self.clone();
+        if set(&mut other).is_err() || !other.servers.is_empty() && other.servers != self.servers {
+            self.ignore(&format!("{name}, a second list of servers,"), true);
+        }
+        Ok(())
+    }
+
+    /// Nacos's scripts always pass the option, mostly empty. That hides no other list.
+    fn list_from_settings(
+        &mut self,
+        settings: &[&Setting],
+        sources: &Sources<'_>,
+    ) -> Result<(), String> {
+        settings.iter().try_for_each(|setting| {
+            self.offer_list(&setting.describe(), |options| {
+                options.ignore(&setting.key, false);
+                let list = sources.value(setting)?;
+                let set = options.set_servers(list.split([',', ' ']).filter(|it| !it.is_empty()));
+                set.map_err(|error| setting.error(error))
+            })
+        })
+    }
+
     fn list_from_variable(&mut self, name: &str, sources: &Sources<'_>) -> Result<(), String> {
-        let Some(list) = sources.variable(name).filter(|_| self.servers.is_empty()) else {
+        let Some(list) = sources.variable(name) else {
             return Ok(());
         };
-        self.set_list(list)
+        self.offer_list(name, |options| options.set_list(list))
             .map_err(|error| format!("variable {name}: {error}"))
     }
 
     fn list_from_file(&mut self, file: Option<PathBuf>) -> Result<(), String> {
-        let Some(file) = file.filter(|_| self.servers.is_empty()) else {
+        let Some(file) = file else {
             return Ok(());
         };
-        let set = match properties::read_text(&file) {
-            Ok(text) => self.set_list(&text),
+        let name = file.display().to_string();
+        let set = self.offer_list(&name, |options| match properties::read_text(&file) {
+            Ok(text) => options.set_list(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error.to_string()),
-        };
-        set.map_err(|error| format!("{}: {error}", file.display()))
+        });
+        set.map_err(|error| format!("{name}: {error}"))
     }
-}
-
-fn is_standalone(sources: &Sources<'_>) -> bool {
-    sources.variable("MODE") == Some("standalone")
-        || sources
-            .text(STANDALONE)
-            .is_some_and(|it| it.eq_ignore_ascii_case("true"))
 }
 
 fn has_other_lookup(sources: &Sources<'_>) -> bool {
@@ -128,12 +154,17 @@ fn cluster_request(sources: &Sources<'_>) -> Option<&'static str> {
         (ADDRESS_SERVER, sources.text(ADDRESS_SERVER).is_some()),
         ("NACOS_REPLICAS", replicas > Some(1)),
         ("MODE=cluster", sources.variable("MODE") == Some("cluster")),
-        (STANDALONE, sources.text(STANDALONE).is_some()),
+        (
+            STANDALONE,
+            sources
+                .text(STANDALONE)
+                .is_some_and(|it| it.eq_ignore_ascii_case("false")),
+        ),
         (
             "JAVA_OPTS, which is not read,",
             unread.any(|(key, value)| key == LIST && !value.is_empty()),
         ),
     ];
     let (name, _) = requests.into_iter().find(|(_, is_set)| *is_set)?;
-    (!is_standalone(sources)).then_some(name)
+    (sources.is_standalone() != Some(true)).then_some(name)
 }

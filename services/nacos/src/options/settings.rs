@@ -132,7 +132,7 @@ impl Options {
     }
 
     /// Releases took the data directory only from the main file. A server that has its data there
-    /// does not begin anew in the directory that another source names.
+    /// does not move to the directory that another source names.
     fn keep_data_dir(&mut self, sources: &Sources<'_>) {
         let setting = sources
             .named(DATA)
@@ -140,7 +140,7 @@ impl Options {
         let former = setting.and_then(|it| sources.value(it).ok());
         let former = former.map_or(Self::default().data_dir, Into::into);
         let has_node = |dir: &Path| ["host", "group-0"].iter().any(|it| dir.join(it).exists());
-        if has_node(&former) && !has_node(&self.data_dir) {
+        if has_node(&former) && former.canonicalize().ok() != self.data_dir.canonicalize().ok() {
             self.ignore(
                 &format!("{DATA} (the data is in {})", former.display()),
                 true,
@@ -222,16 +222,20 @@ fn precedence(setting: &Setting, names: &[&str]) -> Option<usize> {
     match names[0] {
         _ if !setting.is_in_force => None,
         TOKEN_KEY | TOKEN_SECONDS | LOGIN_SYSTEM => Some(0),
-        _ => Some(place),
+        // A file that no setting names may be another server's.
+        _ => (setting.source.0 > Rank::NearbyFile).then_some(place),
     }
 }
 
-/// The host by which the list names this server.
+/// The host by which the list names this server. As for the list, the main file goes first.
 pub(super) fn server_ip(sources: &Sources<'_>) -> Result<Option<String>, String> {
-    for setting in OWN_HOST_KEYS
-        .iter()
-        .filter_map(|key| sources.in_force(key).next_back())
-    {
+    let main = OWN_HOST_KEYS.map(|key| {
+        sources
+            .in_force(key)
+            .rfind(|it| it.source.0 == Rank::MainFile)
+    });
+    let any = OWN_HOST_KEYS.map(|key| sources.in_force(key).next_back());
+    for setting in main.into_iter().chain(any).flatten() {
         let host = sources.value(setting)?;
         if !host.is_empty() {
             return Ok(Some(host));

@@ -51,9 +51,19 @@ const VARIABLE_PREFIXES: &[&str] = &[
     "springsecurity",
     "springssl",
 ];
-/// The [`letters`] of options that every program of Spring has. They are not in force in capitals
-/// or in the working directory, where they are likely to be another program's.
+/// The [`letters`] of options that every program of Spring has. They are not in force in capitals,
+/// where they are likely to be another program's.
 const AMBIGUOUS: [&str; 3] = ["serverport", "serveraddress", "serverservletcontextpath"];
+/// The beginnings of the [`letters`] of the options that place a server in a cluster.
+const MEMBERSHIP: [&str; 6] = [
+    "addressserver",
+    "nacoscoremember",
+    "nacosinetutils",
+    "nacosmemberlist",
+    "nacosserverip",
+    "nacosstandalone",
+];
+pub(super) const STANDALONE: &str = "nacos.standalone";
 /// The [`letters`] of the options that tie their document to profiles.
 const CONDITIONS: [&str; 2] = ["springconfigactivateonprofile", "springprofiles"];
 /// The extensions of Spring's files. A later one overrides an earlier one.
@@ -91,7 +101,7 @@ pub(super) struct Setting {
     pub(super) source: (Rank, usize),
     /// The profiles of its file and of its document.
     conditions: Vec<String>,
-    /// Its conditions hold, and it is not [`AMBIGUOUS`].
+    /// Its conditions hold, and it is not taken for another program's.
     pub(super) is_in_force: bool,
 }
 
@@ -103,6 +113,11 @@ struct Candidate {
 }
 
 impl Setting {
+    /// The key with its origin, for the log.
+    pub(super) fn describe(&self) -> String {
+        format!("{} ({})", self.key, self.origin)
+    }
+
     /// Puts the origin before an error.
     pub(super) fn error(&self, error: impl AsRef<str>) -> String {
         format!("{}: {}", self.origin, error.as_ref())
@@ -147,7 +162,7 @@ impl<'a> Sources<'a> {
                 if !matches!(path.try_exists(), Ok(false))
                     && path.parent().is_some_and(Path::is_dir)
                 {
-                    sources.add_candidate(&candidate)?;
+                    sources.add_candidate(&candidate, file)?;
                 }
             }
             if sources.files.len() == count {
@@ -186,12 +201,27 @@ impl<'a> Sources<'a> {
             .filter(|it| !it.is_empty() && !is_service_link(name, it))
     }
 
+    /// Whether the mode is standalone, if one is set. Nacos takes it only from a system property,
+    /// which its image makes from `MODE`.
+    pub(super) fn is_standalone(&self) -> Option<bool> {
+        let property = self
+            .named(STANDALONE)
+            .rfind(|it| it.source.0 == Rank::SystemProperty);
+        let property = property.map(|it| it.text.eq_ignore_ascii_case("true"));
+        match self.variable("MODE") {
+            Some("standalone") => Some(true),
+            Some("cluster") => property.or(Some(false)),
+            _ => property,
+        }
+    }
+
     /// The arguments in `JAVA_OPTS`. Many images of Java programs read it, but not that of Nacos.
     pub(super) fn unread_arguments(&self) -> Vec<String> {
         java::arguments(self.variable("JAVA_OPTS").unwrap_or_default()).unwrap_or_default()
     }
 
-    /// The value of a setting, with its placeholders replaced.
+    /// The value of a setting, with its placeholders replaced. One that is not in force may refer
+    /// to others of its kind.
     pub(super) fn value(&self, setting: &Setting) -> Result<String, String> {
         let find = |name: &str| {
             // Spring also finds `my.port` as `MY_PORT`.
@@ -205,7 +235,7 @@ impl<'a> Sources<'a> {
             match self
                 .settings
                 .iter()
-                .rfind(|it| it.key == name && it.is_in_force)
+                .rfind(|it| it.key == name && (it.is_in_force || !setting.is_in_force))
             {
                 Some(found) if variable.is_none() || found.source.0 > Rank::Variable => {
                     Some(found.text.clone())
@@ -223,8 +253,7 @@ impl<'a> Sources<'a> {
     fn add(&mut self, rank: Rank, origin: &str, key: &str, text: &str) {
         let source = (rank, self.source_count);
         let at = self.settings.partition_point(|it| it.source <= source);
-        let may_be_foreign =
-            rank == Rank::WorkingDirectory || rank == Rank::Variable && !key.contains('.');
+        let may_be_foreign = rank == Rank::Variable && !key.contains('.');
         let setting = Setting {
             key: key.into(),
             text: text.into(),
@@ -321,6 +350,7 @@ impl<'a> Sources<'a> {
             rank,
             profile,
         }: &Candidate,
+        main: Option<&Path>,
     ) -> Result<(), String> {
         let before = self.source_count;
         if let Err(error) = self.add_file(path, *rank) {
@@ -332,6 +362,14 @@ impl<'a> Sources<'a> {
             self.skipped.insert(format!("file ({error})"));
         }
         self.restrict(before, profile.as_ref());
+        // Beside a main file of another name, this may be the main file of another server.
+        let is_application = |file: &Path| file.file_stem().is_some_and(|it| it == "application");
+        if *rank <= Rank::NearbyFile && is_application(path) && !main.is_none_or(is_application) {
+            for setting in self.settings.iter_mut().filter(|it| it.source.1 > before) {
+                let name = letters(&setting.key);
+                setting.is_in_force &= !MEMBERSHIP.iter().any(|it| name.starts_with(it));
+            }
+        }
         Ok(())
     }
 
@@ -366,25 +404,32 @@ impl<'a> Sources<'a> {
         if active.is_empty() {
             active = last("spring.profiles.default");
         }
-        self.add_implied_profiles(&mut active);
-        let mut groups = active.clone();
-        while let Some(group) = groups.pop() {
-            let mut members = last(&format!("spring.profiles.group.{group}"));
-            members.retain(|it| !active.contains(it));
-            active.extend_from_slice(&members);
-            groups.extend(members);
-        }
+        active.extend(active.is_empty().then(|| "default".into()));
+        // Without a mode the server may be alone or not, so the documents for both count.
+        let modes = [false, true].map(|assumed| {
+            let mut active = active.clone();
+            active.extend(
+                self.is_standalone()
+                    .unwrap_or(assumed)
+                    .then(|| "standalone".into()),
+            );
+            let mut groups = active.clone();
+            while let Some(group) = groups.pop() {
+                let mut members = last(&format!("spring.profiles.group.{group}"));
+                members.retain(|it| !active.contains(it));
+                active.extend_from_slice(&members);
+                groups.extend(members);
+            }
+            active
+        });
         for setting in &mut self.settings {
-            setting.is_in_force &= setting
-                .conditions
-                .iter()
-                .all(|it| profiles::holds(it, &active));
+            setting.is_in_force &= modes.iter().any(|active| {
+                setting
+                    .conditions
+                    .iter()
+                    .all(|it| profiles::holds(it, active))
+            });
         }
-    }
-
-    fn add_implied_profiles(&self, profiles: &mut Vec<String>) {
-        profiles.extend(profiles.is_empty().then(|| "default".into()));
-        profiles.extend((self.variable("MODE") != Some("cluster")).then(|| "standalone".into()));
     }
 
     fn add_file(&mut self, file: &Path, rank: Rank) -> Result<(), String> {
@@ -487,7 +532,8 @@ impl<'a> Sources<'a> {
         let mut names = vec!["application".to_owned(), "custom".into()];
         names.extend(texts(&["springconfigname"][..])?);
         let mut profiles = Vec::from_iter(texts(&["springprofiles"][..])?);
-        self.add_implied_profiles(&mut profiles);
+        profiles.extend(profiles.is_empty().then(|| "default".into()));
+        profiles.extend((self.variable("MODE") != Some("cluster")).then(|| "standalone".into()));
         let mut files = Vec::new();
         for (location, rank) in self.locations(main)? {
             if location.is_dir() {

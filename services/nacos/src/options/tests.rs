@@ -650,7 +650,17 @@ fn every_option_comes_from_any_source() {
     ];
     for (key, value, get) in cases {
         for (source, options) in from_each_source(key, value) {
-            assert_eq!(get(&options.expect(&source)), value, "{source}");
+            let options = options.expect(&source);
+            let nearby = [
+                "conf/other.properties",
+                "conf/application.yml",
+                "init.d/custom.properties",
+            ];
+            if key != "nacos.member.list" && nearby.contains(&&*source) {
+                assert!(options.ignores(key) && get(&options) != value, "{source}");
+            } else {
+                assert_eq!(get(&options), value, "{source}");
+            }
         }
     }
     let variables = [
@@ -780,4 +790,82 @@ fn a_server_keeps_the_data_that_a_release_has_stored_by_the_main_file() {
     assert!(start().data_dir.ends_with("none"));
     fs::write(dir.path().join("host"), "").expect("a file");
     assert_eq!(start().data_dir, dir.path());
+    let other = tempfile::tempdir().expect("a directory");
+    fs::write(other.path().join("host"), "").expect("a file");
+    let variable = ("NACOS_DATA_DIR", other.path().to_str().expect("UTF-8"));
+    let options = started(text.as_bytes(), None, &[variable]).expect("valid");
+    assert_eq!(options.data_dir, dir.path());
+}
+
+#[test]
+fn the_main_file_decides_on_the_members_and_the_own_host() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [file, profile, list] = ["application.properties", "application-p.properties", "list"]
+        .map(|it| dir.path().join(it));
+    fs::write(&file, "nacos.member.list=a\nnacos.inetutils.ip-address=a").expect("a file");
+    fs::write(profile, "nacos.member.list=stale").expect("a file");
+    fs::write(&list, "stale").expect("a file");
+    for (name, value, says) in [
+        ("MEMBER_LIST", "stale", "second list"),
+        ("JAVA_OPT", "-Dnacos.member.list=stale", "second list"),
+        ("CLUSTER_CONF", list.to_str().expect("UTF-8"), "second list"),
+        ("SPRING_PROFILES_ACTIVE", "p", "second list"),
+        ("JAVA_OPT", "-Dnacos.server.ip=stale", "JAVA_OPT"),
+    ] {
+        let variables = [(name.into(), value.into())].into();
+        let sources = sources::Sources::read(Some(&file), &variables).expect(name);
+        let mut options = Options::from_settings(Some(&file), &sources).expect(name);
+        let host = options.take_extras(&sources).expect(name).server_ip;
+        assert_eq!((&*listed(&options), host.as_deref()), ("a:8848", Some("a")));
+        assert!(options.ignored.concat().contains(says), "{options:?}");
+    }
+}
+
+#[test]
+fn only_the_system_property_makes_a_server_standalone() {
+    for (text, variable) in [("nacos.standalone=true", ""), ("", "true")] {
+        for list in ["", "a:8848"] {
+            let variables = [("NACOS_STANDALONE", variable), ("MEMBER_LIST", list)];
+            let options = started(text.as_bytes(), None, &variables).expect("valid");
+            assert_eq!(listed(&options), list);
+        }
+    }
+}
+
+#[test]
+fn a_document_for_one_mode_counts_unless_the_other_is_set() {
+    let text = b"spring.config.activate.on-profile=!standalone\nnacos.member.list=a\n#---\n\
+        spring.config.activate.on-profile=standalone\nnacos.server.contextPath=/one";
+    for (variable, expected) in [
+        (("MODE", ""), ("a:8848", "/one")),
+        (("MODE", "cluster"), ("a:8848", "/nacos")),
+        (("MODE", "standalone"), ("", "/one")),
+        (("JAVA_OPT", "-Dnacos.standalone=true"), ("", "/one")),
+    ] {
+        let options = started(text, None, &[variable]).expect("valid");
+        assert_eq!((&*listed(&options), &*options.context_path), expected);
+    }
+}
+
+#[test]
+fn a_server_does_not_take_the_place_of_one_whose_file_lies_beside_its_own() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("single.properties");
+    fs::write(&file, "").expect("a file");
+    let other = "nacos.server.main.port=9000\nnacos.member.list=a,b\nnacos.data.dir=/none\n\
+        nacos.standalone=false\nnacos.server.ip=a";
+    fs::write(dir.path().join("application.properties"), other).expect("a file");
+    let options = started_from(&file, &[]).expect("valid");
+    assert_eq!((options.listen.port, &*listed(&options)), (8848, ""));
+    assert!(options.data_dir.ends_with("data") && options.ignores("nacos.member.list"));
+    assert_eq!(Options::read_server_ip(&file), Ok(None));
+}
+
+#[test]
+fn a_switch_in_an_inactive_document_finds_its_placeholder_there() {
+    for is_on in [false, true] {
+        let text =
+            format!("spring.config.activate.on-profile=x\nsecure={is_on}\n{LOGIN}=${{secure}}");
+        assert_eq!(checked(&text).map(|it| it.auth), Ok(is_on));
+    }
 }

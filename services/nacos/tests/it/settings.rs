@@ -22,7 +22,9 @@ fn status(port: u16, path: &str) -> Option<u16> {
 fn a_list_among_javas_options_makes_a_cluster_that_answers_the_probes_of_the_chart() {
     let mut claim = Ports::claim();
     let mut processes = Processes::new();
-    let [http, raft, console] = [(); 3].map(|()| [claim.next(), claim.next()]);
+    let [http, raft] = [(); 2].map(|()| [claim.next(), claim.next()]);
+    // The second server finds this port taken, and the first is ready only with the second.
+    let console = claim.next();
     let list = [0, 1].map(|at| format!("127.0.0.1:{}?raft_port={}", http[at], raft[at]));
     for (at, readiness) in [(0, 500), (1, 200)] {
         let mut server = Command::new(env!("CARGO_BIN_EXE_ringraft-nacos"));
@@ -33,12 +35,12 @@ fn a_list_among_javas_options_makes_a_cluster_that_answers_the_probes_of_the_cha
             )
             .env("NACOS_DATA_DIR", processes.path(at))
             .env("NACOS_APPLICATION_PORT", http[at].to_string())
-            .env("NACOS_CONSOLE_PORT", console[at].to_string())
+            .env("NACOS_CONSOLE_PORT", console.to_string())
             .env("NACOS_AUTH_ENABLE", "true")
             .env("NACOS_AUTH_TOKEN", "nil");
         processes.start(at, &mut server);
         for (port, path) in [
-            (console[0], "/v3"),
+            (console, "/v3"),
             (http[0], "/nacos/v3"),
             (http[0], "/nacos/v1"),
         ] {
@@ -48,10 +50,7 @@ fn a_list_among_javas_options_makes_a_cluster_that_answers_the_probes_of_the_cha
             }
         }
     }
-    assert_eq!(status(console[0], "/nacos/v1/cs/configs"), Some(404));
+    assert_eq!(status(console, "/nacos/v1/cs/configs"), Some(404));
     processes.kill(1);
-    assert_eq!(
-        status(console[0], "/v3/console/health/readiness"),
-        Some(500)
-    );
+    assert_eq!(status(console, "/v3/console/health/readiness"), Some(500));
 }

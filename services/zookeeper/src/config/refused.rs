@@ -17,6 +17,8 @@ const REMOVE: &str = "This server does not support that. Remove it";
 const LIMIT_TLS: &str = "Remove it, and set ssl.enabledProtocols or ssl.ciphersuites in the file";
 /// A shorter name with one wrong letter is likely to be another name.
 const MIN_MISSPELLED_LETTERS: usize = 7;
+/// The letters of an option that is one letter away from a listed name.
+const LOOKALIKE: &str = "metricsproviderhttpport";
 /// rustls refuses shorter keys of RSA.
 const MIN_RSA_BITS: u32 = 2048;
 
@@ -160,7 +162,7 @@ pub(super) const RULES: &[Rule] = &[
         },
     },
     Rule {
-        names: "ssl.enabledProtocols ssl.protocol jdk.tls.server.protocols",
+        names: "ssl.enabledProtocols jdk.tls.server.protocols",
         protection: "TLS 1.3 alone",
         remedy: LIMIT_TLS,
         is_unmet: |value, setup, options| {
@@ -253,7 +255,7 @@ impl Rule {
         let name = letters(name);
         let is_named = self.names.split(' ').any(|listed| {
             let own = letters(super::images::option_of(listed));
-            let tolerance = usize::from(own.len() >= MIN_MISSPELLED_LETTERS);
+            let tolerance = usize::from(own.len() >= MIN_MISSPELLED_LETTERS && name != LOOKALIKE);
             listed.ends_with('.') && name.starts_with(&own)
                 || osa_distance(&name, &own) <= tolerance
         });

@@ -747,3 +747,16 @@ fn a_snap_count_that_is_no_count_is_ignored() {
         assert_eq!(setup.config.ignored.len(), ignored);
     }
 }
+
+#[test]
+fn an_option_that_only_resembles_a_protection_is_logged() {
+    let lines = format!("{WITH_TLS}metricsProvider.httpPort=3");
+    for (name, value) in [
+        ("ssl.protocol", "TLSv1.3"),
+        ("metricsProvider.httpPort", "4"),
+    ] {
+        let flag = format!("-D{name}={value}");
+        let setup = load_with(&lines, "", &[("JVMFLAGS", &flag)]).expect(name);
+        assert!(setup.config.ignored.concat().contains(name), "{name}");
+    }
+}
