@@ -43,7 +43,7 @@ pub(crate) const MAX_CLIENTS: usize = (1 << SLOT_BITS) - 1;
 /// Bytes of the password of a session.
 const PASSWORD: usize = 16;
 /// Reasons for ending a connection.
-pub(crate) const WATCH_REFUSED: &str = "a limit has refused its watch";
+const WATCH_REFUSED: &str = "a limit has refused its watch";
 const EXPIRED: &str = "its session has expired";
 /// After this many checks, about three seconds, a connection that waits for memory gets that of another one.
 const MAX_STARVED_CHECKS: u32 = 60;

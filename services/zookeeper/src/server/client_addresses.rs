@@ -1,7 +1,8 @@
 //! Keeps the client addresses in `/zookeeper/config` true. Clients such as Curator take their servers from that node.
 //!
 //! Only a server itself knows where it listens. While its line says otherwise, it tells the leader, which corrects the line
-//! (`members.rs`). A server opens its ports only at its start, so a `reconfig` that moves one fails.
+//! (`members.rs`). A server opens its ports only at its start, so a `reconfig` to a closed port
+//! of a running server fails.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -87,8 +88,7 @@ pub(super) fn moved_addr(
     let mut pairs = wanted.client_addrs().into_iter().zip(before.client_addrs());
     pairs.find_map(|(new, old)| {
         new.filter(|new| match &old {
-            Some(old) if port(old) != port(new) => true,
-            Some(old) if old == new || is_wildcard(old) => false,
+            Some(old) if old == new || is_wildcard(old) && port(old) == port(new) => false,
             _ => runs() && is_closed(new, &wanted.addr),
         })
     })

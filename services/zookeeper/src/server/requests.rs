@@ -7,7 +7,6 @@ use common::clients::{cut_off, cut_off_with, due};
 use ringraft::{Consistency, ReadError};
 
 use super::{NO_LEADER, NO_MEMBER, Server, Taken};
-use crate::clients::WATCH_REFUSED;
 use crate::clients::connection::{Asked, Attached, Connection, Pending, Phase};
 use crate::protocol::jute::{Input, Malformed};
 use crate::protocol::records::{Code, Edition, Ids, op, reply_header, xid};
@@ -166,12 +165,6 @@ impl Server {
             .get_or_insert_with(|| Cost::of(operation, body, ids))
         {
             Ok(cost) => cost,
-            Err(excess) if Query::restores_watches(operation) => {
-                cut_off_with(connection.socket.peer, WATCH_REFUSED, excess);
-                connection.is_closing = true;
-                connection.is_cut = true;
-                return Ok(Taken::Yes);
-            }
             Err(excess) => return Ok(refuse_excess(connection, number, excess)),
         };
         if !connection.charge_request(bytes) {

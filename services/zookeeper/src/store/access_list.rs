@@ -96,6 +96,65 @@ impl AccessList {
     }
 }
 
+/// Checks one client against many lists. It looks at each list once, and a short list costs little
+/// however many ids the client has.
+pub(super) struct BulkCheck<'a> {
+    perms: i32,
+    ids: Ids<'a>,
+    /// The ids that match only themselves, sorted.
+    exact: Vec<(&'a str, &'a str)>,
+    others: Vec<(&'a str, &'a str)>,
+    is_super: bool,
+    known: HashMap<*const AccessList, bool>,
+    /// The bytes of ids that were looked up. A list counts at most as much as the client's ids.
+    pub(super) lookups: usize,
+}
+
+impl<'a> BulkCheck<'a> {
+    pub(super) fn new(perms: i32, ids: Ids<'a>) -> Self {
+        let (others, mut exact): (Vec<_>, Vec<_>) = ids
+            .iter()
+            .partition(|id| matches!(*id, ("ip", _) | ("sasl", SASL_SUPER)));
+        exact.sort_unstable();
+        Self {
+            perms,
+            ids,
+            is_super: exact.iter().any(|id| id.0 == "super"),
+            exact,
+            others,
+            known: HashMap::new(),
+            lookups: 0,
+        }
+    }
+
+    /// Has the result of [`AccessList::allows`].
+    pub(super) fn allows(&mut self, list: &'a AccessList) -> bool {
+        if self.is_super || list.allows(self.perms, Ids::NONE) {
+            return true;
+        }
+        *self.known.entry(list).or_insert_with(|| {
+            let mut left = self.ids.size();
+            for entry in list.iter() {
+                let id = (&*entry.id.scheme, &*entry.id.id);
+                let bytes = (2 * size_of::<i32>() + id.0.len() + id.1.len()).min(left);
+                self.lookups += bytes;
+                left -= bytes;
+                if left == 0 {
+                    // The ids are shorter than the list.
+                    return list.allows(self.perms, self.ids);
+                }
+                if entry.perms & self.perms != 0
+                    && (self.exact.binary_search(&id).is_ok()
+                        || self.others.iter().any(|own| is_for(entry, *own)))
+                {
+                    return true;
+                }
+            }
+            false
+        })
+    }
+}
+
 fn is_for(entry: &Acl, (scheme, id): (&str, &str)) -> bool {
     &*entry.id.scheme == scheme
         && match scheme {
@@ -193,6 +252,7 @@ mod tests {
         ] {
             let mut ids = OwnedIds::from(Ids::NONE);
             ids.add(&Id::new(scheme, own));
+            ids.add(&Id::new("digest", &"x".repeat(100)));
             for others in [0, 20] {
                 let entry = |perms, id| Acl { perms, id };
                 let others = (0..others).map(|n| entry(7, Id::new("digest", &format!("{n:x}:"))));
@@ -200,6 +260,8 @@ mod tests {
                 let list = AccessList::from(Vec::from_iter(entries));
                 let found = [1, 2, 4].map(|perms| list.allows(perms, ids.get()));
                 assert_eq!(found, [is_meant, false, is_meant], "{own} in {list:?}");
+                let in_bulk = [1, 2, 4].map(|it| BulkCheck::new(it, ids.get()).allows(&list));
+                assert_eq!(in_bulk, found, "{own} in {list:?}");
             }
         }
     }

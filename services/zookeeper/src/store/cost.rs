@@ -73,8 +73,10 @@ impl Cost {
                 cost.parts += 1;
             }
         } else if [op::SET_WATCHES, op::SET_WATCHES2].contains(&operation) {
-            // Only the watches for data need a check of rights.
-            cost.parts = input.long().and(input.count()).unwrap_or(0);
+            // Its look-ups depend on the access lists, so the query counts and limits them.
+            let watches = input.long().and(input.count()).unwrap_or(0);
+            cost.is_heavy = is_heavy(len, watches.saturating_mul(PART_WORK));
+            return Ok(cost);
         } else if Update::is(operation)
             && let Ok(update) = Update::read(operation, &mut input)
         {
@@ -89,7 +91,7 @@ impl Cost {
         let most = if is_free {
             usize::MAX
         } else {
-            LOOKUP_BYTES + LOOKUP_FACTOR * len
+            max_lookups(len)
         };
         check(bad, "bytes of ids and ancestors to look up", lookups, most)?;
         let most = (EXPANSION_BYTES + EXPANSION_FACTOR * len).min(MAX_EXPANSION_BYTES);
@@ -151,6 +153,11 @@ impl Cost {
             self.acl_bytes = self.acl_bytes.saturating_add(bytes);
         }
     }
+}
+
+/// The bytes that a request of this length may look up.
+pub(super) fn max_lookups(len: usize) -> usize {
+    LOOKUP_BYTES + LOOKUP_FACTOR * len
 }
 
 fn entry_bytes(scheme: &str, id: &str) -> usize {

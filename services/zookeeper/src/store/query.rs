@@ -5,8 +5,10 @@
 
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Acl, Code, Id, Ids, UNCHECKED, op, reply_header};
+use crate::store::access_list::BulkCheck;
 use crate::store::acl;
 use crate::store::answer::{Answer, PART_WORK, VISIT_WORK};
+use crate::store::cost::max_lookups;
 use crate::store::state::State;
 use crate::store::tree::shown;
 use crate::store::watches::{Client, ConnectionId, Kind, Watches, missed};
@@ -58,7 +60,7 @@ impl<'a> Query<'a> {
     }
 
     /// Whether a client sends requests with this operation by itself, to restore its watches.
-    pub(crate) fn restores_watches(operation: i32) -> bool {
+    fn restores_watches(operation: i32) -> bool {
         matches!(operation, op::SET_WATCHES | op::SET_WATCHES2)
     }
 
@@ -142,17 +144,9 @@ impl<'a> Query<'a> {
                     "request refused: its reply is longer than {limit} bytes. Ask for less, or raise jute.maxbuffer and maxClientMemory"
                 );
             }
-            out.lacks_watch |= Self::restores_watches(self.operation) || self.is_watched_read();
+            out.lacks_watch |= Self::restores_watches(self.operation);
             self.reply(state, out, |_| Err(Code::BAD_ARGUMENTS));
         }
-    }
-
-    fn is_watched_read(&self) -> bool {
-        let mut input = Input(self.body);
-        matches!(
-            self.operation,
-            op::GET_DATA | op::GET_CHILDREN | op::GET_CHILDREN2
-        ) && input.buffer().and(input.bool()) == Ok(true)
     }
 
     /// The zxid in the reply. That of `setWatches` leaves the client's last zxid as it is: clients
@@ -386,7 +380,7 @@ impl<'a> Query<'a> {
             _ => (Vec::new(), Vec::new()),
         };
         let stat = |path: &str| state.tree.get(path).map(|node| node.stat());
-        let mut set = |path: &str, event, kind| {
+        let mut set = |out: &mut Answer<'_>, path: &str, event, kind| {
             out.work += PART_WORK;
             let Some(event) = event else {
                 return self.watch(watches, path, kind, out);
@@ -394,27 +388,38 @@ impl<'a> Query<'a> {
             missed::write(out, event, path);
             Ok(())
         };
+        let mut rights = BulkCheck::new(acl::READ, self.ids);
         for path in of_data {
             let node = state.tree.get(path);
             let event = match node.map(Node::stat) {
                 None => Some(missed::DELETED),
                 Some(stat) => (stat.mzxid > since).then_some(missed::DATA_CHANGED),
             };
-            set(path, event, self.kind_for(node))?;
+            let before = rights.lookups;
+            let kind = match node {
+                Some(node) if !rights.allows(node.acl()) => Kind::Existence,
+                _ => Kind::Node,
+            };
+            out.work += rights.lookups - before;
+            if rights.lookups > max_lookups(self.body.len()) {
+                out.lacks_watch = true;
+                return Err(Code::BAD_ARGUMENTS);
+            }
+            set(out, path, event, kind)?;
         }
         for path in of_existence {
-            set(path, stat(path).map(|_| missed::CREATED), Kind::Node)?;
+            set(out, path, stat(path).map(|_| missed::CREATED), Kind::Node)?;
         }
         for path in of_children {
             let event = match stat(path) {
                 None => Some(missed::DELETED),
                 Some(stat) => (stat.pzxid > since).then_some(missed::CHILDREN_CHANGED),
             };
-            set(path, event, Kind::Children)?;
+            set(out, path, event, Kind::Children)?;
         }
         for (paths, kind) in [(persistent, Kind::Persistent), (recursive, Kind::Recursive)] {
             for path in paths {
-                set(path, None, kind)?;
+                set(out, path, None, kind)?;
             }
         }
         Ok(())

@@ -365,6 +365,26 @@ fn a_reconfig_adds_a_client_address_to_a_line_only_if_the_server_listens_there()
 }
 
 #[test]
+fn a_reconfig_moves_the_client_port_of_a_stopped_server() {
+    let mut site = Site::new("reconfigEnabled=true\nskipACL=yes");
+    let ids = [1, 2, 3];
+    site.start(&ids, &ids);
+    site.servers
+        .until("a node", || site.client(3).create("/kept", 0).ok());
+    site.until_ensemble(&ids);
+    site.servers.kill(3);
+    site.servers.client_ports.swap(3, 4);
+    let change = path(&site.line(3)).text("").text("").long(-1);
+    let code = site.servers.until("a reply", || {
+        let (code, _) = site.client(1).call(16, change.clone()).ok()?;
+        (code != -13).then_some(code)
+    });
+    assert_eq!(code, 0);
+    site.start(&[3], &ids);
+    site.until_ensemble(&ids);
+}
+
+#[test]
 fn a_reconfig_may_repeat_the_lines_of_all_servers() {
     let mut site = Site::new("reconfigEnabled=true\nskipACL=yes");
     let ids = [1, 2, 3, 4, 5];

@@ -6,7 +6,7 @@ use test_support::zookeeper::{
     self as client, ADD_WATCH, CREATE, Client, EXISTS, GET, PING, Packet, SET, Session,
 };
 
-use crate::{NO_NODE, Servers, add_auth, get, path};
+use crate::{NO_NODE, Servers, add_auth, create_for, get, path};
 
 const THROTTLED: i32 = -127;
 /// Replies have up to 4 MiB then, and all watches 16 MiB.
@@ -248,19 +248,53 @@ fn the_limits_of_replies_and_of_look_ups_close_a_connection_that_would_lack_a_wa
         let node = format!("/big/{n}{}", "x".repeat(900_000));
         assert_eq!(client.create(&node, 0).expect("a reply"), 0);
     }
-    assert_eq!(
-        client.call(8, path("/big").bool(false)).expect("a reply").0,
-        -8
-    );
-    assert_eq!(
-        last_call(connect(&servers), 8, path("/big").bool(true)),
-        closed
-    );
+    // The application sees this error, and would repeat the read after a lost connection.
+    for is_watched in [false, true] {
+        let read = client.call(8, path("/big").bool(is_watched));
+        assert_eq!(read.expect("a reply").0, -8);
+    }
 
     for user in 0..30 {
         assert_eq!(add_auth(&mut client, "digest", &format!("{user:900}:")), 0);
     }
-    assert_eq!(last_call(client, 101, watches(1000)), closed);
+    let mut distinct = Packet::default().long(i64::MAX).int(640);
+    for n in 0..640 {
+        let (node, id) = (format!("/{n}"), format!("{}:{n}", "x".repeat(28_000)));
+        assert_eq!(create_for(&mut client, &node, ("digest", &id)), 0);
+        distinct = distinct.text(&node);
+    }
+    assert_eq!(last_call(client, 101, distinct.int(0).int(0)), closed);
+}
+
+#[test]
+fn a_client_with_100_logins_restores_5000_watches_in_one_request() {
+    let (servers, mut client) = start("");
+    let mut owner = connect(&servers);
+    assert_eq!(add_auth(&mut owner, "digest", "user99:secret"), 0);
+    let nodes = || (0..5000).map(|n| format!("/protected-node-no-{n:06}"));
+    let creates = nodes().fold(Packet::default(), |all, node| {
+        let create = all.int(CREATE).bool(false).int(-1).text(&node).text("");
+        create.int(1).int(31).text("auth").text("").int(0)
+    });
+    let created = owner.call(14, creates.int(-1).bool(true).int(-1));
+    assert_eq!(created.expect("a reply").0, 0);
+    for user in 0..100 {
+        assert_eq!(
+            add_auth(&mut client, "digest", &format!("user{user}:secret")),
+            0
+        );
+    }
+    let head = Packet::default().long(i64::MAX).int(5000);
+    let watches = nodes().fold(head, |all, node| all.text(&node));
+    assert_eq!(
+        client.call(101, watches.int(0).int(0)).expect("a reply").0,
+        0
+    );
+    servers.until("all watches are set", || {
+        servers
+            .ask(0, "wchs")
+            .filter(|it| it.contains("Total watches:5000"))
+    });
 }
 
 #[test]
