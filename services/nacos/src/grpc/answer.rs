@@ -80,8 +80,6 @@ pub(super) struct Failure {
     /// Whether the failure is sent as an `ErrorResponse`, after which clients repeat the request.
     /// Every refusal by a budget is: in its own type, clients overlook it (`docs/nacos/grpc.md`).
     pub(super) is_general: bool,
-    /// The server has no room for the request now. Another server or a later try may have.
-    pub(super) is_server_full: bool,
 }
 
 impl Failure {
@@ -91,7 +89,6 @@ impl Failure {
             code,
             message: message.to_string(),
             is_general: false,
-            is_server_full: false,
         }
     }
 
@@ -128,7 +125,6 @@ impl From<Refusal> for Failure {
         };
         Self {
             is_general: refusal.exhausted.is_some(),
-            is_server_full: refusal.exhausted.is_some_and(|it| it.is_server),
             ..Self::new(code, message)
         }
     }
@@ -153,9 +149,6 @@ impl From<Full> for Failure {
             Full::Server => "server",
         };
         let message = format!("the {owner} has its maximum of listeners and subscriptions");
-        Self {
-            is_server_full: full == Full::Server,
-            ..Self::general(500, message)
-        }
+        Self::general(500, message)
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use common::clients;
 use prost::bytes::Bytes;
 use tokio::time::timeout;
 
@@ -11,7 +10,7 @@ use super::call::{Call, authenticate};
 use super::envelope::{Message, encode};
 use super::{config, locks, naming, watch};
 use crate::app::App;
-use crate::app::connections::connection::{Connection, Ending};
+use crate::app::connections::connection::Connection;
 use crate::app::connections::pattern::Module;
 use crate::app::cost;
 use crate::app::spliced::Spliced;
@@ -24,13 +23,6 @@ use crate::store::locks::Change as LockChange;
 const SETUP_LIMIT: Duration = Duration::from_secs(1);
 /// Only a user with some permission may send a longer request. The names whose permission counts are within its JSON.
 const MAX_UNPERMITTED: usize = 2 << 10;
-/// The answers to the requests that Go's client repeats only on a new connection. After a refusal
-/// it would go on without its subscription or its instances.
-const SENT_ONCE: [&str; 3] = [
-    "SubscribeServiceResponse",
-    "InstanceResponse",
-    "BatchInstanceResponse",
-];
 
 /// A request whose fields are checked.
 #[derive(Debug)]
@@ -139,12 +131,6 @@ async fn try_answer(
     let mut answered = Box::pin(answered);
     match cost::meter(connection.budgets.requests.clone(), answered.as_mut()).await {
         Ok(answer) => Ok((kind, answer)),
-        Err(failure) if failure.is_server_full && SENT_ONCE.contains(&kind) => {
-            let reason = "there is no room for its subscription or its instances";
-            clients::cut_off_with(connection.peer, reason, &failure.message);
-            connection.end(Ending::SentAway);
-            Err(failure)
-        }
         Err(failure) if failure.is_general => Err(failure),
         Err(failure) => Ok((
             kind,

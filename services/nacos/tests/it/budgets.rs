@@ -112,7 +112,7 @@ fn a_refusal_by_the_budget_of_a_connection_is_an_error_response() {
 }
 
 #[test]
-fn a_full_server_closes_the_connection_of_a_request_that_would_not_be_repeated() {
+fn a_full_server_refuses_a_subscription_and_keeps_its_connection() {
     let servers = start(1);
     let head = "POST /nacos/v1/cs/configs HTTP/1.1\r\nhost: x\r\ncontent-length: 31000000\r\n\r\n";
     let most = vec![0; 30_000_000];
@@ -125,14 +125,9 @@ fn a_full_server_closes_the_connection_of_a_request_that_would_not_be_repeated()
     });
     for kind in ["SubscribeServiceRequest", "BatchInstanceRequest"] {
         let client = connect(&servers, 0);
-        servers.until("a query is refused", || {
-            call_for(&client, "ServiceQueryRequest", 250).filter(|it| it["@"] == "ErrorResponse")
+        servers.until("the request is refused", || {
+            call_for(&client, kind, 250).filter(|it| it["@"] == "ErrorResponse")
         });
         assert!(client.register("s", 1));
-        call_for(&client, kind, 250);
-        servers.until("the socket is closed", || client.is_closed().then_some(()));
     }
-    servers.until("the log has the reason", || {
-        servers.log("no room for its subscription")
-    });
 }
