@@ -40,7 +40,7 @@ pub(crate) fn settle(
         }
         Some(host) if found.is_none() && options.own().is_err() => {
             return Err(format!(
-                "{}:{} is not in the list of servers (cluster.conf, or --servers). Correct the list, or this server's address in \
+                "{}:{} is not in the list of servers (cluster.conf, nacos.member.list, NACOS_SERVERS or --servers). Correct the list, or this server's address in \
                  nacos.inetutils.ip-address, NACOS_SERVER_IP or --server-ip",
                 bracketed(host),
                 listen.port

@@ -101,7 +101,7 @@ impl Options {
                 self.listen.port
             )),
             (None, _) => Err(format!(
-                "{} is not in the list of servers (cluster.conf, or --servers). Name the address of this server there; if it was \
+                "{} is not in the list of servers (cluster.conf, nacos.member.list, NACOS_SERVERS or --servers). Name the address of this server there; if it was \
                  removed, do not start it",
                 self.listen
             )),

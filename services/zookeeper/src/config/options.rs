@@ -120,10 +120,13 @@ impl Options {
             .ok()?
     }
 
-    /// The switch of a protection: `true` or `false`, in any case. Another value is refused, and so
-    /// is another spelling of the name unless it says `false`: neither may pass for "off".
+    /// The switch of a protection: `true`, or a word for "off". Another value is refused, and so
+    /// is another spelling of the name unless it is off: neither may pass for "off".
     pub(super) fn switch(&mut self, key: &str) -> Result<Option<bool>, String> {
         let value = self.take(key).map(|value| {
+            if is_off(&value) {
+                return Ok(false);
+            }
             let word = value.to_ascii_lowercase();
             word.parse()
                 .map_err(|_| format!("{key}: {value:?} is neither true nor false"))
@@ -136,7 +139,7 @@ impl Options {
                 Some((rest, value)) => (format!("{other} {rest}"), value.trim()),
                 None => (other.clone(), value.as_str()),
             });
-        let mut on = lines.filter(|(_, value)| !value.eq_ignore_ascii_case("false"));
+        let mut on = lines.filter(|(_, value)| !is_off(value));
         match on.find(|(other, _)| osa_distance(&letters(other), &letters(key)) <= 1) {
             Some((other, _)) if value.is_none() => {
                 Err(format!("{other:?} is no option; write {key}"))
@@ -189,4 +192,9 @@ pub(super) fn letters(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     let name = name.strip_prefix("zookeeper.").unwrap_or(&name);
     name.replace(|char: char| !char.is_ascii_alphanumeric(), "")
+}
+
+pub(super) fn is_off(value: &str) -> bool {
+    let words = ["false", "no", "off", "0"];
+    words.iter().any(|word| word.eq_ignore_ascii_case(value))
 }

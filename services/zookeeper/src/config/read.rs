@@ -41,7 +41,9 @@ impl Setup {
         let config = &setup.config;
         config.check().map_err(wrong)?;
         match config.client_addr.is_none() && config.tls.is_none() {
-            true => Err(wrong("clientPort is missing".into())),
+            true => Err(wrong(
+                "clientPort is missing: set it, or end this server's line with `;PORT`".into(),
+            )),
             false => Ok(setup),
         }
     }

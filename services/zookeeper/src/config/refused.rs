@@ -6,7 +6,7 @@
 use strsim::osa_distance;
 
 use super::Setup;
-use super::options::{Options, letters};
+use super::options::{Options, is_off, letters};
 use crate::tls::Versions;
 
 const WRITE_OUT: &str = "It has no effect in this place or spelling. Set the option of \
@@ -266,7 +266,7 @@ impl Rule {
 
 /// A value that is not understood is not off.
 fn is_on(value: &str) -> bool {
-    !has_word("false no off 0", value)
+    !is_off(value)
 }
 
 fn has_word(words: &str, word: &str) -> bool {

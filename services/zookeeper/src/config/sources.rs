@@ -292,9 +292,9 @@ impl Sources {
         }
         for name in LISTS {
             for line in self.variable(name).unwrap_or_default().split_whitespace() {
-                let pair = line
-                    .split_once('=')
-                    .ok_or(format!("{line:?} is not NAME=VALUE"));
+                let pair = line.split_once('=').ok_or(format!(
+                    "{line:?} is not NAME=VALUE, like server.1=HOST:2888:3888;2181"
+                ));
                 let added = pair.and_then(|(key, value)| options.add_line(key, value));
                 added.map_err(|why| format!("{name}: {why}"))?;
             }

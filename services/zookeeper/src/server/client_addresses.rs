@@ -89,9 +89,19 @@ pub(super) fn moved_addr(
     pairs.find_map(|(new, old)| {
         new.filter(|new| match &old {
             Some(old) if old == new || is_wildcard(old) && port(old) == port(new) => false,
-            _ => runs() && is_closed(new, &wanted.addr),
+            _ => runs() && (is_taken(new, wanted, present) || is_closed(new, &wanted.addr)),
         })
     })
+}
+
+/// Whether another server on the host of `line` has this client address.
+fn is_taken(addr: &str, line: &ServerLine, present: &[ServerLine]) -> bool {
+    let host = |line: &ServerLine| line.addr.rsplit_once(':').map(|(host, _)| host.to_owned());
+    let neighbours = present
+        .iter()
+        .filter(|it| it.id != line.id && host(it) == host(line));
+    let mut taken = neighbours.flat_map(|it| it.client_addrs()).flatten();
+    taken.any(|it| port(&it) == port(addr) && (it == addr || is_wildcard(&it) || is_wildcard(addr)))
 }
 
 /// Whether the server with this raft address refuses connections to `addr`. Silence proves nothing:

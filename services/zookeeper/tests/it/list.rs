@@ -344,6 +344,10 @@ fn the_node_with_the_servers_has_the_client_addresses_that_listen() {
     assert_eq!(site.client(1).call(16, back).expect("a reply").0, -8);
     site.servers
         .until_logged("server.2 does not listen for clients on");
+    let (peers, taken) = (site.peer_ports[2], site.servers.client_ports[1]);
+    let line = format!("server.2=127.0.0.1:{peers}:1;{taken}");
+    let shared = path(&line).text("").text("").long(-1);
+    assert_eq!(site.client(1).call(16, shared).expect("a reply").0, -8);
     site.until_ensemble(&[1, 2]);
 }
 
