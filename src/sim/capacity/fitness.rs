@@ -40,6 +40,9 @@ impl Testbed<'_> {
                 Ok(()) => {
                     node.false_alarms = 0;
                     node.serving_unfit_since_us = None;
+                    if node.fit_since_us.is_none() {
+                        node.missed = missed;
+                    }
                     let fit_us = *node.fit_since_us.get_or_insert(self.now_us);
                     let served_us = last.map_or(loaded_us, |it| it.ended_us);
                     // A node that has caught up needs the usual time to notice the next fault.
@@ -55,7 +58,7 @@ impl Testbed<'_> {
                 }
                 Err(unfit) => {
                     self.counts.add("path: node is unfit");
-                    (node.fit_since_us, node.missed) = (None, missed);
+                    node.fit_since_us = None;
                     let serves = last.is_some_and(|it| self.now_us < it.ended_us + SECOND_US);
                     let is_wrong =
                         serves && !server.disk.hangs && !(unfit == Unfit::Disk && is_stalled);

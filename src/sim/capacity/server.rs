@@ -154,7 +154,7 @@ pub(super) struct ScheduledNode {
     pub(super) process: Process,
     /// The first of the consecutive checks at which it was fit.
     pub(super) fit_since_us: Option<u64>,
-    /// The commit index at the end of the last fault after which it was seen unfit.
+    /// The commit index at the end of the last fault before it was seen fit.
     pub(super) missed: u64,
     /// The first of the consecutive checks at which it was unfit although it served.
     pub(super) serving_unfit_since_us: Option<u64>,
