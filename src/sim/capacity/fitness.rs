@@ -7,7 +7,7 @@ use crate::unfit::Unfit;
 
 /// The time after which a node that does no work must say so.
 pub(super) const ADMIT_US: u64 = 13 * ELECTION_US;
-/// A node that recovers may serve new requests and be unfit at so many checks.
+/// A node that recovers may serve and be unfit at so many checks after the first.
 const MAX_FALSE_ALARMS: u32 = 1;
 
 impl Testbed<'_> {
@@ -67,9 +67,15 @@ impl Testbed<'_> {
                         node.serving_unfit_since_us = None;
                         continue;
                     }
-                    // A node that is behind or cut off answers old requests as it applies them.
                     let since_us = *node.serving_unfit_since_us.get_or_insert(self.now_us);
-                    node.false_alarms += u32::from(last.is_some_and(|it| it.begun_us >= since_us));
+                    let is_disproved = match unfit {
+                        // Such a node answers old requests as it applies them.
+                        Unfit::NoLeader | Unfit::CutOff | Unfit::CatchingUp | Unfit::Behind => {
+                            last.is_some_and(|it| it.begun_us >= since_us)
+                        }
+                        _ => self.now_us > since_us,
+                    };
+                    node.false_alarms += u32::from(is_disproved);
                     if node.false_alarms > MAX_FALSE_ALARMS {
                         let facts = format!("n{id} g{group} serves, and stays unfit: {unfit:?}");
                         return violation(TELLS_TRUTH, facts);

@@ -158,7 +158,7 @@ pub(super) struct ScheduledNode {
     pub(super) missed: u64,
     /// The first of the consecutive checks at which it was unfit although it served.
     pub(super) serving_unfit_since_us: Option<u64>,
-    /// The number of those checks at which it had answered a request that began after the first.
+    /// The number of later ones at which its answers disproved its reason.
     pub(super) false_alarms: u32,
     directory: Memory,
     wake_us: u64,
