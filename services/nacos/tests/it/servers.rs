@@ -52,6 +52,10 @@ impl Servers {
         (0..count).for_each(|at| servers.restart(at));
         for at in 0..count {
             servers.until("the server knows a leader", || servers.leader_of(at));
+            servers.until("the server has caught up", || {
+                let answer = servers.send(at, "GET", "ns/raft/datum?keys=a", &[], b"")?;
+                (answer.status == 200).then_some(())
+            });
         }
         servers
     }
