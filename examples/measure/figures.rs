@@ -10,7 +10,6 @@ pub(crate) struct Figures {
     title: &'static str,
     conditions: Vec<(&'static str, Value)>,
     rows: Vec<Row>,
-    remarks: Vec<String>,
 }
 
 struct Row {
@@ -70,11 +69,6 @@ impl Figures {
     /// Adds a condition of the measurement.
     pub(crate) fn condition(&mut self, name: &'static str, value: impl Into<Value>) {
         self.conditions.push((name, value.into()));
-    }
-
-    /// Adds a sentence below the table.
-    pub(crate) fn remark(&mut self, text: impl Into<String>) {
-        self.remarks.push(text.into());
     }
 
     /// Adds a value to a figure.
@@ -147,7 +141,7 @@ impl Figures {
             .map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect();
         json!({
-            "measured": self.title, "conditions": conditions, "figures": figures, "remarks": self.remarks,
+            "measured": self.title, "conditions": conditions, "figures": figures,
         })
     }
 
@@ -170,9 +164,6 @@ impl Figures {
                 short(median),
                 row.unit
             );
-        }
-        for remark in &self.remarks {
-            println!("\n{remark}");
         }
     }
 }

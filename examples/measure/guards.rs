@@ -22,7 +22,7 @@ pub(crate) struct Args {
 }
 
 const IN_FLIGHT: usize = 4096;
-pub(crate) const PAYLOAD: usize = 16;
+const PAYLOAD: usize = 16;
 
 pub(crate) fn run(args: &Args) -> Result<Figures, String> {
     let dir = temp_dir(args.common.data.as_deref())?;
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
 }
 
 /// TLS with a new authority, and one certificate for all nodes.
-pub(crate) fn certified(dir: &Path) -> Result<Guard, String> {
+fn certified(dir: &Path) -> Result<Guard, String> {
     let write = |name: &str, text: String| {
         let path = dir.join(name);
         fs::write(&path, text).map(|()| path)
@@ -80,7 +80,7 @@ pub(crate) fn certified(dir: &Path) -> Result<Guard, String> {
     Guard::tls(files).map_err(|error| error.to_string())
 }
 
-pub(crate) fn start(dir: &Path, guard: Guard) -> Result<Cluster, String> {
+fn start(dir: &Path, guard: Guard) -> Result<Cluster, String> {
     Cluster::new(dir, 3)
         .with_short_log()
         .with_host(move |host| host.guard(guard.clone()))

@@ -14,7 +14,6 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 
 mod embedding;
-mod etcd;
 mod failover;
 mod figures;
 mod goals;
@@ -28,7 +27,6 @@ mod reads;
 mod slow;
 mod slow_link;
 mod snapshots;
-mod strangers;
 
 #[derive(Parser)]
 #[command(about = "Measures a durable cluster in this process, as ratios within one run")]
@@ -59,8 +57,6 @@ enum Command {
     Members(members::Args),
     /// Measures what a shared key and TLS cost.
     Guards(guards::Args),
-    /// Measures what strangers at the raft port can do to the writes of a cluster with TLS.
-    Strangers(strangers::Args),
     /// Measures what each limit of the configuration does to speed.
     Limits(limits::Args),
     /// Measures a subscriber beside the commits, and the costs of a million timers.
@@ -99,7 +95,6 @@ fn main() -> ExitCode {
         Command::Groups(args) => groups::run(&args).map(|figures| (figures, args.common)),
         Command::Members(args) => members::run(&args).map(|figures| (figures, args.common)),
         Command::Guards(args) => guards::run(&args).map(|figures| (figures, args.common)),
-        Command::Strangers(args) => strangers::run(&args).map(|figures| (figures, args.common)),
         Command::Embedding(args) => embedding::run(&args).map(|figures| (figures, args.common)),
         Command::Limits(args) => limits::run(&args).map(|figures| (figures, args.common)),
     };

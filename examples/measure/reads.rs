@@ -1,5 +1,4 @@
-//! Every kind of read on the leader and on a follower, with etcd for comparison; and the effect of
-//! reads on writes.
+//! Every kind of read on the leader and on a follower, and the effect of reads on writes.
 
 use std::time::Duration;
 
@@ -7,7 +6,6 @@ use benches::{Clients, Cluster, Count, Load, temp_dir};
 use ringraft::{Consistency, Lease};
 
 use crate::Common;
-use crate::etcd;
 use crate::figures::{Figures, Goal};
 
 #[derive(clap::Args)]
@@ -23,9 +21,9 @@ pub(crate) struct Args {
     /// Length of one measurement.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Do not measure etcd.
-    #[arg(long)]
-    no_etcd: bool,
+    /// Has no effect. Scripts for earlier releases pass it.
+    #[arg(long = "no-etcd", hide = true)]
+    _no_etcd: bool,
 }
 
 const MODES: [(&str, Consistency); 5] = [
@@ -56,14 +54,6 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
         .start_all(Count::default)?;
     let leader = cluster.leader_at();
     let follower = (leader + 1) % 3;
-    // After the cluster, so that the start of etcd does not disturb its election.
-    let etcd = match args.no_etcd {
-        true => Err("etcd: left out".to_owned()),
-        false => etcd::Etcd::start(dir.path()),
-    };
-    if let Err(why) = &etcd {
-        figures.remark(why.clone());
-    }
 
     let time = Duration::from_secs(args.seconds);
     let load = |at| Load::new(cluster.node(at), Clients::writers(0, 0));
@@ -88,20 +78,8 @@ pub(crate) fn run(args: &Args) -> Result<Figures, String> {
                 }
             }
         }
-        let [linearizable, lease, stale, ..] = on_leader;
+        let [_, lease, stale, ..] = on_leader;
         figures.ratio("leader, lease / stale", lease, stale, Goal::AtLeast(0.8));
-        if let Ok(etcd) = &etcd {
-            let gets = etcd.linearizable_gets(args.clients.into(), time)?;
-            figures.note("etcd, linearizable gets", "reads/s", gets.per_s);
-            figures.note("etcd, linearizable gets: p50", "us", gets.p50_us);
-            figures.note("etcd, linearizable gets: p99", "us", gets.p99_us);
-            figures.ratio(
-                "leader, linearizable / etcd",
-                linearizable,
-                gets.per_s,
-                Goal::AtLeast(5.0),
-            );
-        }
         with_writes(args, &mut leads, &mut figures)?;
     }
     drop((leads, follows));

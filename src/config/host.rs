@@ -31,8 +31,8 @@ pub enum Threads {
     SeparateApply,
     /// One thread for all stages. **Only for user code that is always short**: the node sends no heartbeat while `apply`,
     /// `query`, `snapshot` (capturing, not writing), `leader_start`, a callback, a waker or a `notify` runs, and a leader loses
-    /// its leadership if one of them takes an election timeout. Saves the handover to the apply thread (docs/performance.md has
-    /// the figures). A driven node ([`Builder::driven`](crate::Builder::driven)) always runs like this, on the embedder's
+    /// its leadership if one of them takes an election timeout. Saves the handover to the apply thread.
+    /// A driven node ([`Builder::driven`](crate::Builder::driven)) always runs like this, on the embedder's
     /// thread.
     Shared,
     /// A thread each for consensus, append, network, apply and reply.

@@ -10,9 +10,6 @@
     <module>load</module>
     <module>aeron</module>
     <module>jraft</module>
-    <module>zookeeper</module>
-    <module>disruptor</module>
-    <module>rocksdb</module>
   </modules>
   <properties>
     <maven.compiler.release>11</maven.compiler.release>

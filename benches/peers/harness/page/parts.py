@@ -37,7 +37,7 @@ PARTS = {
     ),
     "apply-lag": Part(f"{RUN} --keep --seconds 2 --warm-up 1 --rounds 5 --cases apply-lag-1,apply-lag-3", render.systems),
     "reads": Part("measure reads --rounds 3 --seconds 1", render.reads_and_writes),
-    "many-reads": Part("measure reads --clients 4096 --no-etcd --rounds 3 --seconds 1", render.reads),
+    "many-reads": Part("measure reads --clients 4096 --rounds 3 --seconds 1", render.reads),
     "failover": Part("measure failover --rounds 2 --kills 10", figures("from the kill .*"), "--kills 2"),
     "slow": Part("measure slow --rounds 2 --seconds 2 --apply-us 100", figures(".* / healthy", "one follower .*: memory growth")),
     "idle": Part("measure idle --rounds 3 --seconds 3", figures(".*")),
@@ -47,11 +47,6 @@ PARTS = {
         figures("before: p99", ".*: p99 / before", ".*: longest wait( just before)?", "elections .*", ".*writes failed"),
     ),
     "guards": Part("measure guards --rounds 3 --seconds 1", figures(".* / no guard.*")),
-    "strangers": Part(
-        "measure strangers --rounds 3 --seconds 2 --silent 10000",
-        figures("strangers .*", "p99 of .*", "… while .*", "p99 with .*", "writes failed", "elections meanwhile"),
-        "--silent 100",
-    ),
     "groups": Part("measure groups --rounds 3 --seconds 2", figures(".*")),
     "idle-groups": Part(
         "measure groups --groups 1000 --rounds 3 --seconds 2",

@@ -28,19 +28,6 @@ RUST_RINGS = [
 ]
 
 
-class LmaxRing(base.JavaPeer):
-    """LMAX's disruptor."""
-
-    key = "lmax"
-    name = "LMAX Disruptor (Java)"
-    module = "disruptor"
-    cases = base.RINGS
-    conditions = "4.0.0; a burst is one claim; BusySpinWaitStrategy; 3 s warm-up"
-
-    def measure(self, case, seconds, processes):
-        return base.last_json(processes.run(self.java("Ring", case.batch, seconds), seconds + SPARE_SECONDS))
-
-
 class RaftEngine(base.RustPeer):
     """TiKV's log engine."""
 
@@ -54,22 +41,3 @@ class RaftEngine(base.RustPeer):
         argv = [tools.rust_driver("logs"), "--log", "raft-engine", "--data", processes.directory]
         argv += ["--batch", case.batch, "--payload", case.payload, "--seconds", seconds]
         return base.last_json(processes.run(argv, seconds + SPARE_SECONDS))
-
-
-class RocksDb(base.JavaPeer):
-    """RocksDB's write-ahead log, through its own Java binding."""
-
-    key = "rocksdb"
-    name = "RocksDB WAL"
-    module = "rocksdb"
-    cases = base.LOGS
-    conditions = "{version} by JNI; WriteBatch, sync on; default options; memtable included; 20 s warm-up"
-
-    def measure(self, case, seconds, processes):
-        argv = self.java("RocksDbWal", "--data", f"{processes.directory}/db", "--batch", case.batch)
-        argv += ["--payload", case.payload, "--seconds", seconds]
-        report = base.last_json(processes.run(argv, seconds + SPARE_SECONDS))
-        # Its driver counts batches.
-        report["ops_per_s"] *= case.batch
-        report["cpu_s_per_1k_ops"] /= case.batch
-        return report

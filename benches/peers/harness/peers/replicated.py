@@ -4,7 +4,7 @@ import os
 
 from harness import tools
 from harness.peers import base
-from harness.processes import ask, free_ports
+from harness.processes import free_ports
 
 # Time beyond the measured window, for start, warm-up and stop.
 SPARE_SECONDS = 90
@@ -114,52 +114,3 @@ class Hashicorp(base.GoPeer):
     def measure(self, case, seconds, processes):
         argv = [tools.go_driver("hashicorp"), "--data", processes.directory]
         return _drive(argv, case, seconds, processes)
-
-
-class ZooKeeper(base.JavaPeer):
-    """ZooKeeper: three servers, setData by an asynchronous client of the leader."""
-
-    key = "zookeeper"
-    name = "ZooKeeper"
-    module = "zookeeper"
-    cases = base.REPLICATED
-    conditions = "{version}; three JVMs and a client, loopback; setData on the leader, a session for 64 in flight, at most 16; default options: forceSync on; {warm_up} s warm-up"
-    warm_up = 20
-
-    def measure(self, case, seconds, processes):
-        clients = free_ports(9)
-        quorum, election = clients[3:6], clients[6:]
-        clients = clients[:3]
-        for id, client in enumerate(clients, 1):
-            data = f"{processes.directory}/node-{id}"
-            os.mkdir(data)
-            with open(f"{data}/myid", "w", encoding="utf-8") as file:
-                file.write(f"{id}\n")
-            lines = [
-                f"dataDir={data}",
-                f"clientPort={client}",
-                "clientPortAddress=127.0.0.1",
-                # As in the sample configuration that ships with it.
-                "tickTime=2000",
-                "initLimit=10",
-                "syncLimit=5",
-                "admin.enableServer=false",
-                "4lw.commands.whitelist=srvr",
-                *(f"server.{i}=127.0.0.1:{q}:{e}" for i, (q, e) in enumerate(zip(quorum, election), 1)),
-            ]
-            with open(f"{data}/zoo.cfg", "w", encoding="utf-8") as file:
-                file.write("\n".join(lines) + "\n")
-            # The same heap as in its start script.
-            flags = ["-Xmx1000m", "-cp", tools.java_path(self.module)]
-            main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-            processes.start(f"zookeeper-{id}", ["java", *flags, main, f"{data}/zoo.cfg"])
-
-        def leader():
-            return next((port for port in clients if "Mode: leader" in ask(port, b"srvr\n")), None)
-
-        port = processes.wait_for("leader", leader, 60)
-        argv = self.java("ZooKeeperLoad", "--server", f"127.0.0.1:{port}", "--cpu-of", processes.pids())
-        report = _drive(argv, case, seconds, processes)
-        report["version"] = report["version"].split("-")[0]
-        processes.check()
-        return report

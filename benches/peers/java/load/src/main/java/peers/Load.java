@@ -119,14 +119,6 @@ public final class Load {
         window.join();
     }
 
-    /** The same for operations that end before the call returns, all on the calling thread. */
-    public void runInTurn(String version, Runnable operation) throws Exception {
-        run(version, started -> {
-            operation.run();
-            started.succeeded();
-        });
-    }
-
     private void runAtRate(String version, Consumer<Operation> start) throws InterruptedException {
         // The window has its own schedule, so it inherits no overdue operations from the warm-up.
         offer(warm, false, start);
