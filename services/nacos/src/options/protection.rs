@@ -270,7 +270,8 @@ impl Options {
         }
         if self.operators_log_in() && self.ignores(LOGIN_SYSTEM) {
             return Err(format!(
-                "{LOGIN_SYSTEM}: this server knows only its own users. Set it to nacos, and create them"
+                "{LOGIN_SYSTEM} or NACOS_AUTH_SYSTEM_TYPE: this server knows only its own users. \
+                 Set it to nacos, and create them"
             ));
         }
         let is_met = |login| self.auth || (login != LOGIN && self.operators_log_in());

@@ -9,8 +9,17 @@ use super::Setup;
 use super::options::{Options, is_off, letters};
 use crate::tls::Versions;
 
-const WRITE_OUT: &str = "It has no effect in this place or spelling. Set the option of \
-    docs/zookeeper/security.md in the configuration file";
+/// The remedy for a protection that this server has.
+macro_rules! write_out {
+    ($option:literal) => {
+        concat!(
+            "It has no effect in this place or spelling. Set ",
+            $option,
+            " in the configuration file (docs/zookeeper/security.md)"
+        )
+    };
+}
+
 const NO_JAVA: &str = "This server runs no classes of Java. Remove it";
 const SHORT_LIVES: &str = "Remove it, and use certificates with a short life";
 const REMOVE: &str = "This server does not support that. Remove it";
@@ -35,37 +44,37 @@ pub(super) const RULES: &[Rule] = &[
     Rule {
         names: "sessionRequireClientSASLAuth",
         protection: "a required login",
-        remedy: WRITE_OUT,
+        remedy: write_out!("sessionRequireClientSASLAuth=true"),
         is_unmet: |value, setup, _| is_on(value) && setup.settings.auth.required != ["sasl"],
     },
     Rule {
         names: "enforce.auth.enabled",
         protection: "a required login",
-        remedy: WRITE_OUT,
+        remedy: write_out!("enforce.auth.enabled=true and enforce.auth.schemes"),
         is_unmet: |value, setup, _| is_on(value) && setup.settings.auth.required.is_empty(),
     },
     Rule {
         names: "java.security.auth.login.config login.config.url. ZOO_ENABLE_AUTH",
         protection: "logins with SASL",
-        remedy: WRITE_OUT,
+        remedy: write_out!("java.security.auth.login.config"),
         is_unmet: |value, setup, _| is_on(value) && setup.settings.auth.jaas.is_none(),
     },
     Rule {
         names: "ALLOW_ANONYMOUS_LOGIN",
         protection: "logins with SASL",
-        remedy: WRITE_OUT,
+        remedy: write_out!("java.security.auth.login.config"),
         is_unmet: |value, setup, _| !is_on(value) && setup.settings.auth.jaas.is_none(),
     },
     Rule {
         names: "skipACL",
         protection: "the check of access lists",
-        remedy: WRITE_OUT,
+        remedy: write_out!("skipACL=no"),
         is_unmet: |value, setup, _| value != "yes" && setup.settings.auth.skips_acl,
     },
     Rule {
         names: "ensembleAuthName",
         protection: "the check of the ensemble's name",
-        remedy: WRITE_OUT,
+        remedy: write_out!("ensembleAuthName"),
         is_unmet: |_, setup, _| {
             setup
                 .settings
@@ -78,13 +87,13 @@ pub(super) const RULES: &[Rule] = &[
     Rule {
         names: "secureClientPort ZOO_TLS_CLIENT_ENABLE",
         protection: "TLS for clients",
-        remedy: WRITE_OUT,
+        remedy: write_out!("secureClientPort"),
         is_unmet: |value, setup, _| is_on(value) && value != "-1" && !setup.has_client_tls(),
     },
     Rule {
         names: "ssl.clientAuth",
         protection: "certificates of clients",
-        remedy: WRITE_OUT,
+        remedy: write_out!("ssl.clientAuth=need"),
         is_unmet: |value, setup, options| {
             let is_lax = |mode: &str| has_word("none want", mode);
             setup.has_client_tls()
@@ -95,13 +104,13 @@ pub(super) const RULES: &[Rule] = &[
     Rule {
         names: "sslQuorum ZOO_TLS_QUORUM_ENABLE",
         protection: "TLS between the servers",
-        remedy: WRITE_OUT,
+        remedy: write_out!("sslQuorum=true"),
         is_unmet: |value, _, options| is_on(value) && !has(options, "sslQuorum", "true"),
     },
     Rule {
         names: "ssl.quorum.hostnameVerification ssl.quorum.clientHostnameVerification",
         protection: "the verification of the servers' host names",
-        remedy: WRITE_OUT,
+        remedy: write_out!("ssl.quorum.hostnameVerification=true"),
         is_unmet: |value, setup, _| {
             is_on(value)
                 && setup.config.peer_tls.is_some()
@@ -111,7 +120,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule {
         names: "admin.forceHttps",
         protection: "TLS for the admin server",
-        remedy: WRITE_OUT,
+        remedy: write_out!("admin.forceHttps=true"),
         is_unmet: |value, setup, _| {
             is_on(value)
                 && setup.config.admin_addr.is_some()
@@ -121,7 +130,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule {
         names: "admin.needClientAuth",
         protection: "certificates of the admin server's clients",
-        remedy: WRITE_OUT,
+        remedy: write_out!("admin.needClientAuth=true"),
         is_unmet: |value, setup, _| {
             let https = setup.settings.admin.https.as_ref();
             is_on(value) && https.is_some_and(|it| it.trust_store.is_none())
@@ -130,7 +139,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule {
         names: "audit.enable",
         protection: "the audit log",
-        remedy: WRITE_OUT,
+        remedy: write_out!("audit.enable=true"),
         is_unmet: |value, setup, _| is_on(value) && !setup.settings.audits,
     },
     Rule {

@@ -449,7 +449,9 @@ fn the_variables_of_the_official_image_stand_for_a_file() {
     );
     assert_eq!((config.max_connections, settings.auth.skips_acl), (7, true));
     assert!(load(&[servers]).is_err_and(|why| why.contains("myid")));
-    assert!(load(&[("ZOO_ENABLE_AUTH", "yes")]).is_err_and(|why| why.contains("ZOO_ENABLE_AUTH")));
+    let why = load(&[("ZOO_ENABLE_AUTH", "yes")]).expect_err("it has no effect");
+    assert!(why.contains("ZOO_ENABLE_AUTH"), "{why}");
+    assert!(why.contains("Set java.security.auth.login.config"), "{why}");
     let alone = load(&[("ZOO_ENABLE_AUTH", "no")]).expect("valid").config;
     assert_eq!(
         (alone.client_addr.as_deref(), alone.data_dir),
