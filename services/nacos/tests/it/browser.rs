@@ -35,8 +35,10 @@ impl Browser {
     /// Opens a page for a user with this language. `None` where there is no Chromium.
     pub(crate) fn open_in(language: &str, url: &str) -> Option<Self> {
         let profile = tempfile::tempdir().expect("a directory");
-        // It reads commands from the descriptor 3 and writes messages to 4.
-        let script = "command -v chromium >&2 && exec chromium --headless --no-sandbox --disable-gpu --no-first-run \
+        // It reads commands from the descriptor 3 and writes messages to 4. Its sandbox does not
+        // work for root.
+        let script = "command -v chromium >&2 && exec chromium --headless --disable-gpu --disable-quic --no-first-run \
+                      $([ $(id -u) = 0 ] && echo --no-sandbox) \
                       --disable-background-networking --disable-component-update --disable-sync --no-proxy-server \
                       --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
                       --remote-debugging-pipe --user-data-dir=\"$0\" 3<&0 4>&1 </dev/null >/dev/null 2>&1";
