@@ -10,7 +10,7 @@ use test_support::tools::run;
 /// The name by which the other files refer to the image.
 pub const NAME: &str = "ringraft:local";
 /// Where the build stage leaves the programs.
-const BUILT: &str = "/source/target/release/";
+const BUILT: &str = "/built/";
 
 pub struct Image {
     /// The root folder. It lies in memory that only the sandbox sees, and is never removed: it has mounts of this machine's folders.
@@ -29,8 +29,8 @@ impl Image {
         assert!(text.contains(&format!("-t {NAME} ")));
         let (build, last) = text.rsplit_once("\nFROM ").expect("two stages");
         let command = instruction(build, "RUN");
-        assert_eq!(command, "cargo build --release --locked --workspace --bins");
-        assert!(BUILT.starts_with(&format!("{}/", instruction(build, "WORKDIR"))));
+        assert!(command.contains("cargo build --profile dist --locked "));
+        let (_, built) = command.split_once(BUILT).expect("the built programs");
 
         run(&["mount", "-t", "tmpfs", "-o", "mode=755", "deploy", "/run"]).expect("a mount");
         let root = PathBuf::from("/run/image");
@@ -40,6 +40,7 @@ impl Image {
         };
         for source in sources {
             let name = source.strip_prefix(BUILT).expect("a built program");
+            assert!(built.split(' ').any(|it| it == name), "{name} is not built");
             bind(&programs.join(name), &root, &format!("{to}{name}"), "ro");
         }
         for folder in ["/usr/lib", "/usr/lib64", "/lib", "/lib64", "/proc"] {
