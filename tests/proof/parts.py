@@ -87,6 +87,8 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("clients-zookeeper", zookeeper, STEP_PASSED, 60),
         Part("clients-nacos", f"{DEBUG}\nservices/nacos/tests/clients/run --server target/debug/ringraft-nacos", STEP_PASSED),
         Part("kubernetes", f"{DEBUG}\ntests/kubernetes/run", r"^(\w+): ([1-9]\d* steps) passed$"),
+        Part("packages", "tests/shipped/packages", r"^(from \w+: \d+ programs) passed$"),
+        Part("image", "tests/shipped/image", r"^(\d+ servers in .*): passed$"),
         *(fuzz(file.stem) for file in sorted((root / "fuzz/fuzz_targets").glob("*.rs"))),
     ]
 
