@@ -32,8 +32,8 @@ from harness.page.parts import PARTS, RUN, Part
 
 ROOT = Path(tools.ROOT)
 PAGE, PLOT, README = "docs/performance.md", "docs/latency.svg", "README.md"
-SERVERS = ["ringraft-zookeeper", "ringraft-nacos"]
-EXAMPLES = ["load", "measure", "counter", "store", "requests"]
+SERVERS = ["ringraft-counter", "ringraft-zookeeper", "ringraft-nacos"]
+EXAMPLES = ["load", "measure", "store", "requests"]
 EMPTY = "Not measured for this commit."
 BLOCK = re.compile(r"<!-- table (\S+) -->\n\n(.*?)\n\n<!-- end -->", re.DOTALL)
 
@@ -45,15 +45,18 @@ def git(*words: str) -> str:
 def install(names: list[str], binaries: Path) -> None:
     """Builds everything. The programs are copied, so that no later build changes what is measured."""
     targets = [*(f"--bin={name}" for name in SERVERS), *(f"--example={name}" for name in EXAMPLES)]
-    subprocess.run(["cargo", "build", "--release", "--locked", "--workspace", *targets], cwd=ROOT, check=True)
+    packages = [f"--package={name}" for name in ["ringraft", *SERVERS]]
+    subprocess.run(["cargo", "build", "--release", "--locked", *packages, *targets], cwd=ROOT, check=True)
     (binaries / "examples").mkdir(parents=True, exist_ok=True)
     for program in SERVERS + [f"examples/{name}" for name in EXAMPLES]:
         shutil.copy(Path(tools.own_target(), program), binaries / program)
+    # `run` and `measure` look for the counter server among the examples.
+    (binaries / "ringraft-counter").replace(binaries / "examples/counter")
     if "nacos" in names:
         tools.build_rust("nacos", "nacos-driver")
-    commands = [PARTS[name].command.split() for name in names if PARTS[name].command.startswith(RUN)]
-    statuses = [subprocess.run([*command, "--install"], cwd=ROOT, check=False).returncode for command in commands]
-    if any(statuses):
+    commands = " ".join(PARTS[name].command for name in names if PARTS[name].command.startswith(RUN))
+    systems = ",".join(re.findall(r"--only (\S+)", commands))
+    if systems and subprocess.run([*RUN.split(), "--only", systems, "--install"], cwd=ROOT, check=False).returncode:
         sys.exit("tables: the systems named above are missing, and their rows will be too")
 
 
@@ -80,7 +83,8 @@ def measure(command: str, binaries: Path) -> str:
         except SystemExit:
             child.send_signal(signal.SIGINT)  # Lets the scripts stop their servers.
             raise
-    if child.returncode:
+    # `run` also reports if single rounds have failed, and the table names them.
+    if child.returncode and not (command.startswith(RUN) and output):
         raise subprocess.CalledProcessError(child.returncode, command)
     return output
 
@@ -176,6 +180,8 @@ def main() -> None:
             command, _, output = result.read_text(encoding="utf-8").partition("\n")
             write(root, setup, show(name, command, output, root))
             print(f"== {name}: written after {time.monotonic() - begin:.0f} s", flush=True)
+            if command.startswith(RUN) and (failures := json.loads(output)["failures"]):
+                raise ValueError(f"its table lacks rounds: {'; '.join(failures)}")
         except (OSError, ValueError, LookupError, subprocess.CalledProcessError) as error:
             failed.append(name)
             print(f"== {name}: FAILED: {error}", flush=True)

@@ -33,7 +33,7 @@ def summary(rounds):
     for figure in FIGURES:
         values = [each[figure] for each in rounds if each.get(figure) is not None]
         if values:
-            lines[figure] = {"median": statistics.median(values), "min": min(values), "max": max(values)}
+            lines[figure] = {"median": statistics.median(values), "min": min(values), "max": max(values), "values": values}
     return lines
 
 

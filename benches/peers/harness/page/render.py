@@ -17,10 +17,21 @@ class Spread(NamedTuple):
     median: float
     least: float
     most: float
+    rounds: tuple[float, ...] = ()
 
     @classmethod
-    def of(cls, figure: dict[str, float], scale: float = 1) -> Spread:
-        return cls(*(figure[name] * scale for name in ("median", "min", "max")))
+    def of(cls, figure: Row, scale: float = 1) -> Spread:
+        median, least, most = (figure[name] * scale for name in ("median", "min", "max"))
+        return cls(median, least, most, tuple(value * scale for value in figure["values"]))
+
+    def inner_range(self) -> tuple[float, float]:
+        """Leaves out a tenth of the rounds at each end, or more rounds would hide more differences.
+
+        That of ten rounds has the true median with a chance of 98 %, and that of five with 94 %.
+        """
+        values = sorted(self.rounds) or [self.least, self.most]
+        outliers = len(values) // 10
+        return values[outliers], values[-1 - outliers]
 
     def text(self, unit: str = "") -> str:
         unit = {"us": "µs", "1/s": "/s"}.get(unit, unit)
@@ -28,8 +39,10 @@ class Spread(NamedTuple):
         return median if self.least == self.most else f"{median} ({number(self.least)} - {number(self.most)})"
 
     def ratio_to(self, other: Spread) -> str:
-        """The quotient of the medians, unless the ranges overlap."""
-        if self.least <= other.most and other.least <= self.most:
+        """The quotient of the medians, unless the inner ranges overlap."""
+        low, high = self.inner_range()
+        other_low, other_high = other.inner_range()
+        if low <= other_high and other_low <= high:
             return "within the noise"
         return f"{number(self.median / other.median, 2)} x" if other.median else ""
 
@@ -65,16 +78,11 @@ def figures(*patterns: str) -> Render:
 
 
 def reads(output: str) -> str:
-    """Shows `measure reads --json`, with a row for each kind of read."""
+    """Shows `measure reads --json`, with a row for each kind of read, and their cost to writes."""
     found = json.loads(output)["figures"]
     names = [name for name in found if f"{name}: p50" in found]
-    rows = [[name, *(Spread.of(found[name + end]).text() for end in ("", ": p50", ": p99"))] for name in names]
-    return table(["read", "reads/s", "p50, µs", "p99, µs"], rows)
-
-
-def reads_and_writes(output: str) -> str:
-    """Also shows what the reads cost the writes."""
-    return reads(output) + "\n\n" + figures("writes with .* / alone")(output)
+    rows = [[name, *(Spread.of(found[name + end]).text() for end in ("", ": p50"))] for name in names]
+    return table(["read", "reads/s", "p50, µs"], rows) + "\n\n" + figures("writes with .* / alone")(output)
 
 
 def _latency(row: Row, figure: str) -> str:
@@ -83,7 +91,7 @@ def _latency(row: Row, figure: str) -> str:
     return Spread.of(row[figure], 1e-3).text() if figure in row else ""
 
 
-def systems(output: str) -> str:
+def systems(output: str, has_p99: bool = False) -> str:
     """Shows `run --json`, with the conditions of each system below the table."""
     results, rows = json.loads(output), []
     ours = {row["case"]: row for row in results["rows"] if row["ours"]}
@@ -92,17 +100,26 @@ def systems(output: str) -> str:
         own, compared = ours[row["case"]], "p50_us" if row["rate"] else "ops_per_s"
         load = row["title"].removeprefix("Replicated, three nodes: ")
         rate, cpu = Spread.of(row["ops_per_s"]).text(), row.get("cpu_s_per_1k_ops")
-        cells = [rate, _latency(row, "p50_us"), _latency(row, "p99_us"), number(cpu["median"] * 1e3) if cpu else ""]
+        cells = [rate, _latency(row, "p50_us"), _latency(row, "p99_us") if has_p99 else "", number(cpu["median"] * 1e3) if cpu else ""]
         ratio = Spread.of(own[compared]).ratio_to(Spread.of(row[compared])) if "ratios" in row else ""
         rows.append([load if row is own else "", row["peer"], *cells, ratio])
         notes.setdefault(row["peer"], re.split(r"; (?:stolen|p99 of each|[\d,]+ (?:operations|changes))", row["conditions"])[0])
-        for mishap in re.findall(r"[\d,]+ (?:operations FAILED|operations were NEVER SENT|changes of leader)", row["conditions"]):
+        for mishap in re.findall(r"[\d,]+ (?:operations FAILED|changes of leader)", row["conditions"]):
             notes[row["peer"]] += f"; {mishap.lower()} in `{row['case']}`"
+        if missed := row["rounds"] - row.get("rounds_held", row["rounds"]):
+            notes[row["peer"]] += f"; `{row['case']}` not held in {missed} of the rounds"
+    if results["failures"]:
+        notes["Failed, and not in the figures"] = "; ".join(failure.partition(":")[0] for failure in results["failures"])
     stolen = [int(share) for shares in re.findall(r"stolen: ([\d%, ]+)", output) for share in re.findall(r"\d+", shares)]
     notes["CPU time that the hypervisor took from a round"] = f"{min(stolen)} to {max(stolen)} %"
     last = "ratio of p50" if any(row["rate"] for row in results["rows"]) else "ratio of rates"
     head = ["load", "system", "per second", "p50, ms", "p99, ms", "CPU for each, µs", last]
     return table(head, rows, 2) + "\n\n" + "\n".join(f"- {name}: {note}." for name, note in notes.items())
+
+
+def systems_with_p99(output: str) -> str:
+    """For the parts whose p99 says more than how often the machine stalled."""
+    return systems(output, has_p99=True)
 
 
 def headline(output: str) -> str:
@@ -141,7 +158,8 @@ def servers(ours: str, theirs: str) -> Render:
         for line in output.splitlines()[2:]:
             found = re.findall(r"\| (\S+) \((\S+) - (\S+)\) ([^|]+) ", line)
             unit = found[0][3]
-            own, *others = (Spread(*(float(value.replace(",", "")) for value in each[:3])) for each in found)
+            values = ([float(value.replace(",", "")) for value in each[:3]] for each in found)
+            own, *others = (Spread(median, least, most) for median, least, most in values)
             beside = [others[0].text(unit), own.ratio_to(others[0])] if others else ["not measured", ""]
             cpu = re.search(r"\| ([\d, ]+ µs)[^|]*\| (\d+ %)", line)
             shares = re.search(r"\d+ and \d+ %", line)
