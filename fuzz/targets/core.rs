@@ -94,7 +94,7 @@ fn receive(node: &mut Lone, input: &mut Input<'_>, disk: &DiskModel) {
         };
         value.copy_from_slice(&number.to_le_bytes());
     }
-    let mut runs = Vec::new();
+    let mut spans = Vec::new();
     if input.flag() {
         // Consistent entries: they continue where the head says.
         let u64_at = |at: usize| {
@@ -104,12 +104,12 @@ fn receive(node: &mut Lone, input: &mut Input<'_>, disk: &DiskModel) {
         };
         let (mut term, mut first) = (u64_at(16), u64_at(8).saturating_add(1));
         for _ in 0..input.below(4) {
-            runs.push((term, first));
+            spans.push((term, first));
             term = term.saturating_add(input.below(3) as u64);
             first = first.saturating_add(1 + input.below(3) as u64);
         }
     }
-    node.receive(from, kind, &head, &runs);
+    node.receive(from, kind, &head, &spans);
 }
 
 impl Input<'_> {

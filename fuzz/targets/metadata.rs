@@ -1,6 +1,6 @@
 //! Fuzzes the storage of term and vote, which must survive power cuts and a bad sector.
 //!
-//! The input is a sequence of runs on one directory: votes, flushes and power cuts, and at the end
+//! The input is a sequence of processes on one directory: votes, flushes and power cuts, and at the end
 //! damage to `meta` or `identity`.
 //!
 //! Checked: after a power cut the vote is the last flushed one or a later one, never an older one.
@@ -59,7 +59,7 @@ pub(super) fn check(data: &[u8]) {
             _ => Loss::Random(input.u16().into()),
         });
         drop(log);
-        // The recovered vote is where the next run starts.
+        // The recovered vote is where the next process starts.
         let found = open(&left).expect("opens after a power cut").1;
         let at = saved.iter().position(|&vote| vote == found.vote);
         let at = at.unwrap_or_else(|| panic!("{:?} was never saved", found.vote));

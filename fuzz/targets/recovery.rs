@@ -395,8 +395,8 @@ fn check_recovered(
     let mut terms: Vec<u64> = records.iter().map(|record| record.1).collect();
     assert!(terms.is_sorted(), "{records:?}");
     terms.dedup();
-    let runs: Vec<u64> = found.term_runs.iter().map(|run| run.0).collect();
-    assert_eq!(runs, terms, "{:?}", found.term_runs);
+    let found_terms: Vec<u64> = found.term_runs.iter().map(|span| span.0).collect();
+    assert_eq!(found_terms, terms, "{:?}", found.term_runs);
 
     let flushed = scenario.log.durable();
     let reported = found.decisions.iter().any(|decision| {

@@ -1,7 +1,7 @@
 //! A list of numbered items with many writers and one reader, which takes all of them at once.
 //!
 //! It replaces a ring where each item has a slot of its own elsewhere, with room for a link. Adding an item costs one
-//! compare-and-swap, the list is never full, and only the first item of a run wakes the reader. So no writer has to hold items
+//! compare-and-swap, the list is never full, and only the first item of a batch wakes the reader. So no writer has to hold items
 //! back in order to send them cheaply.
 //!
 //! ```text
@@ -32,7 +32,7 @@ impl Default for Link {
 }
 
 impl Link {
-    /// The item that follows in a run that was taken. Read it before the item can be pushed again.
+    /// The item that follows in a batch that was taken. Read it before the item can be pushed again.
     #[inline]
     pub fn next(&self) -> Option<u32> {
         Some(self.0.load(Relaxed)).filter(|item| *item != NONE)
@@ -125,25 +125,25 @@ mod tests {
     use crate::Sleeper;
 
     #[test]
-    fn items_arrive_in_order_and_only_the_first_of_a_run_wakes_the_reader() {
+    fn items_arrive_in_order_and_only_the_first_of_a_batch_wakes_the_reader() {
         let sleeper = Sleeper::new(|| ());
         let (list, links) = (List::new(sleeper.waker()), <[Link; 8]>::default());
         let link = |item| &links[item as usize];
-        let run = |oldest| successors(oldest, |item| link(*item).next()).collect::<Vec<_>>();
+        let batch = |oldest| successors(oldest, |item| link(*item).next()).collect::<Vec<_>>();
         for round in 1..=2 {
             for item in [7, 0, 3] {
                 sleeper.announce();
                 assert!(list.push(item, link(item)));
             }
             assert_eq!(sleeper.waker().notifications(), round);
-            assert_eq!(run(list.take(link)), [7, 0, 3]);
+            assert_eq!(batch(list.take(link)), [7, 0, 3]);
             assert_eq!((list.is_empty(), list.take(link)), (true, None));
         }
         assert!(list.push(1, link(1)));
-        assert_eq!(run(list.close(link)), [1]);
+        assert_eq!(batch(list.close(link)), [1]);
         assert_eq!((list.take(link), list.push(2, link(2))), (None, false));
         list.reopen();
         assert!(list.push(2, link(2)));
-        assert_eq!(run(list.take(link)), [2]);
+        assert_eq!(batch(list.take(link)), [2]);
     }
 }

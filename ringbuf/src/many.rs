@@ -230,9 +230,9 @@ impl<T: Send + Sync + 'static> ManySender<T> {
                 continue;
             };
             let handle: &mut Handle<T> = handle.downcast_mut().expect("the type of the slots");
-            let mut run = handle.room(&shared.counters).min(count - sent);
-            while run > 0 {
-                let published = handle.producer.try_batch_publish(run, |mut slots| {
+            let mut batch = handle.room(&shared.counters).min(count - sent);
+            while batch > 0 {
+                let published = handle.producer.try_batch_publish(batch, |mut slots| {
                     outcome = catch_unwind(AssertUnwindSafe(|| {
                         for (at, slot) in (sent..).zip(&mut slots) {
                             slot.mark = Mark::Failed;
@@ -244,12 +244,14 @@ impl<T: Send + Sync + 'static> ManySender<T> {
                 });
                 match published {
                     Ok(_) => break,
-                    Err(MissingFreeSlots(missing)) => run = run.saturating_sub(missing as usize),
+                    Err(MissingFreeSlots(missing)) => {
+                        batch = batch.saturating_sub(missing as usize)
+                    }
                 }
             }
-            if run > 0 {
-                counters.count_many_sent(run as u64);
-                sent += run;
+            if batch > 0 {
+                counters.count_many_sent(batch as u64);
+                sent += batch;
                 continue;
             }
             let slots = handle.slots;
@@ -435,8 +437,8 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_sent_as_far_as_a_growing_ring_has_room() {
-        let (sender, mut receiver) = ring_many("runs", 256, || 0, Waker::none());
+    fn a_batch_is_sent_as_far_as_a_growing_ring_has_room() {
+        let (sender, mut receiver) = ring_many("batches", 256, || 0, Waker::none());
         let send = |first, count| sender.try_send_many(count, |at, slot| *slot = first + at);
         assert_eq!((send(0, 0), send(0, 100), send(100, 200)), (0, 100, 156));
         assert_eq!((send(256, 1), sender.gauge().full_count()), (0, 2));
@@ -449,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_in_a_run_leaves_no_hole() {
+    fn a_panic_in_a_batch_leaves_no_hole() {
         let (sender, mut receiver) = ring_many("hole", 64, || 0, Waker::none());
         let fill = |at, slot: &mut usize| {
             assert!(at < 2, "as planned");

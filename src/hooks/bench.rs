@@ -47,7 +47,7 @@ impl Trio {
                 vote: None,
                 base_index: 0,
                 base_term: 0,
-                term_runs: Vec::new(),
+                term_spans: Vec::new(),
                 last_index: 0,
                 committed: 0,
                 stored_commit: 0,

@@ -113,7 +113,7 @@ pub fn message_heads() -> Vec<(u8, Vec<u8>)> {
         commit: 3,
         round,
         bytes: 0,
-        runs: Default::default(),
+        spans: Default::default(),
     };
     let reply = |outcome| Message::AppendReply {
         term,
@@ -281,7 +281,7 @@ impl Lone {
             vote: None,
             base_index: 0,
             base_term: 0,
-            term_runs: vec![(1, 1), (3, 4)],
+            term_spans: vec![(1, 1), (3, 4)],
             last_index: Self::LAST,
             committed: 0,
             stored_commit: 0,
@@ -308,15 +308,15 @@ impl Lone {
         self.tick(after_us.min(1 << 20));
     }
 
-    /// Receives a message; `runs` are the terms of an append's entries with their first indexes. False if the head is not that of a
+    /// Receives a message; `spans` are the terms of an append's entries with their first indexes. False if the head is not that of a
     /// message.
-    pub fn receive(&mut self, from: u64, kind: u8, head: &[u8], runs: &[(u64, u64)]) -> bool {
+    pub fn receive(&mut self, from: u64, kind: u8, head: &[u8], spans: &[(u64, u64)]) -> bool {
         let Ok(Frame::Message { mut message, .. }) = wire::decode(kind, head) else {
             return false;
         };
         if let Message::Append(append) = &mut message {
-            for &(term, first) in runs {
-                append.runs.push(term, first);
+            for &(term, first) in spans {
+                append.spans.push(term, first);
             }
         }
         self.core.receive(self.now_us, from, &message, &[], &Fixed);

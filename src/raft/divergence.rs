@@ -50,10 +50,10 @@ impl Core {
         if append.prev_index > commit {
             return false;
         }
-        let runs = append.runs.as_slice();
-        // Terms never fall along a log, so both ends of a run stand for all of it.
-        let ends = runs.iter().enumerate().flat_map(|(at, &(term, first))| {
-            let last = runs.get(at + 1).map_or(append.last, |next| next.1 - 1);
+        let spans = append.spans.as_slice();
+        // Terms never fall along a log, so both ends of a span stand for all of it.
+        let ends = spans.iter().enumerate().flat_map(|(at, &(term, first))| {
+            let last = spans.get(at + 1).map_or(append.last, |next| next.1 - 1);
             [(first, term), (last.min(commit).max(first), term)]
         });
         let mut entries = [(append.prev_index, append.prev_term)]
@@ -90,7 +90,7 @@ impl Core {
         );
         let differs = self
             .log
-            .first_difference(first, last, append.runs.as_slice());
+            .first_difference(first, last, append.spans.as_slice());
         let inside = differs.filter(|index| sizes.continues_record(*index));
         inside.inspect(|index| self.diverge(from, *index)).is_some()
     }

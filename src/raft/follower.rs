@@ -101,15 +101,15 @@ impl Core {
     /// sent them.
     fn take_entries(&mut self, append: &Append, memberships: &[(u64, Membership)]) -> bool {
         let (first, last) = (append.prev_index.max(self.commit) + 1, append.last);
-        let runs = append.runs.as_slice();
+        let spans = append.spans.as_slice();
         if first > last {
             return true;
         }
-        let Some(differs) = self.log.first_difference(first, last, runs) else {
+        let Some(differs) = self.log.first_difference(first, last, spans) else {
             return true;
         };
-        let at = runs.partition_point(|run| run.1 <= differs) - 1;
-        if runs[at].0 < self.log.term(differs - 1).unwrap_or(0) {
+        let at = spans.partition_point(|span| span.1 <= differs) - 1;
+        if spans[at].0 < self.log.term(differs - 1).unwrap_or(0) {
             return false; // A term below that of the committed entry before it.
         }
         let mut has_changed = false;
@@ -128,11 +128,11 @@ impl Core {
             first: differs,
             last,
         });
-        for (at, &(term, run_first)) in runs.iter().enumerate() {
-            let run_end = runs.get(at + 1).map_or(last, |next| next.1 - 1);
-            let from = run_first.max(differs);
-            if from <= run_end {
-                self.log.append(term, run_end - from + 1);
+        for (at, &(term, span_first)) in spans.iter().enumerate() {
+            let span_end = spans.get(at + 1).map_or(last, |next| next.1 - 1);
+            let from = span_first.max(differs);
+            if from <= span_end {
+                self.log.append(term, span_end - from + 1);
             }
         }
         for (index, membership) in memberships.iter().filter(|(index, _)| *index >= differs) {
@@ -171,18 +171,18 @@ impl Core {
 
 /// Whether the terms of the entries are complete, rise and are at most the leader's, and no index is out of range.
 fn is_valid(append: &Append) -> bool {
-    let runs = append.runs.as_slice();
+    let spans = append.spans.as_slice();
     if append.last <= append.prev_index {
         return append.last == append.prev_index && append.last < MAX_INDEX;
     }
     append.last < MAX_INDEX
-        && runs
+        && spans
             .first()
-            .is_some_and(|run| run.1 == append.prev_index + 1 && run.0 >= append.prev_term)
-        && runs
+            .is_some_and(|span| span.1 == append.prev_index + 1 && span.0 >= append.prev_term)
+        && spans
             .last()
-            .is_some_and(|run| run.0 <= append.term && run.1 <= append.last)
-        && runs
+            .is_some_and(|span| span.0 <= append.term && span.1 <= append.last)
+        && spans
             .windows(2)
             .all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1)
 }

@@ -62,7 +62,7 @@
 //! - Entries of earlier terms are within it, since the leader has committed an entry of its own term.
 //! - Entries of its own term are within it if the lost acknowledgements were counted; the others no longer count.
 //!
-//! The reply names the request, whose id no other run of this node has used. So a late reply to an earlier run is ignored:
+//! The reply names the request, whose id no other process of this node has used. So a late reply to an earlier process is ignored:
 //! it says nothing about later losses.
 //!
 //! Tests: `tests/heal.rs` has each step; the random runs of `tests/random` remove records, votes and whole directories.
@@ -121,7 +121,7 @@ impl LostVote {
 /// Sends heal requests until the node has the replies it needs.
 #[derive(Debug)]
 pub(super) struct HealRequests {
-    /// The id of all requests of this run. No other run of the node uses it.
+    /// The id of all requests of this process. No other process of the node uses it.
     request_id: u64,
     due_us: u64,
     /// The leader has said how far this node must catch up.

@@ -227,7 +227,7 @@ impl Core {
             commit: self.commit,
             round: self.reads.round(),
             bytes: 0,
-            runs: Default::default(),
+            spans: Default::default(),
         }
     }
 
@@ -241,13 +241,13 @@ impl Core {
                 .config
                 .room_in(&peer.window)
                 .min(self.config.max_append_bytes);
-            let (_, cut) = self.log.runs_from(peer.next, last);
+            let (_, cut) = self.log.spans_from(peer.next, last);
             let cut = sizes.in_memory(peer.id, peer.next, cut)?;
             let (fits, bytes) = sizes.fit(peer.next, cut, room);
             if bytes > self.config.room_in(&peer.window) && !peer.window.is_empty() {
                 return None;
             }
-            (append.runs, append.last) = self.log.runs_from(peer.next, fits);
+            (append.spans, append.last) = self.log.spans_from(peer.next, fits);
             append.bytes = bytes;
         }
         Some(append)

@@ -12,7 +12,7 @@
 //! # Invariants
 //!
 //! - A grant outlives the connection to the leader, unlike stickiness (`vote.rs`), and forbids a vote for the node itself.
-//! - A node that starts may have granted a lease in its previous run, so it does not vote for an election timeout. It grants
+//! - A node that starts may have granted a lease in its previous process, so it does not vote for an election timeout. It grants
 //!   nothing longer than that, and nothing at all if leases are not configured. So nodes with different configurations
 //!   have no lease rather than a wrong one.
 //! - The leader reads its clock before the request is sent, a voter after it has arrived ([`Core::observe_clock`]). A thread
@@ -46,7 +46,7 @@ const MAX_REQUESTS: usize = 64;
 pub(crate) struct Lease {
     /// Only on a leader that has requested a lease.
     asked: Option<Box<Asked>>,
-    /// The number of the latest request. Numbers rise over the whole run of the process.
+    /// The number of the latest request. Numbers rise over the whole life of the process.
     last_request: u64,
     /// As a leader: when the lease ends.
     until_us: u64,
@@ -69,7 +69,7 @@ struct Asked {
 }
 
 impl Lease {
-    /// The state after a start. In its previous run the node may have granted a lease, unless it is the only voter.
+    /// The state after a start. In its previous process the node may have granted a lease, unless it is the only voter.
     pub(super) fn new(config: &CoreConfig, is_sole_voter: bool, now_us: u64) -> Self {
         let forgotten_until_us = match config.lease_us {
             Some(_) if !is_sole_voter => now_us + config.election_timeout_us,

@@ -1,48 +1,48 @@
-//! The terms of the log's entries, as runs. The core stores nothing else of the log (thesis §3.5). Log matching is in
+//! The terms of the log's entries, as spans: a span is the consecutive entries of one term. The core stores nothing else of the log (thesis §3.5). Log matching is in
 //! `follower.rs`.
 //!
 //! ```text
 //!   compacted │ term 2        │ term 5 │ term 6
 //!  ───────────┼───────────────┼────────┼──────────
-//!   base_index│ runs[0].1 ... │ runs[1]│ runs[2] ... last
+//!   base_index│ spans[0].1 ...│spans[1]│ spans[2] ... last
 //! ```
 //!
-//! Invariants: terms and first indexes of the runs rise, and the indexes are in `base_index + 1 ..= last`. There is one run
+//! Invariants: terms and first indexes of the spans rise, and the indexes are in `base_index + 1 ..= last`. There is one span
 //! per leadership, so this stays small however long the log is.
 
-use crate::raft::message::{MAX_RUNS, Runs};
+use crate::raft::message::{MAX_SPANS, Spans};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TermRuns {
+pub(crate) struct TermSpans {
     /// The last compacted entry and its term; zeros if there is none.
     base_index: u64,
     base_term: u64,
     /// `(term, first index)`.
-    runs: Vec<(u64, u64)>,
+    spans: Vec<(u64, u64)>,
     last: u64,
 }
 
-impl TermRuns {
-    pub(crate) fn new(base_index: u64, base_term: u64, runs: Vec<(u64, u64)>, last: u64) -> Self {
+impl TermSpans {
+    pub(crate) fn new(base_index: u64, base_term: u64, spans: Vec<(u64, u64)>, last: u64) -> Self {
         assert!(
             base_index <= last,
             "the log ends at {last}, before its base {base_index}"
         );
         assert_eq!(
-            runs.is_empty(),
+            spans.is_empty(),
             last == base_index,
-            "a log to {last} from {base_index} has runs {runs:?}"
+            "a log to {last} from {base_index} has spans {spans:?}"
         );
         Self {
             base_index,
             base_term,
-            runs,
+            spans,
             last,
         }
     }
 
     pub(crate) fn release_memory(&mut self) {
-        self.runs.shrink_to_fit();
+        self.spans.shrink_to_fit();
     }
 
     pub(crate) fn base_index(&self) -> u64 {
@@ -54,12 +54,12 @@ impl TermRuns {
     }
 
     pub(crate) fn last_term(&self) -> u64 {
-        self.runs.last().map_or(self.base_term, |run| run.0)
+        self.spans.last().map_or(self.base_term, |span| span.0)
     }
 
-    /// The place in `runs` of the run that holds `index`, which must be in the log.
-    fn run_of(&self, index: u64) -> usize {
-        self.runs.partition_point(|run| run.1 <= index) - 1
+    /// The place in `spans` of the span that holds `index`, which must be in the log.
+    fn span_of(&self, index: u64) -> usize {
+        self.spans.partition_point(|span| span.1 <= index) - 1
     }
 
     /// The term of entry `index`; `None` if the log has no such entry. The term of the last compacted entry is known too.
@@ -67,7 +67,7 @@ impl TermRuns {
         if index == self.base_index {
             return Some(self.base_term);
         }
-        (self.base_index < index && index <= self.last).then(|| self.runs[self.run_of(index)].0)
+        (self.base_index < index && index <= self.last).then(|| self.spans[self.span_of(index)].0)
     }
 
     /// Appends `count` entries of `term`.
@@ -78,8 +78,8 @@ impl TermRuns {
             self.last_term()
         );
         if count > 0 {
-            if self.last_term() != term || self.runs.is_empty() {
-                self.runs.push((term, self.last + 1));
+            if self.last_term() != term || self.spans.is_empty() {
+                self.spans.push((term, self.last + 1));
             }
             self.last += count;
         }
@@ -94,8 +94,8 @@ impl TermRuns {
             self.last
         );
         self.last = after;
-        while self.runs.last().is_some_and(|run| run.1 > after) {
-            self.runs.pop();
+        while self.spans.last().is_some_and(|span| span.1 > after) {
+            self.spans.pop();
         }
     }
 
@@ -107,19 +107,19 @@ impl TermRuns {
             panic!("compacted to {to}, which is not in {base}..={last}")
         });
         self.base_index = to;
-        let gone = self.runs.partition_point(|run| run.1 <= to + 1);
+        let gone = self.spans.partition_point(|span| span.1 <= to + 1);
         if to == self.last {
-            self.runs.clear();
+            self.spans.clear();
         } else {
-            // The run that continues after `to` now begins there.
-            self.runs.drain(..gone - 1);
-            self.runs[0].1 = to + 1;
+            // The span that continues after `to` now begins there.
+            self.spans.drain(..gone - 1);
+            self.spans[0].1 = to + 1;
         }
     }
 
     /// Empties the log: it continues after entry `index` of `term`, the last of a snapshot.
     pub(crate) fn reset(&mut self, index: u64, term: u64) {
-        self.runs.clear();
+        self.spans.clear();
         (self.base_index, self.base_term, self.last) = (index, term, index);
     }
 
@@ -130,58 +130,58 @@ impl TermRuns {
         if index <= self.base_index {
             return self.base_index;
         }
-        let mut at = self.run_of(index);
-        if self.runs[at].0 <= term {
+        let mut at = self.span_of(index);
+        if self.spans[at].0 <= term {
             return index;
         }
         loop {
-            let before = self.runs[at].1 - 1;
-            if at == 0 || self.runs[at - 1].0 <= term {
+            let before = self.spans[at].1 - 1;
+            if at == 0 || self.spans[at - 1].0 <= term {
                 return before;
             }
             at -= 1;
         }
     }
 
-    /// The last index of the run that `index` is in.
-    fn run_end(&self, index: u64) -> u64 {
-        self.runs
-            .get(self.run_of(index) + 1)
+    /// The last index of the span that `index` is in.
+    fn span_end(&self, index: u64) -> u64 {
+        self.spans
+            .get(self.span_of(index) + 1)
             .map_or(self.last, |next| next.1 - 1)
     }
 
-    /// The first of the entries `first ..= last`, whose terms are in `runs`, that this log lacks or has with another term.
+    /// The first of the entries `first ..= last`, whose terms are in `spans`, that this log lacks or has with another term.
     /// `None` if it has them all.
     pub(crate) fn first_difference(
         &self,
         first: u64,
         last: u64,
-        runs: &[(u64, u64)],
+        spans: &[(u64, u64)],
     ) -> Option<u64> {
         let mut index = first;
         while index <= last {
             if index > self.last {
                 return Some(index);
             }
-            let at = runs.partition_point(|run| run.1 <= index) - 1;
-            if self.term(index) != Some(runs[at].0) {
+            let at = spans.partition_point(|span| span.1 <= index) - 1;
+            if self.term(index) != Some(spans[at].0) {
                 return Some(index);
             }
-            let theirs = runs.get(at + 1).map_or(last, |next| next.1 - 1);
-            index = theirs.min(self.run_end(index)) + 1;
+            let theirs = spans.get(at + 1).map_or(last, |next| next.1 - 1);
+            index = theirs.min(self.span_end(index)) + 1;
         }
         None
     }
 
-    /// The terms of the entries from `first` on, as many runs as fit into a message, and the last entry that they cover, at
+    /// The terms of the entries from `first` on, as many spans as fit into a message, and the last entry that they cover, at
     /// most `last`.
-    pub(crate) fn runs_from(&self, first: u64, last: u64) -> (Runs, u64) {
-        let mut out = Runs::default();
+    pub(crate) fn spans_from(&self, first: u64, last: u64) -> (Spans, u64) {
+        let mut out = Spans::default();
         let mut index = first;
-        while index <= last && out.push(self.runs[self.run_of(index)].0, index) {
-            index = self.run_end(index) + 1;
+        while index <= last && out.push(self.spans[self.span_of(index)].0, index) {
+            index = self.span_end(index) + 1;
         }
-        debug_assert!(out.as_slice().len() <= MAX_RUNS);
+        debug_assert!(out.as_slice().len() <= MAX_SPANS);
         (out, last.min(index - 1))
     }
 }
@@ -192,14 +192,14 @@ mod tests {
     use crate::raft::rng::Rng;
 
     /// The slow definition: a term for each entry.
-    fn terms_of(log: &TermRuns) -> Vec<u64> {
+    fn terms_of(log: &TermSpans) -> Vec<u64> {
         (1..=log.last())
             .map(|index| log.term(index).expect("in the log"))
             .collect()
     }
 
-    fn from(terms: &[u64]) -> TermRuns {
-        let mut log = TermRuns::new(0, 0, Vec::new(), 0);
+    fn from(terms: &[u64]) -> TermSpans {
+        let mut log = TermSpans::new(0, 0, Vec::new(), 0);
         for &term in terms {
             log.append(term, 1);
         }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_agree_with_a_term_for_each_entry() {
+    fn spans_agree_with_a_term_for_each_entry() {
         let mut rng = Rng::new(7);
         for _ in 0..2000 {
             let mut terms: Vec<u64> = (0..rng.below(12)).map(|_| 1 + rng.below(5)).collect();
@@ -249,11 +249,11 @@ mod tests {
             let (mine, theirs) = (make(), make());
             let (log, other) = (from(&mine), from(&theirs));
             let last = theirs.len() as u64;
-            let (runs, end) = other.runs_from(1, last);
-            assert_eq!(end, last, "fewer than {MAX_RUNS} terms");
+            let (spans, end) = other.spans_from(1, last);
+            assert_eq!(end, last, "fewer than {MAX_SPANS} terms");
             let slow = (1..=last).find(|&i| mine.get(i as usize - 1) != theirs.get(i as usize - 1));
             assert_eq!(
-                log.first_difference(1, last, runs.as_slice()),
+                log.first_difference(1, last, spans.as_slice()),
                 slow,
                 "{mine:?} {theirs:?}"
             );
@@ -261,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn a_message_ends_where_its_runs_are_full() {
+    fn a_message_ends_where_its_spans_are_full() {
         let log = from(&(1..=20).collect::<Vec<_>>());
-        let (runs, end) = log.runs_from(3, 20);
-        assert_eq!((runs.as_slice().len(), end), (MAX_RUNS, 10));
+        let (spans, end) = log.spans_from(3, 20);
+        assert_eq!((spans.as_slice().len(), end), (MAX_SPANS, 10));
     }
 }

@@ -3,19 +3,19 @@
 use std::fmt;
 
 /// Limit on the different terms among the entries of one append; the sender cuts it there.
-pub(crate) const MAX_RUNS: usize = 8;
+pub(crate) const MAX_SPANS: usize = 8;
 
-/// The terms of an append's entries, as runs: `(term, first index)`, in order.
+/// The terms of an append's entries, as spans: `(term, first index)`, in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Runs {
+pub(crate) struct Spans {
     len: usize,
-    runs: [(u64, u64); MAX_RUNS],
+    spans: [(u64, u64); MAX_SPANS],
 }
 
-impl Runs {
-    /// Adds a run. Returns false if there is no room.
+impl Spans {
+    /// Adds a span. Returns false if there is no room.
     pub(crate) fn push(&mut self, term: u64, first: u64) -> bool {
-        let Some(slot) = self.runs.get_mut(self.len) else {
+        let Some(slot) = self.spans.get_mut(self.len) else {
             return false;
         };
         *slot = (term, first);
@@ -32,7 +32,7 @@ impl Runs {
     }
 
     pub(crate) fn as_slice(&self) -> &[(u64, u64)] {
-        &self.runs[..self.len]
+        &self.spans[..self.len]
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Append {
     /// The size of the entries, for the sender's window. Not on the wire.
     pub(crate) bytes: u64,
     /// The terms of the entries. Not on the wire: the records contain them.
-    pub(crate) runs: Runs,
+    pub(crate) spans: Spans,
 }
 
 /// A follower's reply to an append.

@@ -1,6 +1,6 @@
 //! The Raft core: a pure state machine that takes an input and says what to do.
 //!
-//! It has no clock, thread, file, socket or ring, and sees no payload, so a run is a function of its inputs and the seed. The
+//! It has no clock, thread, file, socket or ring, and sees no payload, so its behaviour is a function of its inputs and the seed. The
 //! caller invokes one of the entry points of [`Core`], then takes the [`Output`]s and carries them out in order. Writes are
 //! numbered; [`Core::persisted`] reports them as durable. No input from a peer makes the core panic: what a correct peer
 //! cannot have sent is ignored (`tests/hostile.rs`).
@@ -83,7 +83,7 @@ pub(crate) use self::heal::DataLoss;
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
 pub(crate) use self::lost_majority::ResetRefused;
-pub(crate) use self::message::{Append, MAX_RUNS, Message, Outcome};
+pub(crate) use self::message::{Append, MAX_SPANS, Message, Outcome};
 pub(crate) use self::output::Output;
 pub(crate) use self::quorum::Membership;
 pub(crate) use self::trace::Step;
@@ -95,7 +95,7 @@ use self::fitness::Fitness;
 use self::heal::{HealRequests, LostVote};
 use self::leader_transfer::{Pause, Transfer};
 use self::lease::Lease;
-use self::log::TermRuns;
+use self::log::TermSpans;
 use self::membership::Memberships;
 use self::priority::Preference;
 use self::progress::{Progress, Window};
@@ -164,7 +164,7 @@ pub(crate) struct InitialState {
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
     /// The terms of the log's entries: `(term, first index)`.
-    pub(crate) term_runs: Vec<(u64, u64)>,
+    pub(crate) term_spans: Vec<(u64, u64)>,
     pub(crate) last_index: u64,
     /// The last entry known to be committed: a snapshot covers it, or the state machine has applied it. It may be beyond
     /// `last_index`: a state machine with a disk of its own can keep an entry that the log had written but not flushed.
@@ -217,7 +217,7 @@ pub(crate) struct Core {
     memberships: Memberships,
     /// A peer has said that this node was removed by one of the entries up to this one, which it lacks; 0 if none has.
     removed_by: u64,
-    log: TermRuns,
+    log: TermSpans,
     term: u64,
     vote: Option<u64>,
     role: Role,
@@ -303,7 +303,12 @@ impl Core {
         let members = memberships.current().members();
         let peer_ids: Vec<u64> = members.filter(|&id| id != config.id).collect();
 
-        let log = TermRuns::new(base_index, initial.base_term, initial.term_runs, last_index);
+        let log = TermSpans::new(
+            base_index,
+            initial.base_term,
+            initial.term_spans,
+            last_index,
+        );
         // Entries and vote are in different files: a crash may have kept an entry of a term that the vote file lacks.
         let term = initial.term.max(log.last_term());
         let vote = initial.vote.filter(|_| term == initial.term);

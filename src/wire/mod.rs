@@ -393,7 +393,7 @@ fn replication(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
                 commit,
                 round,
                 bytes: 0,
-                runs: Default::default(),
+                spans: Default::default(),
             })))
         }
         APPEND_REPLY => {
@@ -556,7 +556,7 @@ mod tests {
             commit: 3,
             round: 4,
             bytes: 0,
-            runs: Default::default(),
+            spans: Default::default(),
         };
         vec![
             Message::Vote {

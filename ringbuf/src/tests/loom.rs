@@ -115,8 +115,8 @@ fn no_item_of_a_list_is_lost_or_left_to_a_sleeping_reader() {
             let mut got = Vec::new();
             while got.len() < 2 {
                 sleeper.park(|| !list.is_empty(), None);
-                let run = std::iter::successors(list.take(link), |item| link(*item).next());
-                got.extend(run);
+                let batch = std::iter::successors(list.take(link), |item| link(*item).next());
+                got.extend(batch);
             }
             got.sort_unstable();
             assert_eq!(got, [0, 1], "each once");

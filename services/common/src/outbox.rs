@@ -5,7 +5,7 @@
 use ringraft::{Node, ProposeError, QueueId};
 
 /// The most commands of one call.
-const RUN: usize = 128;
+const MAX_COMMANDS_PER_CALL: usize = 128;
 
 /// Commands that the node has not accepted yet, each with the tag of its answer.
 #[derive(Debug)]
@@ -86,12 +86,13 @@ impl Outbox {
         let (mut accepted, mut outcome, mut bytes) = (0, Ok(()), &self.bytes[..]);
         while accepted < self.commands.len() && outcome.is_ok() {
             let (waiting, mut rest) = (&self.commands[accepted..], bytes);
-            let mut run = [(0, &[][..]); RUN];
-            for (command, (tag, len)) in run.iter_mut().zip(waiting) {
+            let mut batch = [(0, &[][..]); MAX_COMMANDS_PER_CALL];
+            for (command, (tag, len)) in batch.iter_mut().zip(waiting) {
                 let (own, after) = rest.split_at(*len);
                 (*command, rest) = ((*tag, own), after);
             }
-            let proposed = node.propose_many_to(queue, &run[..waiting.len().min(RUN)]);
+            let proposed =
+                node.propose_many_to(queue, &batch[..waiting.len().min(MAX_COMMANDS_PER_CALL)]);
             outcome = proposed.map(|count| {
                 bytes = &bytes[len_of(&waiting[..count])..];
                 accepted += count;

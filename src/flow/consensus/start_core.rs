@@ -87,7 +87,7 @@ fn initial_state(
         vote: recovered.vote.voted_for,
         base_index: recovered.first_index - 1,
         base_term: recovered.prev_term,
-        term_runs: recovered.term_runs.clone(),
+        term_spans: recovered.term_runs.clone(),
         last_index: recovered.last_index,
         // The machine's own disk may be behind a snapshot that the log does not begin with.
         committed: applied.max(recovered.snapshot.as_ref().map_or(0, |(id, _)| id.index)),
@@ -164,9 +164,9 @@ mod tests {
             commit: 0,
             round: 0,
             bytes: 0,
-            runs: Default::default(),
+            spans: Default::default(),
         };
-        assert!(append.runs.push(2, 2), "there is room for one");
+        assert!(append.spans.push(2, 2), "there is room for one");
         let sizes = LogSizes::new(log.reader(), Watermarks::default(), 2);
         core.receive(0, 1, &Message::Append(append), &[], &sizes);
         assert_eq!(core.membership(), (0, &raft::Membership::default()));

@@ -27,7 +27,7 @@ use crate::flow::rings::{InBulkMessage, InTransfer, PeerEvent, RecordSummary};
 use crate::flow::shared::Shared;
 use crate::flow::shared::intake::weight;
 use crate::life_cycle::History;
-use crate::raft::{Append, MAX_RUNS, Message};
+use crate::raft::{Append, MAX_SPANS, Message};
 use crate::util::log_limiter::LogLimiter;
 use crate::wire;
 use crate::wire::forward;
@@ -439,14 +439,14 @@ fn needs_seat(kind: u8, head: &[u8], has_moved: bool) -> bool {
 fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Result<(), String> {
     let mut index = append.prev_index;
     let mut term = append.prev_term;
-    append.runs.clear();
+    append.spans.clear();
     records.memberships.clear();
     let mut time_us = 0;
     for record in record::Records::new(body) {
         index = index.saturating_add(1);
         let record = record.map_err(|error| undecodable(index, error))?;
         let header = record.header;
-        let overlaps = append.runs.is_empty()
+        let overlaps = append.spans.is_empty()
             && header.term == term
             && (header.index.max(1)..=record.last()).contains(&index);
         if header.index != index && !overlaps || header.term < term || header.term > append.term {
@@ -456,11 +456,11 @@ fn verify(append: &mut Append, body: &[u8], records: &mut RecordSummary) -> Resu
                 append.term,
             ));
         }
-        if header.term != term || append.runs.is_empty() {
+        if header.term != term || append.spans.is_empty() {
             term = header.term;
-            if !append.runs.push(term, index) {
+            if !append.spans.push(term, index) {
                 return Err(format!(
-                    "entries of more than {MAX_RUNS} terms in one message"
+                    "entries of more than {MAX_SPANS} terms in one message"
                 ));
             }
         }
@@ -551,7 +551,7 @@ mod tests {
             commit: 0,
             round: 0,
             bytes: 0,
-            runs: Default::default(),
+            spans: Default::default(),
         };
         let mut records = RecordSummary::default();
         assert_eq!(verify(&mut append, &body, &mut records), Ok(()));
@@ -577,7 +577,7 @@ mod tests {
                 commit: 0,
                 round: 0,
                 bytes: 0,
-                runs: Default::default(),
+                spans: Default::default(),
             };
             verify(&mut append, body, &mut RecordSummary::default()).is_ok()
         };
@@ -610,7 +610,7 @@ mod tests {
                 commit: 0,
                 round: 0,
                 bytes: 0,
-                runs: Default::default(),
+                spans: Default::default(),
             };
             verify(&mut append, &body, &mut RecordSummary::default())
         };

@@ -389,7 +389,7 @@ mod tests {
             commit: 0,
             round: 0,
             bytes: records.len() as u64,
-            runs: Default::default(),
+            spans: Default::default(),
         };
         let mut sent = Bodies(Vec::new());
         send_append(&mut sent, &reader, (2, 0), append);

@@ -8,7 +8,7 @@ use crate::raft::{Append, Core, InitialState, Membership, Message, Outcome, Outp
 fn with_log(last: u64, committed: u64) -> Core {
     started(InitialState {
         term: 1,
-        term_runs: vec![(1, 1)],
+        term_spans: vec![(1, 1)],
         last_index: last,
         committed,
         ..initial(&[1, 2, 3], None)
@@ -30,9 +30,9 @@ fn append((prev_index, prev_term): (u64, u64), last: u64, commit: u64) -> Messag
         commit,
         round: 0,
         bytes: 0,
-        runs: Default::default(),
+        spans: Default::default(),
     };
-    assert!(last == prev_index || append.runs.push(3, prev_index + 1));
+    assert!(last == prev_index || append.spans.push(3, prev_index + 1));
     Message::Append(append)
 }
 
@@ -68,7 +68,7 @@ fn a_node_stops_whose_committed_entry_conflicts_with_its_leaders() {
 fn restarted() -> Core {
     started(InitialState {
         term: 1,
-        term_runs: vec![(1, 1)],
+        term_spans: vec![(1, 1)],
         last_index: 5,
         stored_commit: 4,
         ..initial(&[1, 2, 3], None)

@@ -4,7 +4,7 @@
 //! Mistakes in just these cases have lost data elsewhere: CCF #5991 and #6016, ra 3aa50f29 and ac44c4d2.
 
 use super::cluster::config;
-use crate::raft::message::Runs;
+use crate::raft::message::Spans;
 use crate::raft::{Append, Core, EntrySizes, InitialState, Membership, Message, Outcome, Output};
 
 pub(super) struct NoSizes;
@@ -15,14 +15,14 @@ impl EntrySizes for NoSizes {
     }
 }
 
-fn runs_of(terms: &[u64], first: u64) -> Vec<(u64, u64)> {
-    let mut runs: Vec<(u64, u64)> = Vec::new();
+fn spans_of(terms: &[u64], first: u64) -> Vec<(u64, u64)> {
+    let mut spans: Vec<(u64, u64)> = Vec::new();
     for (index, &term) in (first..).zip(terms) {
-        if runs.last().is_none_or(|run| run.0 != term) {
-            runs.push((term, index));
+        if spans.last().is_none_or(|span| span.0 != term) {
+            spans.push((term, index));
         }
     }
-    runs
+    spans
 }
 
 /// A follower in term 5 with this log, the first `commit` entries of which are committed.
@@ -32,7 +32,7 @@ fn follower(terms: &[u64], commit: u64) -> Core {
         vote: None,
         base_index: 0,
         base_term: 0,
-        term_runs: runs_of(terms, 1),
+        term_spans: spans_of(terms, 1),
         last_index: terms.len() as u64,
         committed: 0,
         stored_commit: 0,
@@ -142,9 +142,9 @@ impl Case<'_> {
         let &Case {
             theirs, prev, last, ..
         } = self;
-        let mut runs = Runs::default();
-        for (term, first) in runs_of(&theirs[prev..last], prev as u64 + 1) {
-            assert!(runs.push(term, first));
+        let mut spans = Spans::default();
+        for (term, first) in spans_of(&theirs[prev..last], prev as u64 + 1) {
+            assert!(spans.push(term, first));
         }
         Append {
             term: 5,
@@ -154,7 +154,7 @@ impl Case<'_> {
             commit: leader_commit,
             round: 7,
             bytes: 0,
-            runs,
+            spans,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::cluster::config;
 use super::exact::NoSizes;
-use crate::raft::message::Runs;
+use crate::raft::message::Spans;
 use crate::raft::{Append, Core, InitialState, Membership, Message, Output, Role};
 
 fn initial(term: u64, excluded: bool) -> InitialState {
@@ -11,7 +11,7 @@ fn initial(term: u64, excluded: bool) -> InitialState {
         vote: None,
         base_index: 0,
         base_term: 0,
-        term_runs: Vec::new(),
+        term_spans: Vec::new(),
         last_index: 0,
         committed: 0,
         stored_commit: 0,
@@ -108,7 +108,7 @@ fn takes_no_part(core: &mut Core, from_us: u64) {
             commit: 0,
             round: 7,
             bytes: 0,
-            runs: Runs::default(),
+            spans: Spans::default(),
         }),
         grant(term, false),
         Message::ReadIndex {

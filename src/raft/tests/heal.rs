@@ -12,7 +12,7 @@ pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialSta
         vote: None,
         base_index: 0,
         base_term: 0,
-        term_runs: Vec::new(),
+        term_spans: Vec::new(),
         last_index: 0,
         committed: 0,
         stored_commit: 0,
@@ -121,7 +121,7 @@ fn a_wiped_node_votes_only_for_logs_of_a_later_term_than_it_may_have_been_in() {
     };
     assert_eq!(receive(&mut core, 3, heartbeat), []);
     assert_eq!(core.term(), 0, "one report is missing");
-    // A reply to an earlier run of the node is outdated.
+    // A reply to an earlier process of the node is outdated.
     assert_eq!(receive(&mut core, 3, report(8, request_id ^ 1)), []);
     assert_eq!(core.term(), 0, "one report is still missing");
 
@@ -313,9 +313,9 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
         commit: 2,
         round: 0,
         bytes: 0,
-        runs: Default::default(),
+        spans: Default::default(),
     };
-    assert!(append.runs.push(1, 1));
+    assert!(append.spans.push(1, 1));
     core.receive(1, 2, &Message::Append(append), &[], &NoSizes);
     let is_healed = |core: &mut Core| {
         let healed = |output: &Output| matches!(output, Output::Healed { .. });
@@ -348,7 +348,7 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
 #[test]
 fn a_node_that_does_not_know_the_members_gets_no_reply() {
     let mut initial = initial(&[1, 2, 3], None);
-    (initial.term, initial.last_index, initial.term_runs) = (1, 4, vec![(1, 1)]);
+    (initial.term, initial.last_index, initial.term_spans) = (1, 4, vec![(1, 1)]);
     let changed = Membership::of_voters(vec![1, 2, 4]);
     initial.memberships.push((3, changed));
     let mut core = started(initial);

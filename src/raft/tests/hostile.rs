@@ -1,7 +1,7 @@
 //! Messages that no correct peer sends. The core must ignore them or survive them.
 
 use super::cluster::config;
-use crate::raft::message::Runs;
+use crate::raft::message::Spans;
 use crate::raft::rng::Rng;
 use crate::raft::{
     Append, Core, EntrySizes, InitialState, Membership, Message, Outcome, Output, Role,
@@ -22,7 +22,7 @@ fn started(base_index: u64, seed: u64) -> Core {
         vote: None,
         base_index,
         base_term: u64::from(base_index > 0),
-        term_runs: vec![(1, base_index + 1), (3, base_index + 4)],
+        term_spans: vec![(1, base_index + 1), (3, base_index + 4)],
         last_index: base_index + 6,
         committed: 0,
         stored_commit: 0,
@@ -68,7 +68,7 @@ fn message(rng: &mut Rng, term: u64) -> Message {
             }
         }
         2 | 3 => {
-            let mut runs = Runs::default();
+            let mut spans = Spans::default();
             let prev_index = number(rng);
             let of_term = if rng.below(3) == 0 {
                 number(rng)
@@ -77,7 +77,7 @@ fn message(rng: &mut Rng, term: u64) -> Message {
             };
             let (mut of_term, mut first) = (of_term, prev_index.saturating_add(1));
             for _ in 0..rng.below(4) {
-                runs.push(of_term, first);
+                spans.push(of_term, first);
                 of_term = of_term.saturating_add(rng.below(3));
                 first = first.saturating_add(rng.below(3));
             }
@@ -97,7 +97,7 @@ fn message(rng: &mut Rng, term: u64) -> Message {
                 commit: number(rng),
                 round: number(rng),
                 bytes: 0,
-                runs,
+                spans,
             })
         }
         4 => {

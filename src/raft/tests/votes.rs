@@ -7,7 +7,7 @@ use crate::raft::{Append, Core, InitialState, Membership, Message, Output};
 fn initial(
     term: u64,
     vote: Option<u64>,
-    term_runs: Vec<(u64, u64)>,
+    term_spans: Vec<(u64, u64)>,
     last_index: u64,
 ) -> InitialState {
     InitialState {
@@ -15,7 +15,7 @@ fn initial(
         vote,
         base_index: 0,
         base_term: 0,
-        term_runs,
+        term_spans,
         last_index,
         committed: 0,
         stored_commit: 0,
@@ -93,12 +93,12 @@ fn a_candidate_must_have_all_entries_known_to_be_committed() {
 
 /// Whether a node with the log `mine` (last term and index) votes for a candidate with the log `theirs`.
 fn grants(mine: (u64, u64), theirs: (u64, u64), pre: bool) -> bool {
-    let runs = if mine.1 == 0 {
+    let spans = if mine.1 == 0 {
         Vec::new()
     } else {
         vec![(mine.0, 1)]
     };
-    let mut core = started(initial(5, None, runs, mine.1));
+    let mut core = started(initial(5, None, spans, mine.1));
     let (last_term, last_index) = theirs;
     let request = Message::Vote {
         term: 6,
@@ -341,7 +341,7 @@ fn a_leader_of_an_earlier_term_learns_the_current_one() {
         commit: 9,
         round: 3,
         bytes: 0,
-        runs: Default::default(),
+        spans: Default::default(),
     };
     for stale in [
         Message::Append(append),

@@ -306,9 +306,9 @@ fn term_of(recovered: &Recovered, index: Index) -> u64 {
     if index > recovered.last_index {
         return 0;
     }
-    let runs = &recovered.term_runs;
-    match runs.partition_point(|run| run.1 <= index) {
+    let spans = &recovered.term_runs;
+    match spans.partition_point(|span| span.1 <= index) {
         0 => recovered.prev_term,
-        behind => runs[behind - 1].0,
+        behind => spans[behind - 1].0,
     }
 }

@@ -76,7 +76,7 @@ impl World<'_> {
         Ok(journal.open(at.group, dir, append))
     }
 
-    /// An operator's copy leaves the journal of an earlier run beside newer files. The start has to lose nothing by it.
+    /// An operator's copy leaves the journal of an earlier epoch beside newer files. The start has to lose nothing by it.
     pub(super) fn return_old_journal(&mut self, host: usize) {
         if self.fault_free || self.hosts[host].journal().is_some() || !self.has_sound_disks(host) {
             return;

@@ -61,18 +61,18 @@ impl Commit {
         bytes
     }
 
-    /// The last of the records `first..=last` that this entry proves to be committed. `term_runs`: their
+    /// The last of the records `first..=last` that this entry proves to be committed. `term_spans`: their
     /// terms, each with its first index. Earlier entries of the same term are from the same leader, so
     /// they precede it in every log (log matching).
-    pub(crate) fn within(self, first: u64, last: u64, term_runs: &[(u64, u64)]) -> Self {
+    pub(crate) fn within(self, first: u64, last: u64, term_spans: &[(u64, u64)]) -> Self {
         if self.index < first {
             return self; // A snapshot covers it.
         }
         let is_own = |&(term, begin): &(u64, u64)| term == self.term && begin <= self.index;
-        let Some(at) = term_runs.iter().position(is_own) else {
+        let Some(at) = term_spans.iter().position(is_own) else {
             return Self::default();
         };
-        let end = term_runs.get(at + 1).map_or(last, |next| next.1 - 1);
+        let end = term_spans.get(at + 1).map_or(last, |next| next.1 - 1);
         Self {
             index: self.index.min(end),
             term: self.term,
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn only_entries_of_its_term_up_to_its_index_count_as_committed() {
         // The records 5 to 7 are of term 2, and 8 to 10 of term 4.
-        let runs = [(2, 5), (4, 8)];
+        let spans = [(2, 5), (4, 8)];
         for (index, term, committed) in [
             (0, 0, 0),
             (4, 1, 4),
@@ -99,7 +99,7 @@ mod tests {
             (6, 4, 0),
             (12, 5, 0),
         ] {
-            let found = Commit { index, term }.within(5, 10, &runs);
+            let found = Commit { index, term }.within(5, 10, &spans);
             assert_eq!(found.index, committed, "{index} of term {term}");
         }
     }

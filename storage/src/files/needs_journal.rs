@@ -31,9 +31,9 @@ const VERSION: u16 = 1;
 pub(crate) const MISSING: &str =
     "the journal of its host is missing, with acknowledged records that may be nowhere else";
 
-/// Names a journal: see `journal/run.rs`.
+/// Names a journal: see `journal/epoch.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct Epoch {
     /// A random number that all journals of a directory share.
     pub(crate) directory: u64,
     /// Counts them, from 1.
@@ -41,23 +41,23 @@ pub(crate) struct Run {
 }
 
 /// Sets the flag in the file `meta`. The caller makes it durable.
-pub(crate) fn set(meta: &impl File, run: Run) -> io::Result<()> {
+pub(crate) fn set(meta: &impl File, epoch: Epoch) -> io::Result<()> {
     let mut bytes = [0; LEN];
-    bytes[16..24].copy_from_slice(&run.directory.to_le_bytes());
-    bytes[24..].copy_from_slice(&run.number.to_le_bytes());
+    bytes[16..24].copy_from_slice(&epoch.directory.to_le_bytes());
+    bytes[24..].copy_from_slice(&epoch.number.to_le_bytes());
     small_file::write_header(&mut bytes, MAGIC, VERSION);
     meta.write_at(AT, &bytes)
 }
 
 /// The journal that the log in `folder` needs. `folder` is empty, or ends with `/`. Recovery reports a missing or damaged `meta`.
-pub(crate) fn read<D: Dir>(dir: &D, folder: &str) -> Result<Option<Run>, StorageError> {
+pub(crate) fn read<D: Dir>(dir: &D, folder: &str) -> Result<Option<Epoch>, StorageError> {
     let bytes = read_bytes(dir, folder)?;
     let Some(bytes) = bytes.filter(|bytes| small_file::is_intact(bytes, MAGIC)) else {
         return Ok(None);
     };
     small_file::check_version(&bytes, VERSION, &dir.path(&format!("{folder}{META_NAME}")))?;
     let (directory, number) = (u64_at(&bytes, 16), u64_at(&bytes, 24));
-    Ok(Some(Run { directory, number }))
+    Ok(Some(Epoch { directory, number }))
 }
 
 /// Whether the flag of the log in `dir` has gone with the rest of `meta`.
@@ -84,7 +84,7 @@ fn read_bytes<D: Dir>(dir: &D, folder: &str) -> Result<Option<[u8; LEN]>, Storag
 pub(crate) fn clear_if<D: Dir>(
     dir: &D,
     folder: &str,
-    is_done: impl FnOnce(Run) -> bool,
+    is_done: impl FnOnce(Epoch) -> bool,
 ) -> Result<(), StorageError> {
     let looks_clear = read_bytes(dir, folder)? == Some([0; LEN]);
     if !looks_clear && !read(dir, folder)?.is_some_and(is_done) {

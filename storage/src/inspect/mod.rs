@@ -549,9 +549,9 @@ fn decide<D: Dir>(
     let plan = plan::make_plan(dir, identity, truncation, rules)?;
     let lost = plan.lost.as_ref().map(|lost| lost.upto);
     if !plan.keep.is_empty() {
-        let (last, runs) = (plan.at.next - 1, &plan.notes.term_runs);
+        let (last, spans) = (plan.at.next - 1, &plan.notes.term_spans);
         if let Some(snapshot) =
-            reset::replacement_for(dir, plan.base, last, plan.prev_term, runs, folder)?
+            reset::replacement_for(dir, plan.base, last, plan.prev_term, spans, folder)?
         {
             return Ok(empty(snapshot, lost));
         }

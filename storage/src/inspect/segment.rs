@@ -205,7 +205,7 @@ impl SegmentReport {
                     if self
                         .term_runs
                         .last()
-                        .is_none_or(|run| run.0 != record.header.term)
+                        .is_none_or(|span| span.0 != record.header.term)
                     {
                         self.term_runs.push((record.header.term, next));
                     }

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::error::StorageError;
 use crate::files::meta::META_NAME;
-use crate::files::needs_journal::{self, Run};
+use crate::files::needs_journal::{self, Epoch};
 use crate::journal::{Core, locked};
 use crate::medium::{Dir, File};
 
@@ -25,7 +25,7 @@ use crate::medium::{Dir, File};
 #[derive(Default)]
 pub(super) struct Flags {
     /// Known once the journal is in use.
-    pub(super) run: OnceLock<Run>,
+    pub(super) epoch: OnceLock<Epoch>,
     /// By folder, relative to the journal: empty, or with a `/` at its end. Each shares [`Flag::is_set`].
     logs: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
 }
@@ -63,11 +63,11 @@ impl Default for Flag {
 impl<D: Dir> Core<D> {
     /// Writes the flag, for a flush that includes `meta`. The log starts no further one unless that succeeds.
     pub(super) fn set_flag(&self, flag: &mut Flag, meta: &D::File) -> io::Result<()> {
-        let run = *self.flags.run.get().expect("the journal is in use");
+        let epoch = *self.flags.epoch.get().expect("the journal is in use");
         locked(&self.flags.logs).insert(self.folder_of(meta.path()), flag.is_set.clone());
         flag.is_set.store(true, Ordering::Relaxed);
         flag.is_due = false;
-        needs_journal::set(meta, run)
+        needs_journal::set(meta, epoch)
     }
 
     /// Makes the log in `dir` complete without the journal, and clears its flag.
@@ -96,7 +96,7 @@ impl<D: Dir> Core<D> {
 
     fn clear_flag(&self, folder: &str) -> io::Result<()> {
         // Another directory may be in its place by now.
-        let is_own = |run| self.flags.run.get() == Some(&run);
+        let is_own = |epoch| self.flags.epoch.get() == Some(&epoch);
         needs_journal::clear_if(&self.root, folder, is_own).map_err(StorageError::into_io)?;
         locked(&self.flags.logs).remove(folder);
         Ok(())

@@ -3,8 +3,8 @@
 //! ```text
 //!  journal-0: 0        4096                          journal-1 is the same without a header
 //!             ├ header ┼ round ┼ round ┼ … old bytes ┤
-//!  header:    0       8        12        14      16     24          32    40       44
-//!             ├ magic ┼ crc32c ┼ version ┼ state ┼ salt ┼ directory ┼ run ┼ crc32c ┤     version 1 ends at 24
+//!  header:    0       8        12        14      16     24          32      40       44
+//!             ├ magic ┼ crc32c ┼ version ┼ state ┼ salt ┼ directory ┼ epoch ┼ crc32c ┤     version 1 ends at 24
 //!  round:     0       8        12    16      24          32      36  40
 //!             ├ salt ─┼ crc32c ┼ len ┼ first ┼ live_from ┼ count ┼ 0 ┼ entry ┼ entry ┼ …
 //!  entry:     0     4          6      8                  16            24
@@ -20,7 +20,7 @@
 use std::path::Path;
 
 use crate::error::StorageError;
-use crate::files::needs_journal::Run;
+use crate::files::needs_journal::Epoch;
 use crate::files::small_file;
 use crate::record::{u16_at, u32_at, u64_at};
 
@@ -32,11 +32,11 @@ pub(super) const STEP: u64 = 4096;
 
 /// Length of a header of version 1. Version 2 begins with the same fields, so that a build that lacks it names the version.
 pub(super) const HEADER_LEN: usize = 24;
-/// Length of a header with its run.
+/// Length of a header with its epoch.
 pub(super) const LONG_HEADER_LEN: usize = 44;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr jrnl\n");
-const WITHOUT_RUN: u16 = 1;
-const WITH_RUN: u16 = 2;
+const WITHOUT_EPOCH: u16 = 1;
+const WITH_EPOCH: u16 = 2;
 
 pub(super) const ROUND_LEN: usize = 40;
 
@@ -46,26 +46,26 @@ const KIND_AT: usize = 6;
 /// Whether a start has to write the journal back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Version 1 has no run. Entries that are set aside have that form, too.
+    /// Version 1 has no epoch. Entries that are set aside have that form, too.
     InUse {
         salt: u64,
-        run: Option<Run>,
+        epoch: Option<Epoch>,
     },
     Empty,
 }
 
 pub(super) fn header(state: State) -> Vec<u8> {
     let mut out = vec![0; HEADER_LEN];
-    let (state, salt, run) = match state {
-        State::InUse { salt, run } => (1, salt, run),
+    let (state, salt, epoch) = match state {
+        State::InUse { salt, epoch } => (1, salt, epoch),
         State::Empty => (2, 0, None),
     };
     out[14] = state;
     out[16..].copy_from_slice(&salt.to_le_bytes());
-    small_file::write_header(&mut out, MAGIC, run.map_or(WITHOUT_RUN, |_| WITH_RUN));
-    if let Some(run) = run {
-        out.extend(run.directory.to_le_bytes());
-        out.extend(run.number.to_le_bytes());
+    small_file::write_header(&mut out, MAGIC, epoch.map_or(WITHOUT_EPOCH, |_| WITH_EPOCH));
+    if let Some(epoch) = epoch {
+        out.extend(epoch.directory.to_le_bytes());
+        out.extend(epoch.number.to_le_bytes());
         out.extend(crc32c::crc32c(&out[16..]).to_le_bytes());
     }
     out
@@ -78,18 +78,18 @@ pub(super) fn state(bytes: &[u8], path: &Path) -> Result<State, StorageError> {
     if !small_file::is_intact(header, MAGIC) {
         return Err(damaged());
     }
-    let mut run = None;
-    if small_file::version(header) != WITHOUT_RUN {
-        small_file::check_version(header, WITH_RUN, path)?;
+    let mut epoch = None;
+    if small_file::version(header) != WITHOUT_EPOCH {
+        small_file::check_version(header, WITH_EPOCH, path)?;
         let is_intact = |long: &&[u8]| crc32c::crc32c(&long[16..40]) == u32_at(long, 40);
         let long = bytes.get(..LONG_HEADER_LEN).filter(is_intact);
         let long = long.ok_or_else(damaged)?;
         let (directory, number) = (u64_at(long, 24), u64_at(long, 32));
-        run = Some(Run { directory, number });
+        epoch = Some(Epoch { directory, number });
     }
     let salt = u64_at(header, 16);
     Ok(match header[14] {
-        1 => State::InUse { salt, run },
+        1 => State::InUse { salt, epoch },
         _ => State::Empty,
     })
 }

@@ -22,7 +22,7 @@
 //!   before it reports success.
 //! - A round that makes entries void counts when another durable one follows it, because damage to the last round goes unnoticed.
 //! - Of its two files, one is overwritten only when all files with entries in it are flushed, and a durable round says so.
-//! - A journal of another run or directory is not replayed (`run.rs`), and no replay overwrites newer data (`newer.rs`).
+//! - A journal of another epoch or directory is not replayed (`epoch.rs`), and no replay overwrites newer data (`newer.rs`).
 //! - An entry is replayed only into the directory that it came from, and that directory knows that it needs it (`flags.rs`).
 //! - The entries of a file whose flush has failed stay until the next start. The other logs go on without the journal.
 //!
@@ -30,6 +30,7 @@
 
 mod dir;
 mod direct;
+mod epoch;
 mod flags;
 mod format;
 mod gathered;
@@ -40,7 +41,6 @@ mod overlay;
 mod pace;
 mod replay;
 mod rounds;
-mod run;
 mod stepped;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use crate::error::{Doing, StorageError};
 use crate::files::identity::IdentityFile;
-use crate::files::needs_journal::{self, Run};
+use crate::files::needs_journal::{self, Epoch};
 use crate::files::patch::patch;
 use crate::files::small_file;
+use crate::journal::epoch::{self, LastEpoch, Provenance};
 use crate::journal::format::{self, Entry, HEADER_LEN, Kind, NAMES, ROUND_LEN, Round, STEP, State};
 use crate::journal::overlay::{Overlay, Patch, Patches};
-use crate::journal::run::{self, LastRun, Provenance};
 use crate::journal::{newer, writer};
 use crate::medium::{Dir, File, LOCK_NAME, LockError};
 use crate::record::is_zero;
@@ -55,8 +55,9 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
         let path = root.path(&log.folder);
         let is_restored = log.is_in(root)
             && (log.lock(root)?.or_warn(Survived::JournalReplay, &path)).is_some_and(|_lock| {
-                let restored =
-                    restore(root, &log.folder, &log.patches, |run| covered.contains(run));
+                let restored = restore(root, &log.folder, &log.patches, |epoch| {
+                    covered.contains(epoch)
+                });
                 restored.or_warn(Survived::JournalReplay, &path).is_some()
             });
         if !is_restored {
@@ -104,7 +105,7 @@ pub(crate) struct Pending {
 impl Pending {
     /// Whether the directory has, or has had, a journal.
     pub(crate) fn is_possible<D: Dir>(root: &D) -> bool {
-        let mut names = NAMES.into_iter().chain([run::NAME]);
+        let mut names = NAMES.into_iter().chain([epoch::NAME]);
         names.any(|name| !matches!(open_existing(root, name), Ok(None)))
     }
 
@@ -135,9 +136,9 @@ impl Pending {
                 logs.insert(incarnation, (patches, root.path(&name)));
             }
         }
-        let last = LastRun::read(root).ok().flatten();
+        let last = LastEpoch::read(root).ok().flatten();
         let current = last
-            .map(|last| last.run)
+            .map(|last| last.epoch)
             .filter(|_| matches!(open_existing(root, NAMES[0]), Ok(Some(_))));
         Ok(Self {
             set_aside: logs.keys().copied().collect(),
@@ -157,7 +158,7 @@ impl Pending {
         let flag = needs_journal::read(&log, "")?;
         let overlay = self.patched(log, incarnation)?;
         Ok(
-            match is_set_aside || flag.is_none_or(|run| self.covered.contains(run)) {
+            match is_set_aside || flag.is_none_or(|epoch| self.covered.contains(epoch)) {
                 true => overlay.without_flag(),
                 false => overlay,
             },
@@ -185,17 +186,17 @@ impl Pending {
     }
 }
 
-/// The runs whose entries the logs have after a replay.
+/// The epochs whose entries the logs have after a replay.
 #[derive(Debug, Default)]
 struct Covered {
-    /// The run of the journal that is replayed.
-    current: Option<Run>,
-    last: Option<LastRun>,
+    /// The epoch of the journal that is replayed.
+    current: Option<Epoch>,
+    last: Option<LastEpoch>,
 }
 
 impl Covered {
-    fn contains(&self, run: Run) -> bool {
-        self.current == Some(run) || run::was_replayed_without_flags(self.last, run)
+    fn contains(&self, epoch: Epoch) -> bool {
+        self.current == Some(epoch) || epoch::was_replayed_without_flags(self.last, epoch)
     }
 
     fn may_contain_any(&self) -> bool {
@@ -203,7 +204,7 @@ impl Covered {
     }
 }
 
-/// Adds the logs whose flags may name a covered run, and which have no entries: all were written back.
+/// Adds the logs whose flags may name a covered epoch, and which have no entries: all were written back.
 fn add_flagged<D: Dir>(
     root: &D,
     covered: &Covered,
@@ -212,7 +213,7 @@ fn add_flagged<D: Dir>(
     let with_entries: BTreeSet<_> = logs.iter().map(|log| log.incarnation).collect();
     for log in find_logs(root, ("", 0))? {
         let may_be_flagged = match needs_journal::read(root, &log.folder) {
-            Ok(Some(run)) => covered.contains(run),
+            Ok(Some(epoch)) => covered.contains(epoch),
             // Clearing it may not be durable. A log that is in use belongs to another host.
             Ok(None) => covered.current.is_some() && log.lock(root).is_ok(),
             Err(_) => false,
@@ -291,11 +292,11 @@ impl OfLog {
 /// Reads the journal, and checks that it is the one of this directory.
 fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
     let found = match state(root)? {
-        State::InUse { salt, run } => Some((salt, run)),
+        State::InUse { salt, epoch } => Some((salt, epoch)),
         State::Empty => None,
     };
-    let provenance = run::provenance(root, found)?;
-    let (current, last) = (found.and_then(|(_, run)| run), LastRun::read(root)?);
+    let provenance = epoch::provenance(root, found)?;
+    let (current, last) = (found.and_then(|(_, epoch)| epoch), LastEpoch::read(root)?);
     let covered = Covered { current, last };
     let Some((salt, _)) = found else {
         return Ok((Vec::new(), covered));
@@ -306,7 +307,7 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
     let contents = Contents::read(root, salt)?;
     let logs = needed_entries(&contents.rounds(root)?);
     if provenance == Provenance::Unknown && !logs.is_empty() {
-        let detail = "the journal is from another directory, or from a later run than the other files; remove `journal-0` and \
+        let detail = "the journal is from another directory, or from a later epoch than the other files; remove `journal-0` and \
                       `journal-1` if a copy has left them here";
         return Err(StorageError::corrupt(&root.path(NAMES[0]), 0, detail));
     }
@@ -318,16 +319,17 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
     Ok((logs.into_iter().map(of_log).collect(), covered))
 }
 
-/// The journal of an earlier run is only for the logs whose flags still name it: it was away while the others went on.
+/// The journal of an earlier epoch is only for the logs whose flags still name it: it was away while the others went on.
 fn needed_of_earlier<D: Dir>(
     root: &D,
     salt: u64,
     mut covered: Covered,
 ) -> Result<(Vec<OfLog>, Covered), StorageError> {
-    let run = covered.current;
+    let epoch = covered.current;
     let mut logs = find_logs(root, ("", 0))?;
-    logs.retain(|log| needs_journal::read(root, &log.folder).is_ok_and(|flag| flag == run));
-    if logs.is_empty() || run.is_some_and(|run| run::was_replayed_without_flags(covered.last, run))
+    logs.retain(|log| needs_journal::read(root, &log.folder).is_ok_and(|flag| flag == epoch));
+    if logs.is_empty()
+        || epoch.is_some_and(|epoch| epoch::was_replayed_without_flags(covered.last, epoch))
     {
         covered.current = None;
         return Ok((Vec::new(), covered));
@@ -522,12 +524,12 @@ fn incarnation_in<D: Dir>(dir: &D, folder: &str) -> Result<u64, StorageError> {
     Ok(IdentityFile::read_in(dir, folder)?.0.identity.incarnation)
 }
 
-/// Writes the patches of the log in `folder` to their files, and flushes these. Then clears its flag, if that names their run.
+/// Writes the patches of the log in `folder` to their files, and flushes these. Then clears its flag, if that names their epoch.
 fn restore<D: Dir>(
     dir: &D,
     folder: &str,
     patches: &Patches,
-    is_covered: impl FnOnce(Run) -> bool,
+    is_covered: impl FnOnce(Epoch) -> bool,
 ) -> Result<(), StorageError> {
     for (name, patches) in patches {
         let Some(file) = open_existing(dir, &format!("{folder}{name}"))? else {
@@ -556,7 +558,7 @@ fn check_room<F: File>(file: &F, patches: &[Patch]) -> Result<(), StorageError> 
 /// Keeps the patches of a log for [`replay_set_aside`], durably.
 fn set_aside<D: Dir>(root: &D, incarnation: u64, patches: &Patches) -> Result<(), StorageError> {
     let salt = root.random();
-    let (mut bytes, mut count) = (format::header(State::InUse { salt, run: None }), 0);
+    let (mut bytes, mut count) = (format::header(State::InUse { salt, epoch: None }), 0);
     bytes.resize(HEADER_LEN + ROUND_LEN, 0);
     for (name, patches) in patches {
         for patch in patches.iter() {

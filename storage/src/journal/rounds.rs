@@ -25,7 +25,7 @@ impl<D: Dir> Core<D> {
         let created = Writer::create(&self.root, self.options.file_bytes, paced);
         *writer = created.or_warn(Survived::JournalCreation, &self.root.path(NAMES[0]));
         if let Some(writer) = writer.as_mut() {
-            self.flags.run.get_or_init(|| writer.run);
+            self.flags.epoch.get_or_init(|| writer.epoch);
             let takes_direct = self.direct.is_some() && writer.allow_direct();
             self.gathered().takes_direct = takes_direct;
         }

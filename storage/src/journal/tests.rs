@@ -33,10 +33,10 @@ fn verify<D: Dir>(root: &D) -> Result<bool, StorageError> {
     Pending::read(root).map(|pending| !pending.is_empty())
 }
 
-/// The files in the directory, apart from the record of its last run.
+/// The files in the directory, apart from the record of its last epoch.
 fn files(memory: &Memory) -> Vec<String> {
     let mut names = memory.list("").expect("listed");
-    names.retain(|name| !name.starts_with(run::NAME));
+    names.retain(|name| !name.starts_with(epoch::NAME));
     names
 }
 
@@ -55,7 +55,7 @@ struct Group {
 impl Group {
     fn append(&mut self, count: u64, term: u64, len: usize) -> Result<(), StorageError> {
         let (first, last) = (self.log.last() + 1, self.log.last() + count);
-        self.written.extend(run(first, last, term));
+        self.written.extend(in_term(first, last, term));
         self.log.append(&batch(first, last, term, len), first, last)
     }
 
@@ -424,7 +424,7 @@ fn another_directory_in_the_same_place_gets_no_entries() {
     other.close().expect("closed");
     move_log(&left, "other", "group-1");
     let found = open_all(&left).expect("they open");
-    assert_eq!(found[0].log.contents(), run(1, 5, 1));
+    assert_eq!(found[0].log.contents(), in_term(1, 5, 1));
 }
 
 #[test]
@@ -684,7 +684,7 @@ fn a_journal_behind_symbolic_links_is_found() {
     for name in NAMES {
         std::os::unix::fs::symlink(moved.path(name), root.path().join(name)).expect("linked");
     }
-    std::fs::rename(moved.path(run::NAME), root.path().join(run::NAME)).expect("moved");
+    std::fs::rename(moved.path(epoch::NAME), root.path().join(epoch::NAME)).expect("moved");
     replay(&crate::Disk::new(root.path())).expect("replayed");
     assert!(!verify(&moved).expect("sound"), "it is written back");
 }
@@ -700,8 +700,8 @@ fn a_replay_copes_with_an_unreadable_page_in_a_large_folio() {
         (SEGMENT, 12 << 10),
         ("group-1/identity", 0),
         ("group-1/meta", 0),
-        (run::NAME, 0),
-        (run::NAME, 4096),
+        (epoch::NAME, 0),
+        (epoch::NAME, 4096),
     ];
     for (name, at) in places {
         let left = memory.power_cut(Loss::All);

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use crate::error::StorageError;
-use crate::files::needs_journal::Run;
+use crate::files::needs_journal::Epoch;
 use crate::files::patch::patch;
+use crate::journal::epoch::{self, LastEpoch};
 use crate::journal::format::{self, LONG_HEADER_LEN, NAMES, ROUND_LEN, STEP, State};
 use crate::journal::gathered::Round;
-use crate::journal::run::{self, LastRun};
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::direct::Pages;
 use crate::medium::{Dir, File};
@@ -30,7 +30,7 @@ pub(super) struct Writer<D: Dir> {
     /// Length of each file.
     len: u64,
     salt: u64,
-    pub(super) run: Run,
+    pub(super) epoch: Epoch,
     /// The file in use.
     at: usize,
     /// Where its next round begins.
@@ -58,17 +58,17 @@ impl<D: Dir> Writer<D> {
             io::Result::Ok(file)
         };
         remove(root)?; // An earlier attempt may have left files.
-        let run = run::next(root).map_err(StorageError::into_io)?;
-        let live = LastRun {
-            run,
+        let epoch = epoch::next(root).map_err(StorageError::into_io)?;
+        let live = LastEpoch {
+            epoch,
             salt,
             has_ended: false,
             has_flags: true,
         };
         let files = create(NAMES[0]).and_then(|first| {
             let second = create(NAMES[1])?;
-            let run = Some(run);
-            write_header(&first, State::InUse { salt, run })?;
+            let epoch = Some(epoch);
+            write_header(&first, State::InUse { salt, epoch })?;
             live.write(root).map_err(StorageError::into_io)?;
             Ok([first, second])
         });
@@ -80,7 +80,7 @@ impl<D: Dir> Writer<D> {
             files,
             len,
             salt,
-            run,
+            epoch,
             at: 0,
             position: STEP,
             next: 0,
@@ -243,8 +243,8 @@ pub(super) fn read_header<D: Dir>(root: &D) -> io::Result<Option<[u8; LONG_HEADE
 /// Removes the files that exist, durably. None of their entries may be needed.
 pub(super) fn remove<D: Dir>(root: &D) -> io::Result<()> {
     if let Some(header) = read_header(root)? {
-        if let Ok(State::InUse { run, .. }) = format::state(&header, &root.path(NAMES[0])) {
-            run::end(root, run).map_err(StorageError::into_io)?;
+        if let Ok(State::InUse { epoch, .. }) = format::state(&header, &root.path(NAMES[0])) {
+            epoch::end(root, epoch).map_err(StorageError::into_io)?;
         }
         // Also if it says so already: that may not be durable.
         let file = root.open(NAMES[0])?;

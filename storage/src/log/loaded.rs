@@ -16,7 +16,7 @@ use crate::snapshot::Snapshots;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Notes {
     /// The terms of the records, each with its first index.
-    pub(crate) term_runs: Vec<(u64, u64)>,
+    pub(crate) term_spans: Vec<(u64, u64)>,
     /// The memberships in the records, in order.
     pub(crate) memberships: Vec<Membership>,
 }

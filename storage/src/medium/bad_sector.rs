@@ -1,6 +1,6 @@
 //! Reads and writes beside a bad sector, which then costs only its own page of 4 KiB.
 //!
-//! The page cache holds a file in folios: runs of pages, up to megabytes long. A folio is read as a whole, so one bad
+//! The page cache holds a file in folios: consecutive pages, up to megabytes long. A folio is read as a whole, so one bad
 //! sector fails every cached read of it, and may fail a cached write to part of it. Direct I/O touches only the pages
 //! that it names.
 //!

@@ -402,7 +402,7 @@ fn plan_from<F: File>(
     for seal in &mut log.reseal {
         seal.segment -= log.start;
     }
-    log.notes.term_runs.shrink_to_fit();
+    log.notes.term_spans.shrink_to_fit();
     let header = scan.candidates[log.start].header;
     scan.candidates.truncate(log.ending + 1);
     scan.candidates.drain(..log.start);

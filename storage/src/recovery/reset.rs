@@ -249,8 +249,8 @@ pub(crate) fn replacement<D: Dir>(
     snapshots: &FolderScan<D>,
 ) -> Result<Option<(u64, u64)>, StorageError> {
     let first = loaded.segments[0].view.base;
-    let (last, runs) = (loaded.last, &loaded.notes.term_runs);
-    replacement_for(dir, first, last, loaded.prev_term, runs, snapshots)
+    let (last, spans) = (loaded.last, &loaded.notes.term_spans);
+    replacement_for(dir, first, last, loaded.prev_term, spans, snapshots)
 }
 
 /// Returns the snapshot (index and term) that has to replace a log, if any. Also works for a log that was only inspected.
@@ -259,7 +259,7 @@ pub(crate) fn replacement_for<D: Dir>(
     first: u64,
     last: u64,
     prev_term: u64,
-    term_runs: &[(u64, u64)],
+    term_spans: &[(u64, u64)],
     snapshots: &FolderScan<D>,
 ) -> Result<Option<(u64, u64)>, StorageError> {
     check_gap(dir, first, snapshots)?;
@@ -270,9 +270,9 @@ pub(crate) fn replacement_for<D: Dir>(
     if last < id.index {
         return Ok(replaced);
     }
-    let run = term_runs.partition_point(|&(_, from)| from <= id.index);
-    let term = match run.checked_sub(1) {
-        Some(run) => term_runs[run].0,
+    let span = term_spans.partition_point(|&(_, from)| from <= id.index);
+    let term = match span.checked_sub(1) {
+        Some(span) => term_spans[span].0,
         None => prev_term,
     };
     if term == id.term {

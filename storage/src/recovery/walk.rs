@@ -85,9 +85,9 @@ pub(crate) fn walk<F: File>(
                 break;
             }
         };
-        let last = notes.term_runs.last();
+        let last = notes.term_spans.last();
         if last.is_none_or(|&(term, _)| term != header.term) {
-            notes.term_runs.push((header.term, header.index));
+            notes.term_spans.push((header.term, header.index));
         }
         (at.term, at.time_us) = (header.term, header.time_us);
     }

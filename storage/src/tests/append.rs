@@ -16,7 +16,7 @@ fn flushed_records_survive_a_power_failure() {
     log.vote_for(2, 3);
     log.flush();
     let (log, found) = try_open(&memory.power_cut(Loss::All)).expect("it opens");
-    assert_eq!(log.contents(), run(1, 10, 1));
+    assert_eq!(log.contents(), in_term(1, 10, 1));
     assert_eq!(
         (found.first_index, found.last_index, log.durable()),
         (1, 10, 10)
@@ -42,7 +42,7 @@ fn records_are_readable_before_they_are_durable() {
     assert!(reader.slice(1, 1, 4096).is_none());
     log.append_some(3, 1, 100);
     assert_eq!((reader.written(), log.durable()), (3, 0));
-    assert_eq!(super::contents(&reader, 1, 3), run(1, 3, 1));
+    assert_eq!(super::contents(&reader, 1, 3), in_term(1, 3, 1));
 }
 
 #[test]
@@ -82,7 +82,10 @@ fn a_batch_across_a_segment_border_is_two_writes_and_one_flush() {
     );
     assert_eq!(after.syncs, before.syncs);
     assert_eq!(log.segments.len(), 2);
-    assert_eq!(open(&memory.power_cut(Loss::All)).contents(), run(1, 14, 1));
+    assert_eq!(
+        open(&memory.power_cut(Loss::All)).contents(),
+        in_term(1, 14, 1)
+    );
 }
 
 #[test]
@@ -168,7 +171,7 @@ fn a_slice_ends_at_its_limits() {
     let border = log.segments[1].view.base;
     let (last, _) = ends(&reader, 7, 60, u64::MAX).expect("it is written");
     assert_eq!(last, border - 1);
-    assert_eq!(super::contents(&reader, 1, 66), run(1, 66, 1));
+    assert_eq!(super::contents(&reader, 1, 66), in_term(1, 66, 1));
 }
 
 #[test]
@@ -255,7 +258,10 @@ fn a_closed_log_on_real_files_survives_with_every_flush_method() {
             let (log, found) = open().expect("it opens");
             assert_eq!(found.term_runs, [(1, 1), (2, 31)]);
             assert_eq!(found.vote.term, 2);
-            assert_eq!(log.contents(), [run(1, 30, 1), run(31, 60, 2)].concat());
+            assert_eq!(
+                log.contents(),
+                [in_term(1, 30, 1), in_term(31, 60, 2)].concat()
+            );
         }
     }
 }
@@ -347,7 +353,7 @@ fn a_record_longer_than_a_segment_gets_a_longer_one() {
     assert_eq!(lengths.iter().filter(|len| **len > usual).count(), 2);
     assert_eq!(lengths.last(), Some(&usual));
     log.close().expect("closed");
-    assert_eq!(open(&memory).contents(), run(1, 104, 1));
+    assert_eq!(open(&memory).contents(), in_term(1, 104, 1));
 }
 
 #[test]
@@ -361,7 +367,7 @@ fn the_segment_length_may_change_between_starts() {
     };
     let (mut log, _) = Log::open(memory, options, CLUSTER, GROUP, NODE).expect("it opens");
     log.append_some(100, 1, 500);
-    assert_eq!(log.contents(), run(1, last + 100, 1));
+    assert_eq!(log.contents(), in_term(1, last + 100, 1));
     assert_eq!(
         log.segments.back().map(|s| s.view.map.len()),
         Some(64 << 10)

@@ -43,18 +43,18 @@ fn a_long_log_keeps_few_files_open() {
     let found = open_segments(temp.path());
     assert!(found.len() <= MAX_OPEN + MOST_BESIDE, "{found:#?}");
     let last = log.last();
-    assert_eq!(log.contents(), run(1, last, 1));
+    assert_eq!(log.contents(), in_term(1, last, 1));
     log.close().expect("closed");
 
     let mut log = open(&disk);
     let found = open_segments(temp.path());
     assert!(found.len() <= MAX_OPEN + MOST_BESIDE, "{found:#?}");
-    assert_eq!(log.contents(), run(1, last, 1));
+    assert_eq!(log.contents(), in_term(1, last, 1));
     // The log continues in a segment that had been closed.
     log.truncate_after(last / 2).expect("truncated");
     log.append_some(100, 2, 500);
     log.flush();
-    assert_eq!(log.contents()[..last as usize / 2], run(1, last / 2, 1));
+    assert_eq!(log.contents()[..last as usize / 2], in_term(1, last / 2, 1));
     log.snapshot_durable().expect("a snapshot");
     let first = log.purge_before(last / 3).expect("purged");
     assert!(first > 1);
@@ -79,7 +79,7 @@ fn unflushed_segments_keep_a_bounded_number_of_files_open() {
     assert!(found.len() <= MAX_OPEN + MOST_BESIDE, "{found:#?}");
     assert_eq!(log.durable(), 0, "nothing was reported");
     log.flush();
-    assert_eq!(log.contents(), run(1, log.last(), 1));
+    assert_eq!(log.contents(), in_term(1, log.last(), 1));
 
     // The same, with a power failure after the flush.
     let memory = Memory::new(3);
@@ -90,7 +90,7 @@ fn unflushed_segments_keep_a_bounded_number_of_files_open() {
     log.flush();
     let last = log.last();
     let left = memory.power_cut(Loss::All);
-    assert_eq!(open(&left).contents(), run(1, last, 1));
+    assert_eq!(open(&left).contents(), in_term(1, last, 1));
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn a_log_works_when_the_process_has_no_descriptors_left() {
         assert_eq!(progress.damage, None);
     }
     assert!(purged > 1 && log.preallocation_error().is_none());
-    assert_eq!(log.contents(), run(log.first(), log.last(), 1));
+    assert_eq!(log.contents(), in_term(log.first(), log.last(), 1));
     log.vote_for(2, 3);
     log.close().expect("closed");
     let own = 128 - taken.len();

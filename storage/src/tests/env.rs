@@ -198,7 +198,7 @@ fn a_blocked_background_thread_does_not_stop_the_logs() {
     assert_eq!(log.purge_before(half).expect("purged"), half);
     log.close().expect("closed");
     let log = open(&env.disk(dir.path()));
-    assert_eq!(log.contents(), run(half, last, 1));
+    assert_eq!(log.contents(), in_term(half, last, 1));
     drop(end);
 }
 
@@ -248,7 +248,7 @@ fn segments_grow_with_the_log_and_a_new_log_is_small_again() {
     log.append_some(1, 2, 100);
     log.flush();
     assert_eq!(lengths(&log), [64, 1024]);
-    assert_eq!(log.contents(), run(index + 1, index + 3, 2));
+    assert_eq!(log.contents(), in_term(index + 1, index + 3, 2));
 }
 
 #[test]

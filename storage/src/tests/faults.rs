@@ -41,7 +41,7 @@ struct Session {
 impl Session {
     fn append(&mut self, count: u64, term: u64, len: usize) -> Result<(), StorageError> {
         let (first, last) = (self.log.last() + 1, self.log.last() + count);
-        self.written.extend(run(first, last, term));
+        self.written.extend(in_term(first, last, term));
         self.log.append(&batch(first, last, term, len), first, last)
     }
 
@@ -176,7 +176,10 @@ fn recovered_records_are_durable_even_after_a_failed_flush() {
         drop(log);
         let left = open(&memory.power_cut(Loss::All));
         assert_eq!((left.last(), left.vote()), (last, found));
-        assert_eq!(left.contents(), [run(1, 5, 1), run(6, last, 2)].concat());
+        assert_eq!(
+            left.contents(),
+            [in_term(1, 5, 1), in_term(6, last, 2)].concat()
+        );
     }
 }
 
@@ -340,7 +343,7 @@ fn a_full_real_disk_is_an_error_and_not_a_signal() {
     let disk_full = try_open(&disk);
     let (log, found) = disk_full.expect("it opens on a full disk");
     assert_eq!(found.last_index, flushed);
-    assert_eq!(log.contents(), run(1, flushed, 1));
+    assert_eq!(log.contents(), in_term(1, flushed, 1));
 }
 
 #[test]

@@ -185,7 +185,7 @@ fn this_build_opens_every_version() {
         };
         let (log, found) = open(5);
         assert_eq!(found.founding, Some(founders()), "{version}");
-        let all = [run(1, 6, 1), run(7, 10, 2)].concat();
+        let all = [in_term(1, 6, 1), in_term(7, 10, 2)].concat();
         assert_eq!(log.contents(), all, "{version}");
         assert_eq!((found.vote.term, found.vote.voted_for), (3, Some(1)));
         assert_eq!(log.known_peers().list(), [(1, 0x11), (3, 0x33)]);
@@ -202,7 +202,7 @@ fn this_build_opens_every_version() {
         assert_eq!(known, Some(0x22), "{version}");
 
         let (log, found) = open(7);
-        assert_eq!(log.contents(), run(1, 3, 1), "{version}");
+        assert_eq!(log.contents(), in_term(1, 3, 1), "{version}");
         assert_eq!((found.vote.term, found.vote.voted_for), (2, Some(3)));
     }
 }

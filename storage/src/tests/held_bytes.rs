@@ -36,7 +36,7 @@ fn a_later_opening_that_reuses_the_file_reaches_neither_slice_nor_reader() {
         let slice = reader.slice(1, 4, u64::MAX).expect("written");
         let held = slice.as_ref();
         log.close().expect("closed");
-        assert_eq!(contents(&reader, 1, 4), run(1, 4, 1));
+        assert_eq!(contents(&reader, 1, 4), in_term(1, 4, 1));
 
         let mut log = open(dir);
         for _ in 0..20 {
@@ -64,7 +64,7 @@ fn an_old_reader_finds_no_record_of_a_later_leader() {
         let mut log = open(dir);
         log.truncate_after(2).expect("truncated");
         log.append_some(2, 2, 100);
-        assert_eq!(contents(&reader, 1, 2), run(1, 2, 1));
+        assert_eq!(contents(&reader, 1, 2), in_term(1, 2, 1));
         assert!(reader.slice(3, 4, 4096).is_none());
     }
     on_each_medium!(test);

@@ -58,13 +58,13 @@ fn an_intact_directory_has_no_damage() {
     let peers = seen.peers.value().map(ToString::to_string);
     assert_eq!(peers.as_deref(), Some("1 (0xb), 3 (0x21)"));
     assert_eq!(seen.heal, SmallFile::Missing);
-    let runs: Vec<_> = seen
+    let segments: Vec<_> = seen
         .segments
         .iter()
         .map(|s| (s.state, s.base, s.last))
         .collect();
     assert_eq!(
-        runs,
+        segments,
         [
             (SegmentState::InUse, 1, borders[0] - 1),
             (SegmentState::InUse, borders[0], borders[1] - 1),

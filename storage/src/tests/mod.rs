@@ -269,7 +269,7 @@ pub(crate) fn contents(reader: &crate::Reader, first: u64, last: u64) -> Vec<(u6
 }
 
 /// Index and term of the records `first..=last`, all of one term.
-pub(crate) fn run(first: u64, last: u64, term: u64) -> Vec<(u64, u64)> {
+pub(crate) fn in_term(first: u64, last: u64, term: u64) -> Vec<(u64, u64)> {
     (first..=last).map(|index| (index, term)).collect()
 }
 

@@ -20,11 +20,11 @@ fn whole_segments_below_the_index_are_purged() {
     assert_eq!(log.purge_before(second).expect("one"), second);
     let reader = log.reader();
     assert!(reader.slice(second - 1, last, 4096).is_none());
-    assert_eq!(log.contents(), run(second, last, 1));
+    assert_eq!(log.contents(), in_term(second, last, 1));
     // The segment in use stays.
     assert_eq!(log.purge_before(last + 100).expect("one more"), third);
     let (log, found) = try_open(&memory.power_cut(Loss::All)).expect("it opens");
-    assert_eq!(log.contents(), run(third, last, 1));
+    assert_eq!(log.contents(), in_term(third, last, 1));
     assert_eq!(
         (found.first_index, found.prev_term, found.term_runs),
         (third, 1, vec![(1, third)])
@@ -57,13 +57,16 @@ fn the_new_front_is_durable_before_the_old_one_is_purged() {
     log.append_some(3, 1, 1000);
     assert_eq!(log.segments[1].view.base, 12);
     assert_eq!(log.purge_before(12).expect("nothing"), 1);
-    assert_eq!(open(&memory.power_cut(Loss::All)).contents(), run(1, 11, 1));
+    assert_eq!(
+        open(&memory.power_cut(Loss::All)).contents(),
+        in_term(1, 11, 1)
+    );
     log.flush();
     log.snapshot_durable();
     assert_eq!(log.purge_before(12).expect("one"), 12);
     assert_eq!(
         open(&memory.power_cut(Loss::All)).contents(),
-        run(12, 14, 1)
+        in_term(12, 14, 1)
     );
 }
 
@@ -138,7 +141,7 @@ fn no_file_is_created_after_the_first_purge() {
         log.purge_before(older + 1).expect("purged");
         older = log.last();
     }
-    assert_eq!(log.contents(), run(log.first(), log.last(), 1));
+    assert_eq!(log.contents(), in_term(log.first(), log.last(), 1));
 }
 
 #[test]
@@ -163,7 +166,7 @@ fn a_power_failure_before_any_step_of_the_reserve_is_safe() {
         for loss in [Loss::All, Loss::Random(step)] {
             let left = open_growing(&memory.power_cut(loss));
             assert!(left.last() >= durable, "step {step}: {}", left.last());
-            assert_eq!(left.contents(), run(1, left.last(), 1), "step {step}");
+            assert_eq!(left.contents(), in_term(1, left.last(), 1), "step {step}");
         }
         if outcome.is_ok() {
             assert_eq!(log.segments.len(), 5);
@@ -185,7 +188,7 @@ fn a_reserve_without_room_is_no_error() {
     assert_eq!(files(&memory).len(), log.segments.len() + 1);
     assert!(log.preallocation_error().is_none());
     log.append_some(20, 1, 7000);
-    assert_eq!(log.contents(), run(1, 90, 1));
+    assert_eq!(log.contents(), in_term(1, 90, 1));
 }
 
 #[test]
@@ -236,7 +239,7 @@ fn a_segment_held_since_before_it_became_cold_is_not_reused() {
     }
     assert_eq!(
         log.contents(),
-        [run(1, 3, 1), run(4, log.last(), 2)].concat()
+        [in_term(1, 3, 1), in_term(4, log.last(), 2)].concat()
     );
     // Purge one segment at a time, so that the next one prepared would reuse it.
     for _ in 0..10 {
@@ -269,7 +272,7 @@ fn a_power_failure_before_any_step_is_safe() {
         for seed in 0..16 {
             let left = open(&memory.power_cut(Loss::Random(seed)));
             let (first, end) = (left.first(), left.last());
-            assert_eq!(left.contents(), run(first, end, 1), "step {step}");
+            assert_eq!(left.contents(), in_term(first, end, 1), "step {step}");
             assert!(
                 first <= third && end >= last,
                 "step {step}: {first}..={end}"
@@ -300,7 +303,7 @@ fn real_segment_files_are_reused() {
     let files = disk.list("log").expect("listed");
     assert!(files.len() <= 6, "{files:?}");
     assert!(!dir.path().join(segment_name(1)).exists());
-    assert_eq!(open(&disk).contents(), run(first, last, 1));
+    assert_eq!(open(&disk).contents(), in_term(first, last, 1));
 }
 
 #[test]

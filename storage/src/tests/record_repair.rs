@@ -120,7 +120,7 @@ fn any_unreadable_page_is_repaired() {
 }
 
 #[test]
-fn a_run_of_damaged_records_is_repaired() {
+fn consecutive_damaged_records_are_repaired() {
     let (memory, log, peer) = two();
     let (all, last) = (log.contents(), log.last());
     let name = segment_name(1);
@@ -168,7 +168,7 @@ fn a_stop_at_any_step_leaves_the_record_damaged_or_repaired() {
                         assert_eq!(log.contents(), all, "{story}, seed {seed}");
                     } else {
                         assert!(!repaired, "{story}, seed {seed}");
-                        // Some records of the run may be repaired already.
+                        // Some of the records may be repaired already.
                         let kept = if what == "header" { 0 } else { index - 1 };
                         assert!(log.last() >= kept, "{story}, seed {seed}");
                         assert_eq!(log.contents(), all[..log.last() as usize], "{story}");
@@ -336,5 +336,5 @@ fn long_records_on_real_files_are_repaired() {
     file.write_all_at(b"rot", 20).expect("written");
     let damage = repair_all(&mut scrub, &peer.record_source(), log.last());
     assert_eq!(damage.len(), 1, "{damage:?}");
-    assert_eq!(log.contents(), run(1, 6, 1));
+    assert_eq!(log.contents(), in_term(1, 6, 1));
 }

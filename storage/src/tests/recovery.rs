@@ -121,7 +121,7 @@ fn a_torn_tail_is_truncated() {
             Action::Cut
         )]
     );
-    assert_eq!(log.contents(), run(1, 8, 1));
+    assert_eq!(log.contents(), in_term(1, 8, 1));
     // The cut is final: the intact record after the torn one is gone.
     let bytes = log.segments[0]
         .view
@@ -159,7 +159,7 @@ fn a_record_of_a_lower_term_ends_the_log() {
             Action::Cut
         )]
     );
-    assert_eq!(log.contents(), run(1, 8, 1));
+    assert_eq!(log.contents(), in_term(1, 8, 1));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_torn_marker_is_rewritten() {
             Action::Cut
         )]
     );
-    assert_eq!(reopened.contents(), run(1, 10, 1));
+    assert_eq!(reopened.contents(), in_term(1, 10, 1));
 }
 
 #[test]
@@ -285,7 +285,10 @@ fn a_torn_end_at_a_segment_border_removes_the_next_segment() {
     log.append_some(20, 2, 1000);
     log.flush();
     let log = open(&left.power_cut(Loss::All));
-    assert_eq!(log.contents(), [run(1, 6, 1), run(7, 26, 2)].concat());
+    assert_eq!(
+        log.contents(),
+        [in_term(1, 6, 1), in_term(7, 26, 2)].concat()
+    );
 }
 
 #[test]
@@ -304,7 +307,7 @@ fn a_power_failure_while_recovery_truncates_is_safe() {
         let outcome = try_open(&memory);
         for seed in 0..16 {
             let log = open(&memory.power_cut(Loss::Random(seed)));
-            assert_eq!(log.contents(), run(1, 6, 1), "step {step}");
+            assert_eq!(log.contents(), in_term(1, 6, 1), "step {step}");
         }
         if outcome.is_ok() {
             break;
@@ -552,7 +555,10 @@ fn an_interrupted_creation_starts_over() {
             }
             log.append_some(3, 1, 10);
             log.flush();
-            assert_eq!(open(&left.power_cut(Loss::All)).contents(), run(1, 3, 1));
+            assert_eq!(
+                open(&left.power_cut(Loss::All)).contents(),
+                in_term(1, 3, 1)
+            );
         }
         if outcome.is_ok() {
             break;
@@ -658,7 +664,10 @@ fn a_spare_segment_with_old_records_is_removed() {
     // A new record 8 of the same length is not followed by the old record 9.
     log.append_some(1, 1, 1500);
     log.flush();
-    assert_eq!(open(&left.power_cut(Loss::All)).contents(), run(1, 8, 1));
+    assert_eq!(
+        open(&left.power_cut(Loss::All)).contents(),
+        in_term(1, 8, 1)
+    );
 }
 
 #[test]
@@ -727,7 +736,7 @@ fn without_sync_markers_prove_nothing() {
     let at = offset_of(&log, 3);
     let left = memory.power_cut(Loss::Nothing);
     flip(&left, 1, at);
-    assert_eq!(open(&left).contents(), run(1, 2, 1));
+    assert_eq!(open(&left).contents(), in_term(1, 2, 1));
 }
 
 #[test]

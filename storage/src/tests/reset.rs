@@ -33,10 +33,10 @@ fn the_log_continues_after_the_snapshot() {
 
     log.append_some(40, 4, 500);
     log.flush();
-    assert_eq!(super::contents(&reader, 101, 140), run(101, 140, 4));
+    assert_eq!(super::contents(&reader, 101, 140), in_term(101, 140, 4));
     let (log, found) = try_open(&memory.power_cut(Loss::All)).expect("it opens");
     assert_eq!((found.first_index, found.prev_term), (101, 3));
-    assert_eq!(log.contents(), run(101, 140, 4));
+    assert_eq!(log.contents(), in_term(101, 140, 4));
 }
 
 #[test]
@@ -57,7 +57,10 @@ fn a_flush_in_flight_does_not_report_the_old_end() {
     assert_eq!(log.poll_flush().expect("no error"), FlushState::Done);
     assert_eq!((log.last(), log.durable()), (12, 7));
     log.flush();
-    assert_eq!(open(&memory.power_cut(Loss::All)).contents(), run(8, 12, 2));
+    assert_eq!(
+        open(&memory.power_cut(Loss::All)).contents(),
+        in_term(8, 12, 2)
+    );
 }
 
 /// Whether the new log is left, and not the old one. It must be one of the two, and usable.
@@ -75,7 +78,7 @@ fn is_new(left: &Memory, old: &[(u64, u64)], (index, term): (u64, u64), story: &
     log.append_some(25, term, 500);
     log.flush();
     drop(log);
-    let expected = [contents, run(from, from + 24, term)].concat();
+    let expected = [contents, in_term(from, from + 24, term)].concat();
     let reopened = open(&left.power_cut(Loss::All));
     assert_eq!(reopened.contents(), expected, "{story}");
     new
@@ -231,7 +234,7 @@ fn a_replaced_log_does_not_open_without_its_snapshot() {
         .damage(&name, |bytes| bytes[100] ^= 1)
         .expect("as it was");
     let (log, found) = try_open(&memory).expect("it opens");
-    assert_eq!(log.contents(), run(101, 103, 2));
+    assert_eq!(log.contents(), in_term(101, 103, 2));
     assert_eq!(log.snapshots().list(), [early, id]);
     assert_eq!(found.snapshot.map(|(id, _)| id), Some(id));
 }
@@ -276,7 +279,7 @@ fn a_damaged_newest_snapshot_falls_back_to_the_older_one() {
             let (log, found) = try_open(&left).expect("the other one and the log");
             let other = ids.len().checked_sub(2).map(|at| ids[at]);
             assert_eq!(found.snapshot.map(|(id, _)| id), other);
-            assert_eq!(log.contents(), run(first, round * 20, 1));
+            assert_eq!(log.contents(), in_term(first, round * 20, 1));
             let bad = name.replace(".snap", ".bad");
             assert!(left.open(&bad).is_ok(), "it is kept for the operator");
         }
@@ -313,7 +316,7 @@ fn a_log_that_ends_before_the_snapshot_is_replaced_at_the_next_start() {
             assert_eq!((log.first(), log.last()), (index + 1, index));
             assert_eq!(found.prev_term, term);
         } else {
-            assert_eq!(log.contents(), run(1, 20, 1));
+            assert_eq!(log.contents(), in_term(1, 20, 1));
         }
     }
 }
@@ -375,5 +378,5 @@ fn a_log_on_real_files_is_replaced() {
     assert!(in_use.len() <= 2, "{in_use:?}");
     assert!(dir.path().join(only).exists());
     let log = open(&disk);
-    assert_eq!(log.contents(), run(201, 205, 2));
+    assert_eq!(log.contents(), in_term(201, 205, 2));
 }

@@ -61,7 +61,7 @@ fn a_damaged_record_is_cut_off_and_refetched() {
     assert!(try_open(&left).is_err(), "without peers it is refused");
 
     let (mut log, found) = heal(&left);
-    assert_eq!(log.contents(), run(1, 4, 1));
+    assert_eq!(log.contents(), in_term(1, 4, 1));
     let (loss, bad) = damage(&found);
     assert_eq!((loss.upto, loss.term, loss.vote_lost), (last, 3, false));
     assert_eq!(
@@ -97,7 +97,7 @@ fn a_damaged_record_is_cut_off_and_refetched() {
     drop(log);
     let (log, found) = try_open(&left.power_cut(Loss::All)).expect("sound");
     assert_eq!(found.data_loss, None);
-    assert_eq!(log.contents(), run(1, last, 1));
+    assert_eq!(log.contents(), in_term(1, last, 1));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_power_failure_before_any_step_of_healing_is_safe() {
                 let (mut log, found) = heal(&left);
                 let loss = found.data_loss.expect("it never forgets");
                 assert_eq!(loss.upto, last, "{what}, step {step}, seed {seed}");
-                assert_eq!(log.contents(), run(1, kept, 1), "{what}, step {step}");
+                assert_eq!(log.contents(), in_term(1, kept, 1), "{what}, step {step}");
                 // The log is used, and the next start finds the new records.
                 log.append_some(3, 4, 500);
                 log.flush();
@@ -200,7 +200,7 @@ fn a_missing_segment_is_refetched() {
     let left = memory.power_cut(Loss::All);
     left.remove(&segment_name(2)).expect("removed");
     let (log, found) = heal(&left);
-    assert_eq!(log.contents(), run(1, border - 1, 1));
+    assert_eq!(log.contents(), in_term(1, border - 1, 1));
     let (loss, bad) = damage(&found);
     assert_eq!((loss.upto, bad.index), (last, Some(border)));
     assert!(
@@ -226,7 +226,10 @@ fn a_log_without_segments_is_refetched() {
     );
     log.append_some(2, 1, 10);
     log.flush();
-    assert_eq!(open(&left.power_cut(Loss::All)).contents(), run(1, 2, 1));
+    assert_eq!(
+        open(&left.power_cut(Loss::All)).contents(),
+        in_term(1, 2, 1)
+    );
 }
 
 #[test]
@@ -251,7 +254,7 @@ fn a_shortened_segment_is_refetched() {
         ..small()
     };
     let (log, found) = Log::open(disk, options, CLUSTER, GROUP, NODE).expect("it heals");
-    assert_eq!(log.contents(), run(1, border - 1, 1));
+    assert_eq!(log.contents(), in_term(1, border - 1, 1));
     assert_eq!(found.data_loss.expect("it heals").upto, 60);
 }
 
@@ -268,7 +271,10 @@ fn a_damaged_seal_is_rewritten() {
         let left = memory.power_cut(Loss::All);
         flip(&left, &segment_name(1), seal + at);
         let (log, found) = try_open(&left).expect("every record is there");
-        assert_eq!((log.contents(), &found.data_loss), (run(1, last, 1), &None));
+        assert_eq!(
+            (log.contents(), &found.data_loss),
+            (in_term(1, last, 1), &None)
+        );
         let rewritten = Found::SealDamaged { offset: seal };
         let decision = found.decisions.iter().find(|d| d.found == rewritten);
         assert_eq!(decision.expect("it was seen").action, Action::Rewrite);
@@ -339,7 +345,7 @@ fn a_lost_vote_is_reported_until_it_is_settled() {
                     term: 1,
                     voted_for: Some(NODE),
                 };
-                assert_eq!((found.vote, log.contents()), (vote, run(1, last, 1)));
+                assert_eq!((found.vote, log.contents()), (vote, in_term(1, last, 1)));
                 // The node saves the vote that it settles with its peers.
                 log.vote_for(7, NODE);
                 log.flush();
@@ -442,7 +448,7 @@ fn damage_covered_by_a_snapshot_costs_nothing() {
     let (left, covered, border, last) = bad(|border, _| border + 1);
     let (log, found) = open_with(&left, true).expect("it opens");
     assert_eq!((found.first_index, found.data_loss), (border, None));
-    assert_eq!(log.contents(), run(border, last, 1));
+    assert_eq!(log.contents(), in_term(border, last, 1));
     let covers = Found::Covered { index: covered };
     assert!(found.decisions.iter().any(|d| d.found == covers));
     drop(log);
@@ -466,7 +472,7 @@ fn damage_covered_by_a_snapshot_costs_nothing() {
             assert_eq!((log.first(), log.last(), found.prev_term), (8, 7, 1));
             assert_eq!(found.data_loss.expect("it heals").upto, last, "step {step}");
             log.append_some(2, 1, 10);
-            assert_eq!(log.contents(), run(8, 9, 1));
+            assert_eq!(log.contents(), in_term(8, 9, 1));
         }
         if outcome.is_ok() {
             break;

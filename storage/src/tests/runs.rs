@@ -85,7 +85,7 @@ fn any_range_is_read_and_dumped() {
     let memory = Memory::new(1);
     let reader = mixed(&memory).reader();
     for (first, last) in (1..=40).flat_map(|first| (first..=40).map(move |last| (first, last))) {
-        assert_eq!(contents(&reader, first, last), run(first, last, 1));
+        assert_eq!(contents(&reader, first, last), in_term(first, last, 1));
         let stored = reader.slice_as_stored(first, last, u64::MAX).unwrap();
         assert!(
             stored
@@ -208,7 +208,7 @@ fn a_log_that_begins_inside_a_run_is_repaired_by_a_peer_with_the_whole_run() {
         }
         assert_eq!(
             open(&memory.power_cut(Loss::All)).contents(),
-            run(first, 40, 1)
+            in_term(first, 40, 1)
         );
     }
     // The state machine may still read a run of which it has applied a part.

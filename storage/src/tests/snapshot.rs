@@ -47,7 +47,7 @@ fn a_snapshot_is_read_back_after_a_restart() {
         let left = memory.power_cut(Loss::All);
         let (log, found) = try_open(&left).expect("it opens");
         assert_eq!(found.snapshot, Some((id, snapshot_meta(index, 1))));
-        assert_eq!(log.contents(), run(1, 30, 1));
+        assert_eq!(log.contents(), in_term(1, 30, 1));
         read_snapshot(&log.snapshots(), id).expect("sound");
     }
     assert_eq!(snapshots.list().len(), lengths.len());
@@ -100,7 +100,7 @@ fn any_flipped_byte_is_found_and_located() {
         left.damage(&name, |bytes| bytes[byte as usize] ^= 0x20)
             .expect("damaged");
         let (log, found) = try_open(&left).expect("the log reaches back to 1");
-        assert_eq!((found.snapshot, log.contents()), (None, run(1, 30, 1)));
+        assert_eq!((found.snapshot, log.contents()), (None, in_term(1, 30, 1)));
         assert_eq!(log.snapshots().newest(), None);
         let said = found.decisions.iter().map(ToString::to_string);
         let said = said
@@ -173,7 +173,7 @@ fn losses() -> impl Iterator<Item = Loss> {
 /// Opens what is left. The log and all listed snapshots are intact, and no unfinished file is left. Returns the ids.
 fn found_in(left: &Memory, story: &str) -> Vec<SnapshotId> {
     let (log, found) = try_open(left).unwrap_or_else(|e| panic!("{story}: {e}"));
-    assert_eq!(log.contents(), run(1, 30, 1), "{story}");
+    assert_eq!(log.contents(), in_term(1, 30, 1), "{story}");
     let ids = log.snapshots().list();
     for id in &ids {
         read_snapshot(&log.snapshots(), *id).unwrap_or_else(|e| panic!("{story}: {e}"));
@@ -641,7 +641,7 @@ fn pruning_and_setting_aside_may_fail_at_any_step() {
             for loss in losses() {
                 let left = memory.power_cut(loss);
                 let (log, found) = try_open(&left).unwrap_or_else(|e| panic!("{story}: {e}"));
-                assert_eq!(log.contents(), run(1, 30, 1), "{story}");
+                assert_eq!(log.contents(), in_term(1, 30, 1), "{story}");
                 let left = log.snapshots().list();
                 assert!(left.iter().all(|id| ids.contains(id)), "{story}");
                 assert_eq!(found.snapshot.map(|(id, _)| id), left.last().copied());

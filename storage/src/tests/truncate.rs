@@ -16,7 +16,7 @@ fn the_log_continues_after_a_truncation() {
     assert_eq!((log.last(), log.durable(), reader.written()), (12, 12, 12));
     assert!(reader.slice(13, 20, 4096).is_none());
     log.append_some(3, 3, 50);
-    let expected = [run(1, 10, 1), run(11, 12, 2), run(13, 15, 3)].concat();
+    let expected = [in_term(1, 10, 1), in_term(11, 12, 2), in_term(13, 15, 3)].concat();
     assert_eq!(log.contents(), expected);
     log.flush();
     let (log, found) = try_open(&memory.power_cut(Loss::All)).expect("it opens");
@@ -40,17 +40,17 @@ fn a_truncation_may_cross_segment_borders() {
         let memory = memory.power_cut(Loss::All);
         let mut log = open(&memory);
         log.truncate_after(kept).expect("cut");
-        assert_eq!(log.contents(), run(1, kept, 1));
+        assert_eq!(log.contents(), in_term(1, kept, 1));
         log.append_some(30, 2, 500);
         assert_eq!(
             log.contents(),
-            [run(1, kept, 1), run(kept + 1, kept + 30, 2)].concat()
+            [in_term(1, kept, 1), in_term(kept + 1, kept + 30, 2)].concat()
         );
         log.flush();
         let log = open(&memory.power_cut(Loss::All));
         assert_eq!(
             log.contents(),
-            [run(1, kept, 1), run(kept + 1, kept + 30, 2)].concat()
+            [in_term(1, kept, 1), in_term(kept + 1, kept + 30, 2)].concat()
         );
     }
 }
@@ -123,7 +123,7 @@ fn a_power_failure_before_any_step_is_safe() {
                 "step {step}: {}",
                 log.last()
             );
-            assert_eq!(log.contents(), run(1, log.last(), 1));
+            assert_eq!(log.contents(), in_term(1, log.last(), 1));
             assert!(
                 outcome.is_err() || log.last() == kept,
                 "step {step}: it came back"
@@ -133,7 +133,7 @@ fn a_power_failure_before_any_step_is_safe() {
             log.append_some(5, 2, 500);
             log.flush();
             drop(log);
-            let expected = [run(1, from - 1, 1), run(from, from + 4, 2)].concat();
+            let expected = [in_term(1, from - 1, 1), in_term(from, from + 4, 2)].concat();
             assert_eq!(open(&left.power_cut(Loss::All)).contents(), expected);
         }
         if outcome.is_ok() {
@@ -162,7 +162,7 @@ fn a_second_power_failure_while_recovery_finishes_is_safe() {
         let outcome = try_open(&memory);
         for seed in 0..16 {
             let log = open(&memory.power_cut(Loss::Random(seed)));
-            assert_eq!(log.contents(), run(1, kept, 1), "step {step}");
+            assert_eq!(log.contents(), in_term(1, kept, 1), "step {step}");
         }
         if outcome.is_ok() {
             break;
@@ -233,6 +233,6 @@ fn truncated_records_do_not_return_on_real_files() {
     log.close().expect("closed");
     assert_eq!(
         open(&disk).contents(),
-        [run(1, 20, 1), run(21, 21, 2)].concat()
+        [in_term(1, 20, 1), in_term(21, 21, 2)].concat()
     );
 }

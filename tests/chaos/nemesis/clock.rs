@@ -22,7 +22,7 @@ pub(super) fn all() -> Vec<Box<dyn Nemesis>> {
     ]
 }
 
-/// Shifts the clock that measures timeouts. It can jump only between two runs of a process.
+/// Shifts the clock that measures timeouts. It can jump only at a restart.
 struct MonotonicJump;
 
 impl Nemesis for MonotonicJump {

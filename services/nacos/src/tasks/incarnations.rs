@@ -1,4 +1,4 @@
-//! Expires server incarnations. An incarnation is one run of a server, from its start to its end.
+//! Expires server incarnations. An incarnation is one process of a server, from its start to its end.
 //!
 //! One lease covers all connections of an incarnation, so idle connections add nothing to the log. When an incarnation is no longer
 //! reported, the leader releases its connections. Clients that are alive register their instances on another server before that.

@@ -206,7 +206,7 @@ mod tests {
             commit: 0,
             round: 0,
             bytes: 0,
-            runs: Default::default(),
+            spans: Default::default(),
         }
     }
 
@@ -242,7 +242,7 @@ mod tests {
             // The leader has not reached the follower's entries of its term, or of an earlier one.
             ("1a 2a 2a 5a", "1a 5b", 1, Some(4)),
             ("1a 2a 2a 4a", "1a 5b", 1, None),
-            // The two runs of term 2 begin at different indexes.
+            // The two spans of term 2 begin at different indexes.
             ("1a 2a 2a 2a", "1a 1a 2b 5c", 1, Some(3)),
             ("1a 1a 2a 2a", "1a 2b 2b 5c", 1, Some(3)),
             // They do not overlap, so the leader's entries replace the follower's.

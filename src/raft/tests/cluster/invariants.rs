@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::Cluster;
-use super::node::{Entry, Log, Node, runs_of};
+use super::node::{Entry, Log, Node, spans_of};
 use crate::raft::{Append, Message, Outcome};
 
 /// The past events that the invariants refer to.
@@ -201,7 +201,7 @@ impl Cluster {
         let entries = log.between(prev, append.last);
         let bytes: u64 = entries.iter().map(|entry| entry.bytes).sum();
         assert_eq!(log.term(prev), append.prev_term, "{append:?}");
-        assert_eq!(runs_of(prev, entries), Some(append.runs), "{append:?}");
+        assert_eq!(spans_of(prev, entries), Some(append.spans), "{append:?}");
         assert_eq!(bytes, append.bytes, "{append:?}");
         let limit = config.max_append_bytes.min(config.max_inflight_bytes);
         assert!(bytes <= limit || entries.len() == 1, "too long: {append:?}");

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::message::Runs;
+use crate::raft::message::Spans;
 use crate::raft::rng::Rng;
 use crate::raft::{Core, DataLoss, EntrySizes, InitialState, Membership};
 
@@ -80,14 +80,14 @@ impl Log {
             .sum()
     }
 
-    fn term_runs(&self, base: u64) -> Vec<(u64, u64)> {
-        let mut runs: Vec<(u64, u64)> = Vec::new();
+    fn term_spans(&self, base: u64) -> Vec<(u64, u64)> {
+        let mut spans: Vec<(u64, u64)> = Vec::new();
         for (entry, index) in self.0.iter().zip(1..).skip(base as usize) {
-            if runs.last().is_none_or(|run| run.0 != entry.term) {
-                runs.push((entry.term, index));
+            if spans.last().is_none_or(|span| span.0 != entry.term) {
+                spans.push((entry.term, index));
             }
         }
-        runs
+        spans
     }
 }
 
@@ -106,18 +106,18 @@ impl EntrySizes for Log {
 }
 
 /// The terms of the entries after `prev`, as a receiver reads them from the records.
-pub(crate) fn runs_of(prev: u64, entries: &[Entry]) -> Option<Runs> {
-    let mut runs = Runs::default();
+pub(crate) fn spans_of(prev: u64, entries: &[Entry]) -> Option<Spans> {
+    let mut spans = Spans::default();
     for (entry, index) in entries.iter().zip(prev + 1..) {
-        let same = runs
+        let same = spans
             .as_slice()
             .last()
-            .is_some_and(|run| run.0 == entry.term);
-        if !same && !runs.push(entry.term, index) {
+            .is_some_and(|span| span.0 == entry.term);
+        if !same && !spans.push(entry.term, index) {
             return None;
         }
     }
-    Some(runs)
+    Some(spans)
 }
 
 #[derive(Clone, Debug)]
@@ -271,7 +271,7 @@ impl Node {
             vote: self.disk.vote,
             base_index,
             base_term: self.log.term(base_index),
-            term_runs: self.log.term_runs(base_index),
+            term_spans: self.log.term_spans(base_index),
             last_index: self.log.last(),
             committed: self.disk.snapshot.last(),
             stored_commit: 0,

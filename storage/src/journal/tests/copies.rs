@@ -40,7 +40,7 @@ fn assert_refused_as(left: &Memory, reason: &str) {
 }
 
 /// A host that has stopped with a journal, and runs again with another one.
-fn second_run() -> (Memory, Memory, Vec<Group>) {
+fn second_epoch() -> (Memory, Memory, Vec<Group>) {
     let first = journaled().0.power_cut(Loss::All);
     let memory = first.power_cut(Loss::Nothing);
     let mut groups = open_all(&memory).expect("they open");
@@ -52,7 +52,7 @@ fn second_run() -> (Memory, Memory, Vec<Group>) {
 
 #[test]
 fn a_journal_that_was_written_back_before_is_dropped_wherever_the_power_fails() {
-    let (first, memory, groups) = second_run();
+    let (first, memory, groups) = second_epoch();
     groups[0].log.dir.journal().close().expect("closed");
     for step in 0.. {
         let left = mixed(&memory, &first);
@@ -70,10 +70,10 @@ fn a_journal_that_was_written_back_before_is_dropped_wherever_the_power_fails() 
 }
 
 #[test]
-fn the_end_of_a_run_survives_a_failure_at_any_step() {
+fn the_end_of_an_epoch_survives_a_failure_at_any_step() {
     for fault in [Fault::PowerOff, Fault::Io] {
         for step in 0.. {
-            let (_, memory, groups) = second_run();
+            let (_, memory, groups) = second_epoch();
             memory.fail_at(memory.steps() + step, fault);
             let closed = groups[0].log.dir.journal().close();
             for loss in [Loss::All, Loss::Nothing, Loss::Random(step)] {
@@ -99,8 +99,8 @@ fn a_replay_needs_no_free_space() {
 }
 
 #[test]
-fn a_live_run_needs_its_own_journal() {
-    let (first, memory, _groups) = second_run();
+fn a_live_epoch_needs_its_own_journal() {
+    let (first, memory, _groups) = second_epoch();
     // Nothing in the logs shows that the journal is old.
     let left = memory.power_cut(Loss::All);
     put_journal(&first, &left);
@@ -114,8 +114,8 @@ fn a_live_run_needs_its_own_journal() {
 }
 
 #[test]
-fn a_journal_of_a_later_run_or_another_directory_is_refused() {
-    let (first, second, _groups) = second_run();
+fn a_journal_of_a_later_epoch_or_another_directory_is_refused() {
+    let (first, second, _groups) = second_epoch();
     let foreign = Memory::new(2);
     let mut groups = open_all(&foreign).expect("new directories");
     (0..3).for_each(|_| groups[0].commit(1, 8).expect("durable"));
@@ -126,22 +126,22 @@ fn a_journal_of_a_later_run_or_another_directory_is_refused() {
 }
 
 #[test]
-fn either_copy_of_the_last_run_is_enough() {
+fn either_copy_of_the_last_epoch_is_enough() {
     let (memory, groups) = journaled();
     for damaged in [&[20][..], &[4096 + 20], &[20, 4096 + 20]] {
         let left = memory.power_cut(Loss::All);
         let flip = |bytes: &mut [u8]| damaged.iter().for_each(|at| bytes[*at] ^= 1);
-        left.damage(run::NAME, flip).expect("damaged");
+        left.damage(epoch::NAME, flip).expect("damaged");
         if damaged.len() == 2 {
-            assert_refused(&left, run::NAME);
-            left.remove(run::NAME).expect("as the error says");
+            assert_refused(&left, epoch::NAME);
+            left.remove(epoch::NAME).expect("as the error says");
         }
         judge(&groups, &left, &format!("{damaged:?}"));
     }
 }
 
 #[test]
-fn a_journal_of_an_earlier_moment_of_the_same_run_is_refused() {
+fn a_journal_of_an_earlier_moment_of_the_same_epoch_is_refused() {
     type Later = fn(&mut Group);
     let ways: [Later; 3] = [
         |group| (0..2).for_each(|_| group.commit(1, 8).expect("durable")),
@@ -250,7 +250,7 @@ fn an_overlay_shows_what_a_start_finds() {
 
 #[test]
 fn a_replay_brings_the_commit_index_back_and_keeps_a_higher_one() {
-    let (_, memory, mut groups) = second_run();
+    let (_, memory, mut groups) = second_epoch();
     let log = &mut groups[0].log;
     let last = log.last();
     log.save_commit(last - 1).expect("written");

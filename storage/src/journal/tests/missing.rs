@@ -3,7 +3,7 @@
 use super::*;
 use crate::files::needs_journal;
 use crate::inspect::{Outcome, ReadOnly, inspect_in};
-use crate::journal::run::LastRun;
+use crate::journal::epoch::LastEpoch;
 
 const FOLDERS: [&str; 3] = ["group-1", "group-2", "group-3"];
 
@@ -124,7 +124,7 @@ fn a_refused_log_opens_when_its_journal_is_back() {
 }
 
 #[test]
-fn a_journal_that_returns_after_a_later_run_completes_only_the_logs_that_wait_for_it() {
+fn a_journal_that_returns_after_a_later_epoch_completes_only_the_logs_that_wait_for_it() {
     let (memory, mut groups) = journaled();
     let left = memory.power_cut(Loss::All);
     move_journal(&left, "", "away/");
@@ -147,8 +147,8 @@ fn a_journal_that_returns_after_a_later_run_completes_only_the_logs_that_wait_fo
     journal.close().expect("closed");
 
     let left = left.power_cut(Loss::Nothing);
-    let last = LastRun::read(&left).expect("read").expect("a run");
-    assert_eq!((last.run.number, last.has_ended), (2, true));
+    let last = LastEpoch::read(&left).expect("read").expect("an epoch");
+    assert_eq!((last.epoch.number, last.has_ended), (2, true));
     move_journal(&left, "away/", "");
     judge(&groups, &left, "it is back");
 }
@@ -229,7 +229,7 @@ fn a_log_that_was_dropped_opens_again_beside_its_running_journal() {
 
 /// Rewrites `journal-run` as f7023cfe does.
 fn as_by_the_release(memory: &Memory, has_ended: bool) {
-    let mut last = LastRun::read(memory).expect("read").expect("a run");
+    let mut last = LastEpoch::read(memory).expect("read").expect("an epoch");
     (last.has_flags, last.has_ended) = (false, has_ended);
     last.write(memory).expect("written");
 }
