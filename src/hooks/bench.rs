@@ -40,7 +40,7 @@ impl Trio {
                 disk_stall_us: u64::MAX,
                 founding_wait_us: 0,
                 lease_us: None,
-                rest_after_us: u64::MAX,
+                quiesce_after_us: u64::MAX,
             };
             let initial = InitialState {
                 term: 0,

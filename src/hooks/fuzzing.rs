@@ -274,7 +274,7 @@ impl Lone {
             disk_stall_us: 5000,
             founding_wait_us: 0,
             lease_us: Some(900),
-            rest_after_us: 300,
+            quiesce_after_us: 300,
         };
         let initial = InitialState {
             term: Self::TERM,

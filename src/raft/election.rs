@@ -26,7 +26,7 @@ impl Core {
     /// Sets the timer to one to two election timeouts from now.
     pub(super) fn reset_election_timer(&mut self) {
         let timeout = self.config.election_timeout_us;
-        self.rest.is_resting = false;
+        self.quiescence.is_quiescent = false;
         self.election_due_us = self.now_us + timeout + self.rng.below(timeout);
     }
 
@@ -88,7 +88,7 @@ impl Core {
         if was_leader {
             self.step_down();
             self.reset_election_timer();
-        } else if self.rest.is_resting && leader.is_none() {
+        } else if self.quiescence.is_quiescent && leader.is_none() {
             self.reset_election_timer();
         }
         if before != (self.role, self.term, self.leader) {
@@ -123,7 +123,7 @@ impl Core {
     /// If the leader still leads, a campaign does no harm: nodes that hear from it ignore the pre-vote, which raises no term.
     pub(super) fn expect_election(&mut self) {
         self.leader_contact_us = None;
-        self.rest.is_resting = false;
+        self.quiescence.is_quiescent = false;
         let eighth = self.config.election_timeout_us / 8;
         self.campaign_within(eighth, eighth);
     }

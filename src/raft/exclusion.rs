@@ -24,7 +24,7 @@
 //! Tests: `tests/exclusion.rs`.
 
 use crate::raft::membership::Memberships;
-use crate::raft::quiesce::Rest;
+use crate::raft::quiesce::Quiescence;
 use crate::raft::{Core, Membership, Role};
 
 impl Core {
@@ -61,7 +61,7 @@ impl Core {
     /// Marks the node as excluded and clears its timers and what it knew from a leader.
     pub(super) fn stop_participating(&mut self) {
         self.excluded = true;
-        self.rest = Rest::default();
+        self.quiescence = Quiescence::default();
         self.reads.forget_commit_bound();
         self.pause = None;
         self.election_due_us = u64::MAX;

@@ -244,7 +244,7 @@ impl Core {
         self.fitness.verdict = reasons
             .into_iter()
             .find_map(|(reason, holds)| holds.then_some(reason));
-        if self.is_resting() && (delays.apply_us > 0 || self.fitness.verdict.is_some()) {
+        if self.is_quiescent() && (delays.apply_us > 0 || self.fitness.verdict.is_some()) {
             self.wake(now_us); // Stale reads reach the state machine of a quiescent node too.
         }
         self.fitness.verdict
@@ -265,7 +265,7 @@ impl Core {
     fn measure_distance(&mut self, waits: &mut Waits, sample: Sample, has_leader: bool) -> u64 {
         // A new leader's commit index may be far too low, until an entry of its term is committed.
         let is_current = self.log.term(self.commit) == Some(self.term);
-        let sampled_us = (!self.is_resting()).then_some(self.now_us);
+        let sampled_us = (!self.is_quiescent()).then_some(self.now_us);
         let before_us = std::mem::replace(&mut self.fitness.sampled_us, sampled_us);
         let was_suspended =
             before_us.is_some_and(|at_us| at_us + self.fitness_limit_us() <= self.now_us);
@@ -366,7 +366,7 @@ impl Core {
     pub(crate) fn due_report(&mut self) -> Option<(u64, Delays)> {
         let leader = self
             .leader
-            .filter(|id| *id != self.id() && !self.is_resting())?;
+            .filter(|id| *id != self.id() && !self.is_quiescent())?;
         let delays = self.own_delays();
         let has_delay = delays.expected_us() > 0;
         let state = (delays.waiting_us() > 0, has_delay);

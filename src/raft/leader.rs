@@ -56,7 +56,7 @@ impl Core {
         self.uncommitted_bytes = 0;
         self.fail_pending_reads();
         self.end_lease();
-        self.dismiss_resting();
+        self.wake_quiescent_followers();
         self.transfer = None;
         if !self.memberships.current().has(self.id()) {
             self.pause = None; // It would not hear of the next leader.
@@ -80,7 +80,7 @@ impl Core {
     }
 
     pub(super) fn tick_leader(&mut self, sizes: &impl EntrySizes) {
-        self.end_due_rest();
+        self.end_due_quiescence();
         self.hand_over_if_stalled();
         if self.role != Role::Leader {
             return;
@@ -102,7 +102,7 @@ impl Core {
         if self.role == Role::Leader && self.now_us >= self.heartbeat_due_us {
             self.dismiss_former_members();
             self.age_commit();
-            if self.offer_rest() {
+            if self.offer_quiescence() {
                 return;
             }
             self.heartbeat_due_us = self.now_us + self.config.heartbeat_us;

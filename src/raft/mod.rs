@@ -99,7 +99,7 @@ use self::log::TermSpans;
 use self::membership::Memberships;
 use self::priority::Preference;
 use self::progress::{Progress, Window};
-use self::quiesce::Rest;
+use self::quiesce::Quiescence;
 use self::read::Reads;
 use self::rng::Rng;
 use self::successor::Comparison;
@@ -145,7 +145,7 @@ pub(crate) struct CoreConfig {
     /// The duration of a leader lease, less than an election timeout. `None`: this node neither requests nor grants leases.
     pub(crate) lease_us: Option<u64>,
     /// A group quiesces when it has had nothing to do for this long; `u64::MAX`: never.
-    pub(crate) rest_after_us: u64,
+    pub(crate) quiesce_after_us: u64,
 }
 
 impl CoreConfig {
@@ -267,7 +267,7 @@ pub(crate) struct Core {
     /// The last term that this node was to lead because a caller wanted it.
     requested_term: u64,
     preference: Preference,
-    rest: Rest,
+    quiescence: Quiescence,
     fitness: Fitness,
     comparison: Comparison,
 
@@ -343,7 +343,7 @@ impl Core {
             asked_to_lead: None,
             requested_term: 0,
             preference: Preference::default(),
-            rest: Rest::default(),
+            quiescence: Quiescence::default(),
             fitness: Fitness::default(),
             comparison: Comparison::default(),
             excluded: false,
@@ -384,7 +384,9 @@ impl Core {
         self.send_heal_requests();
         match self.role {
             Role::Leader => self.tick_leader(sizes),
-            _ if now_us >= self.election_due_us && self.rest.is_resting => self.wake(now_us),
+            _ if now_us >= self.election_due_us && self.quiescence.is_quiescent => {
+                self.wake(now_us)
+            }
             _ if now_us >= self.election_due_us && self.is_voting() => self.reset_election_timer(),
             _ if now_us >= self.election_due_us => self.campaign(sizes),
             _ => {}
@@ -432,7 +434,7 @@ impl Core {
             from,
             message: *message,
         });
-        self.disturb_rest(from, message);
+        self.disturb_quiescence(from, message);
         match *message {
             Message::Vote {
                 term,
@@ -462,8 +464,8 @@ impl Core {
                 term,
                 commit,
                 number,
-            } => self.on_rest(from, term, commit, number),
-            Message::Resting { term, number } => self.on_resting(from, term, number),
+            } => self.on_quiescence_offer(from, term, commit, number),
+            Message::Resting { term, number } => self.on_quiescence_accepted(from, term, number),
             Message::ReadIndex { term, request_id } => self.on_read_index(from, term, request_id),
             Message::ReadIndexReply {
                 term,
@@ -604,7 +606,7 @@ impl Core {
     pub(crate) fn release_memory(&mut self) {
         self.outputs.shrink_to_fit();
         self.uncommitted.shrink_to_fit();
-        if self.is_resting() {
+        if self.is_quiescent() {
             self.votes = Vec::new(); // It is no candidate.
         }
         for peer in &mut self.peers {

@@ -127,7 +127,7 @@ pub(crate) struct Progress {
     /// Where the log ended when this leader began, or resumed, to replicate to the peer (§4.2.1).
     pub(crate) backlog_end: u64,
     /// The latest offer to quiesce that the peer has accepted, if nothing else came from it since; 0 for none.
-    pub(crate) accepted_rest: u64,
+    pub(crate) accepted_quiescence: u64,
     /// The peer is no member any more, and is sent the log until then; `u64::MAX` for a member.
     pub(crate) leaves_us: u64,
 }
@@ -151,7 +151,7 @@ impl Progress {
             round: 0,
             sent_commit: 0,
             backlog_end: 0,
-            accepted_rest: 0,
+            accepted_quiescence: 0,
             leaves_us: u64::MAX,
         }
     }
@@ -167,7 +167,7 @@ impl Progress {
         self.round = 0;
         self.sent_commit = 0;
         self.backlog_end = next - 1;
-        self.accepted_rest = 0;
+        self.accepted_quiescence = 0;
     }
 
     /// Discards the peer's acknowledgements: it may have lost the entries.

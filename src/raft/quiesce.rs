@@ -36,8 +36,8 @@ const LEADER_TIMEOUTS: u64 = 40;
 
 /// The quiescence of a node, with its leader or with its followers.
 #[derive(Debug, Default)]
-pub(super) struct Rest {
-    pub(super) is_resting: bool,
+pub(super) struct Quiescence {
+    pub(super) is_quiescent: bool,
     /// As a leader: when something was last in progress.
     busy_us: u64,
     /// As a leader: the number of the latest offer.
@@ -49,15 +49,15 @@ pub(super) struct Rest {
 /// On any node.
 impl Core {
     /// Whether the node expects no heartbeats, or sends none.
-    pub(crate) fn is_resting(&self) -> bool {
-        self.rest.is_resting
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.quiescence.is_quiescent
     }
 
     /// Ends quiescence: this node is about to need its leader, or its followers.
     pub(crate) fn wake(&mut self, now_us: u64) {
         self.now_us = now_us;
-        self.rest.busy_us = now_us;
-        if !self.rest.is_resting {
+        self.quiescence.busy_us = now_us;
+        if !self.quiescence.is_quiescent {
             return;
         }
         if self.role == Role::Leader {
@@ -69,18 +69,18 @@ impl Core {
     }
 
     /// A message other than an offer or an acceptance has arrived.
-    pub(super) fn disturb_rest(&mut self, from: u64, message: &Message) {
+    pub(super) fn disturb_quiescence(&mut self, from: u64, message: &Message) {
         if let Message::Rest { .. } | Message::Resting { .. } = message {
             return;
         }
         if self.role == Role::Leader {
             if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) {
-                peer.accepted_rest = 0;
+                peer.accepted_quiescence = 0;
             }
-            if self.rest.is_resting {
+            if self.quiescence.is_quiescent {
                 self.resume_heartbeats();
             }
-        } else if self.rest.is_resting {
+        } else if self.quiescence.is_quiescent {
             self.resume_election_timer();
             match message {
                 _ if self.leader != Some(from) => self.tell_leader(),
@@ -94,7 +94,7 @@ impl Core {
     /// there.
     pub(crate) fn peer_silent(&mut self, now_us: u64, id: u64, silent_us: u64) {
         self.now_us = now_us;
-        if !self.rest.is_resting {
+        if !self.quiescence.is_quiescent {
             return;
         }
         let heard_us = now_us.saturating_sub(silent_us);
@@ -104,7 +104,7 @@ impl Core {
                 peer.contact_us = heard_us;
             }
         } else if self.leader == Some(id) {
-            self.rest.is_resting = false;
+            self.quiescence.is_quiescent = false;
             self.leader_contact_us = Some(heard_us);
             // It has been silent for long. If it answers now, that arrives before the timer expires.
             let timeout_us = self.config.election_timeout_us;
@@ -120,67 +120,67 @@ impl Core {
 impl Core {
     /// Keeps the group from quiescing for now: work is in progress that no entry and no message shows.
     pub(crate) fn stay_awake(&mut self, now_us: u64) {
-        self.rest.busy_us = now_us;
+        self.quiescence.busy_us = now_us;
     }
 
     /// Sends the peers an offer to quiesce, when a heartbeat is due. False: they need the heartbeat.
-    pub(super) fn offer_rest(&mut self) -> bool {
-        if self.rest.is_offered {
-            self.rest.busy_us = self.now_us; // Not all peers have accepted the last offer.
+    pub(super) fn offer_quiescence(&mut self) -> bool {
+        if self.quiescence.is_offered {
+            self.quiescence.busy_us = self.now_us; // Not all peers have accepted the last offer.
         }
-        if self.may_rest() {
+        if self.may_quiesce() {
             self.yield_to_preferred(); // It has to notice a voter that should lead.
         }
-        if !self.may_rest() {
-            self.rest.is_offered = false;
+        if !self.may_quiesce() {
+            self.quiescence.is_offered = false;
             return false;
         }
-        self.rest.offer += 1;
-        self.rest.is_offered = true;
+        self.quiescence.offer += 1;
+        self.quiescence.is_offered = true;
         let patience_us = self.config.election_timeout_us / 4;
         self.heartbeat_due_us = self.now_us + self.config.heartbeat_us.max(patience_us);
         let offer = Message::Rest {
             term: self.term,
             commit: self.commit,
-            number: self.rest.offer,
+            number: self.quiescence.offer,
         };
         for at in 0..self.peers.len() {
             if self.is_present(&self.peers[at]) {
                 self.send(self.peers[at].id, offer);
             }
         }
-        self.rest_if_accepted();
+        self.quiesce_if_accepted();
         true
     }
 
-    pub(super) fn on_resting(&mut self, from: u64, term: u64, number: u64) {
+    pub(super) fn on_quiescence_accepted(&mut self, from: u64, term: u64, number: u64) {
         let Some(at) = self.accept_reply(from, term, 0) else {
             return;
         };
-        self.peers[at].accepted_rest = number;
-        if self.rest.is_offered && !self.rest.is_resting {
-            self.rest_if_accepted();
+        self.peers[at].accepted_quiescence = number;
+        if self.quiescence.is_offered && !self.quiescence.is_quiescent {
+            self.quiesce_if_accepted();
         }
     }
 
-    fn rest_if_accepted(&mut self) {
-        let has_accepted = |peer: &Progress| peer.accepted_rest == self.rest.offer;
+    fn quiesce_if_accepted(&mut self) {
+        let has_accepted = |peer: &Progress| peer.accepted_quiescence == self.quiescence.offer;
         let mut peers = self.peers.iter();
-        if !peers.all(|peer| has_accepted(peer) || !self.is_present(peer)) || !self.may_rest() {
+        if !peers.all(|peer| has_accepted(peer) || !self.is_present(peer)) || !self.may_quiesce() {
             return;
         }
-        self.rest.is_resting = true;
-        let rest_us = LEADER_TIMEOUTS * self.config.election_timeout_us;
-        self.heartbeat_due_us = self.now_us + rest_us + self.rng.below(rest_us / 4);
+        self.quiescence.is_quiescent = true;
+        let quiescent_us = LEADER_TIMEOUTS * self.config.election_timeout_us;
+        self.heartbeat_due_us = self.now_us + quiescent_us + self.rng.below(quiescent_us / 4);
         self.election_due_us = u64::MAX;
     }
 
     /// Ends quiescence when its time is over. It is renewed if nothing else is to do.
-    pub(super) fn end_due_rest(&mut self) {
-        if self.rest.is_resting && self.now_us >= self.heartbeat_due_us {
-            let busy_us = self.rest.busy_us;
+    pub(super) fn end_due_quiescence(&mut self) {
+        if self.quiescence.is_quiescent && self.now_us >= self.heartbeat_due_us {
+            let busy_us = self.quiescence.busy_us;
             self.resume_heartbeats();
-            (self.rest.busy_us, self.rest.is_offered) = (busy_us, false);
+            (self.quiescence.busy_us, self.quiescence.is_offered) = (busy_us, false);
         }
     }
 
@@ -192,11 +192,11 @@ impl Core {
     /// Whether the peer has replied within the last election timeout, or is quiescent.
     pub(super) fn is_heard(&self, peer: &Progress) -> bool {
         let silent_from_us = peer.contact_us + self.config.election_timeout_us;
-        self.now_us < silent_from_us || self.rest.is_resting && self.is_present(peer)
+        self.now_us < silent_from_us || self.quiescence.is_quiescent && self.is_present(peer)
     }
 
     /// Whether nothing has been in progress for long enough, and the peers that are there have everything.
-    fn may_rest(&self) -> bool {
+    fn may_quiesce(&self) -> bool {
         let (last, members) = (self.log.last(), self.memberships.current());
         let is_idle = self.commit == last
             && self.own_matched == last
@@ -217,15 +217,19 @@ impl Core {
             id == self.id() || peers.any(|peer| peer.id == id && self.is_present(peer))
         };
         is_idle
-            && self.now_us >= self.rest.busy_us.saturating_add(self.config.rest_after_us)
+            && self.now_us
+                >= self
+                    .quiescence
+                    .busy_us
+                    .saturating_add(self.config.quiesce_after_us)
             && self.peers.iter().all(is_settled)
             && members.quorum_index(|id| u64::from(is_here(id))) > 0
     }
 
     /// The peers have been there until now. From now on they have to answer again.
     fn resume_heartbeats(&mut self) {
-        self.rest.is_resting = false;
-        self.rest.busy_us = self.now_us;
+        self.quiescence.is_quiescent = false;
+        self.quiescence.busy_us = self.now_us;
         self.heartbeat_due_us = self.now_us;
         self.election_due_us = self.now_us + self.config.election_timeout_us;
         for at in 0..self.peers.len() {
@@ -236,9 +240,9 @@ impl Core {
     }
 
     /// This node leads no more: quiescent followers must not wait for its heartbeats.
-    pub(super) fn dismiss_resting(&mut self) {
-        self.rest.is_resting = false;
-        if !std::mem::take(&mut self.rest.is_offered) {
+    pub(super) fn wake_quiescent_followers(&mut self) {
+        self.quiescence.is_quiescent = false;
+        if !std::mem::take(&mut self.quiescence.is_offered) {
             return;
         }
         for at in 0..self.peers.len() {
@@ -252,7 +256,7 @@ impl Core {
 /// As a follower.
 impl Core {
     /// The leader has nothing to do, and its log ends with the committed entry `commit`.
-    pub(super) fn on_rest(&mut self, from: u64, term: u64, commit: u64, number: u64) {
+    pub(super) fn on_quiescence_offer(&mut self, from: u64, term: u64, commit: u64, number: u64) {
         if !self.accept_leader(from, term) {
             if term < self.term {
                 self.reply_to_heartbeat(from, 0);
@@ -267,9 +271,9 @@ impl Core {
             return;
         }
         let timeout_us = self.config.election_timeout_us;
-        let rest_us = FOLLOWER_TIMEOUTS * timeout_us;
-        self.rest.is_resting = true;
-        self.election_due_us = self.now_us + rest_us + self.rng.below(timeout_us);
+        let quiescent_us = FOLLOWER_TIMEOUTS * timeout_us;
+        self.quiescence.is_quiescent = true;
+        self.election_due_us = self.now_us + quiescent_us + self.rng.below(timeout_us);
         self.send(from, Message::Resting { term, number });
     }
 

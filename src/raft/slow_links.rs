@@ -77,7 +77,7 @@ impl Core {
     /// arriving bytes stand for them, but confirm no read and no lease.
     pub(crate) fn peer_sending(&mut self, now_us: u64, id: u64, frame: u64) {
         self.now_us = now_us;
-        if self.is_resting() || self.excluded || !self.excuses_silence(id, frame) {
+        if self.is_quiescent() || self.excluded || !self.excuses_silence(id, frame) {
             return;
         }
         if self.role == Role::Leader {

@@ -15,7 +15,8 @@ impl Core {
     /// Whether this node heard from its leader within the last election timeout, or is quiescent with it.
     pub(super) fn has_live_leader(&self) -> bool {
         let is_recent = |at: u64| self.now_us < at + self.config.election_timeout_us;
-        let is_heard = self.rest.is_resting || self.leader_contact_us.is_some_and(is_recent);
+        let is_heard =
+            self.quiescence.is_quiescent || self.leader_contact_us.is_some_and(is_recent);
         self.leader.is_some() && is_heard
     }
 

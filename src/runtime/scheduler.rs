@@ -363,7 +363,7 @@ impl<A: Agent> Groups<A> {
         if has_worked && !A::KNOWS_ITS_WORK || agent.has_work() {
             return self.poll_next(number);
         }
-        if entry.part.shared.is_resting() {
+        if entry.part.shared.is_quiescent() {
             agent.release_memory();
         }
         let due_us = entry.deadline_us(now_us);

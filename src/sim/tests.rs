@@ -377,7 +377,7 @@ fn no_refusal_excludes_a_node_with_a_seat() {
 }
 
 /// A cluster of three nodes that have been quiescent for a short time, with its leader and a follower.
-fn resting_cluster() -> (World<'static>, Replica, Replica) {
+fn quiescent_cluster() -> (World<'static>, Replica, Replica) {
     let worlds = (0..).map(|seed| World::new(&one_group(seed), None));
     let mut world = worlds
         .take(100)
@@ -387,8 +387,8 @@ fn resting_cluster() -> (World<'static>, Replica, Replica) {
     world.groups[0].clients.retire();
     world.end_faults().expect("nothing fails");
     run_for_timeouts(&mut world, 20);
-    while !(0..3).all(|host| shared(&world, on(host)).is_resting()) {
-        assert!(world.now_us < 60_000_000, "the group does not rest");
+    while !(0..3).all(|host| shared(&world, on(host)).is_quiescent()) {
+        assert!(world.now_us < 60_000_000, "the group does not quiesce");
         run_for_timeouts(&mut world, 1);
     }
     let leads = |host: &usize| world.nodes[on(*host)].last_role.0 == Role::Leader;
@@ -413,8 +413,8 @@ fn shows_metadata(leader: &Shared, bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn a_follower_at_rest_sends_new_metadata_although_its_network_stage_runs_first() {
-    let (mut world, leader, follower) = resting_cluster();
+fn a_quiescent_follower_sends_new_metadata_although_its_network_stage_runs_first() {
+    let (mut world, leader, follower) = quiescent_cluster();
     shared(&world, follower).set_ack_metadata(b"zone");
     world.poll(follower, Task::Send).expect("a sound seed");
     world.schedule_all(follower.host);
@@ -424,7 +424,7 @@ fn a_follower_at_rest_sends_new_metadata_although_its_network_stage_runs_first()
 
 #[test]
 fn a_leader_shows_new_metadata_although_its_status_was_being_read() {
-    let (mut world, leader, follower) = resting_cluster();
+    let (mut world, leader, follower) = quiescent_cluster();
     let leader = shared(&world, leader);
     let reading = leader.report.try_peers().expect("nobody else has it");
     shared(&world, follower).set_ack_metadata(b"zone");

@@ -62,6 +62,7 @@ pub struct Status {
     pub since: Duration,
     /// Whether the group is quiescent: it has nothing to do, and exchanges no heartbeats
     /// ([`Builder::rest_after`](crate::Builder::rest_after)).
+    #[doc(alias("quiesce", "quiescent"))]
     pub resting: bool,
     /// Why the node cannot serve ([`Node::fitness`](crate::Node::fitness)); `None` if it can.
     pub unfit: Option<Unfit>,

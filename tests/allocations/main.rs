@@ -219,18 +219,18 @@ fn start_hosts(dir: &Path) -> Cluster {
     cluster.start_hosts().expect("the hosts start")
 }
 
-/// Opens groups on all hosts, and waits until they rest.
+/// Opens groups on all hosts, and waits until they quiesce.
 fn open_groups(cluster: &mut Cluster, ids: std::ops::Range<u32>) -> Vec<Node> {
     let groups = cluster.open(ids, Builder::one_of_many, Count::default);
     let nodes = groups.expect("the groups open").concat();
-    wait_for_rest(&nodes);
+    wait_for_quiescence(&nodes);
     nodes
 }
 
-fn wait_for_rest(nodes: &[Node]) {
+fn wait_for_quiescence(nodes: &[Node]) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !nodes.iter().all(|node| node.status().resting) {
-        assert!(Instant::now() < deadline, "the groups do not rest");
+        assert!(Instant::now() < deadline, "the groups do not quiesce");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -249,7 +249,7 @@ fn an_idle_group_is_small() {
         let proposed = group[0].propose(&[0x5a; 16]).and_then(Pending::wait);
         proposed.expect("the group has a leader");
     }
-    wait_for_rest(&nodes);
+    wait_for_quiescence(&nodes);
     let used = per_member(&nodes);
     println!("bytes of an idle member: {unused} without a command so far, {used} after one");
     drop((first, nodes));
@@ -283,7 +283,7 @@ fn many_groups_have_no_more_threads_than_one() {
         let proposed = group[0].propose(&[0x5a; 48 << 10]).and_then(Pending::wait);
         proposed.expect("the group has a leader");
     }
-    wait_for_rest(&nodes);
+    wait_for_quiescence(&nodes);
     assert!(!of_one.is_empty());
     assert_eq!(threads(), of_one);
     cluster.shutdown().expect("the nodes stop in order");

@@ -7,18 +7,18 @@ use benches::{Count, leader_of};
 use ringraft::Consistency;
 use test_support::allocator;
 
-use crate::{ALONE, start_hosts, wait_for_rest};
+use crate::{ALONE, start_hosts, wait_for_quiescence};
 
 #[test]
-fn a_burst_allocates_no_slots_after_the_start_or_after_a_rest() {
+fn a_burst_allocates_no_slots_after_the_start_or_after_quiescence() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = start_hosts(dir.path());
-    let rest = Duration::from_millis(200);
-    let groups = cluster.open(0..1, |group| group.rest_after(rest), Count::default);
+    let idle_time = Duration::from_millis(200);
+    let groups = cluster.open(0..1, |group| group.rest_after(idle_time), Count::default);
     let nodes = groups.expect("the group opens").concat();
     for _ in 0..2 {
-        wait_for_rest(&nodes);
+        wait_for_quiescence(&nodes);
         let (node, reader) = (leader_of(&nodes), std::thread::current());
         let queue = node.completion_queue(move || reader.unpark());
         let mut queue = queue.expect("a queue is free");

@@ -47,13 +47,13 @@ pub(crate) struct DigestTrigger {
 impl DigestTrigger {
     /// The first digest is due at once, and shows whether the state machine has any.
     pub(crate) fn new(config: &GroupConfig, applied: Index, network: Waker) -> Self {
-        let before_rest_us = config.rest_after.map_or(NEVER, micros) / 4;
+        let before_quiescence_us = config.rest_after.map_or(NEVER, micros) / 4;
         Self {
             is_off: false,
             second: NEVER,
             seen: applied,
             due_us: 0,
-            idle_us: before_rest_us.min(micros(config.election_timeout) / 2),
+            idle_us: before_quiescence_us.min(micros(config.election_timeout) / 2),
             has_state: true,
             outputs_after: applied,
             network,

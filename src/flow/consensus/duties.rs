@@ -86,7 +86,7 @@ impl Duty for AckMetadata {
 
 impl AckMetadata {
     fn is_new(engine: &Engine) -> bool {
-        engine.core.is_resting()
+        engine.core.is_quiescent()
             && if engine.core.is_leader() {
                 engine.publisher.has_new_metadata
             } else {
@@ -181,7 +181,7 @@ struct ReviewTimer;
 
 impl Duty for ReviewTimer {
     fn deadline_us(engine: &Engine) -> u64 {
-        if engine.core.is_resting() {
+        if engine.core.is_quiescent() {
             u64::MAX
         } else {
             engine.list.due_us
@@ -529,7 +529,7 @@ impl Duty for Status {
             engine.sample(now_us);
         }
         engine.publish_peers(now_us);
-        engine.publish_rest();
+        engine.publish_quiescence();
         engine.record_peers();
         0
     }

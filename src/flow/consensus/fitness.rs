@@ -20,7 +20,7 @@ pub(super) struct Sampler {
     verdict: Option<Unfit>,
     /// The stall that the log has named last.
     logged: Option<Unfit>,
-    was_resting: bool,
+    was_quiescent: bool,
 }
 
 impl Sampler {
@@ -43,7 +43,7 @@ impl Sampler {
 impl Engine {
     #[inline]
     pub(super) fn is_sample_due(&self, now_us: u64) -> bool {
-        now_us >= self.sampler.due_us || self.sampler.was_resting != self.core.is_resting()
+        now_us >= self.sampler.due_us || self.sampler.was_quiescent != self.core.is_quiescent()
     }
 
     #[cold]
@@ -57,10 +57,10 @@ impl Engine {
             reads_taken: ring.sent().saturating_sub(ring.depth() as u64),
             awaits_snapshot: self.shared.awaits_snapshot(),
         };
-        let was_resting = self.core.is_resting();
+        let was_quiescent = self.core.is_quiescent();
         let verdict = self.core.check_fitness(now_us, sample);
-        let is_resting = self.core.is_resting();
-        if was_resting && !is_resting {
+        let is_quiescent = self.core.is_quiescent();
+        if was_quiescent && !is_quiescent {
             self.act(now_us, None);
         }
         if let Some((leader, delays)) = self.core.due_report() {
@@ -68,18 +68,18 @@ impl Engine {
             self.try_send_bulk(leader, BulkMessage::Delays(delays), |_| {});
         }
         // Without heartbeats, the next turn may be far away.
-        let expires_us = if is_resting || self.core.leader().is_none() {
+        let expires_us = if is_quiescent || self.core.leader().is_none() {
             u64::MAX
         } else {
             now_us + self.core.fitness_limit_us()
         };
         self.shared.published_fitness.set(verdict, expires_us);
-        if is_resting && !self.sampler.was_resting {
+        if is_quiescent && !self.sampler.was_quiescent {
             self.publisher.expedite_peers(); // This copy stays while the group is quiescent.
         }
         self.sampler.due_us = now_us + (self.limits.heartbeat_us / 2).clamp(1, MAX_PAUSE_US);
         self.sampler.verdict = verdict;
-        self.sampler.was_resting = is_resting;
+        self.sampler.was_quiescent = is_quiescent;
         self.log_fitness(now_us);
     }
 

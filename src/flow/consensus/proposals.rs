@@ -113,7 +113,7 @@ impl Engine {
         if !self.has_bulk_room() || !self.takes_proposals() || propose.is_empty() {
             return 0;
         }
-        if self.core.is_resting() {
+        if self.core.is_quiescent() {
             self.wake(now_us);
         }
         // A draining node takes what is in the ring, too: its handles refuse new requests.

@@ -215,11 +215,11 @@ impl Engine {
     }
 
     /// Publishes whether the group is quiescent.
-    pub(super) fn publish_rest(&mut self) {
+    pub(super) fn publish_quiescence(&mut self) {
         // While the group is quiescent, the thread does not look at timers.
         let has_timer = || self.lost_forwards_due_us().min(self.list.due_us) < u64::MAX;
-        let is_resting = self.core.is_resting() && !has_timer();
-        self.publisher.role.set_resting(is_resting);
+        let is_quiescent = self.core.is_quiescent() && !has_timer();
+        self.publisher.role.set_quiescent(is_quiescent);
     }
 
     /// Copies the leader's view of its peers for the status, now and then; skipped while a handle reads the last copy.

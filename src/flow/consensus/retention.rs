@@ -63,7 +63,7 @@ impl Engine {
 
     /// The log of a quiescent group does not grow, so it can wait.
     pub(super) fn retention_due_us(&self) -> u64 {
-        match self.core.is_resting() {
+        match self.core.is_quiescent() {
             true => u64::MAX,
             false => self.retention.due_us,
         }

@@ -64,7 +64,7 @@ fn core_config(config: &Config, founding_wait: Duration, seed: u64) -> raft::Cor
         max_inflight_bytes: config.group.max_inflight_bytes as u64,
         disk_stall_us: micros(config.group.election_timeout * 4),
         founding_wait_us: micros(founding_wait),
-        rest_after_us: config.group.rest_after.map_or(u64::MAX, micros),
+        quiesce_after_us: config.group.rest_after.map_or(u64::MAX, micros),
         lease_us: config.group.lease.map(|lease| {
             raft::lease_duration_us(
                 micros(config.group.election_timeout),

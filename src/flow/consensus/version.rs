@@ -65,7 +65,7 @@ impl Engine {
     pub(super) fn raise_version(&mut self, now_us: u64) {
         let version = self.versions.common;
         self.versions.in_log = version;
-        if self.core.is_resting() {
+        if self.core.is_quiescent() {
             self.wake(now_us);
         }
         let time_us = self.stamp(now_us);

@@ -274,8 +274,8 @@ impl Shared {
     }
 
     /// Whether the node exchanges no heartbeats, because the group has nothing to do.
-    pub(crate) fn is_resting(&self) -> bool {
-        self.role.is_resting() && !self.is_out()
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.role.is_quiescent() && !self.is_out()
     }
 
     /// Attaches these bytes to the node's acknowledgements. All threads are woken: a quiescent group sends one.
@@ -283,7 +283,7 @@ impl Shared {
         self.ack_metadata.set(bytes);
         // Pairs with the fence before the consensus stage sleeps: it sees the bytes, or this thread sees that the group is quiescent.
         fence(Ordering::SeqCst);
-        if self.role.is_resting() {
+        if self.role.is_quiescent() {
             self.wake_all();
         }
     }

@@ -18,7 +18,7 @@ struct Published {
     since_us: AtomicU64,
     is_healing: AtomicBool,
     is_removed: AtomicBool,
-    is_resting: AtomicBool,
+    is_quiescent: AtomicBool,
     leads_by_request: AtomicBool,
 }
 
@@ -83,8 +83,8 @@ impl PublishedRole {
     }
 
     /// Whether the node exchanges no heartbeats, because the group has nothing to do.
-    pub(crate) fn is_resting(&self) -> bool {
-        self.0.is_resting.load(Ordering::Relaxed)
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.0.is_quiescent.load(Ordering::Relaxed)
     }
 
     pub(crate) fn leads_by_request(&self) -> bool {
@@ -128,9 +128,9 @@ impl RoleWriter {
     }
 
     /// Wakes nobody: nothing has happened.
-    pub(crate) fn set_resting(&mut self, is_resting: bool) {
-        if self.0.is_resting.load(Ordering::Relaxed) != is_resting {
-            self.0.is_resting.store(is_resting, Ordering::Relaxed);
+    pub(crate) fn set_quiescent(&mut self, is_quiescent: bool) {
+        if self.0.is_quiescent.load(Ordering::Relaxed) != is_quiescent {
+            self.0.is_quiescent.store(is_quiescent, Ordering::Relaxed);
         }
     }
 }

@@ -82,7 +82,7 @@ impl Shared {
             term: self.term(),
             leader: self.leader(),
             since: self.unchanged_for(),
-            resting: self.is_resting(),
+            resting: self.is_quiescent(),
             applied: watermarks.applied.get(),
             committed,
             durable,

@@ -439,6 +439,6 @@ pub(crate) fn config() -> CoreConfig {
         disk_stall_us: 400_000,
         founding_wait_us: 0,
         lease_us: None,
-        rest_after_us: u64::MAX,
+        quiesce_after_us: u64::MAX,
     }
 }

@@ -41,7 +41,7 @@ impl Group {
             ..Membership::of_voters(vec![1, 2, 3])
         };
         let config = CoreConfig {
-            rest_after_us: 2 * TIMEOUT_US,
+            quiesce_after_us: 2 * TIMEOUT_US,
             max_inflight_messages: 1000,
             ..config()
         };
@@ -183,7 +183,7 @@ fn a_healthy_group_reports_nothing_and_is_fit_while_quiescent() {
     let mut group = Group::new(&[]);
     group.has_load = false;
     group.run(30);
-    assert!((1..=3).all(|id| group.cluster.node(id).core().is_resting()));
+    assert!((1..=3).all(|id| group.cluster.node(id).core().is_quiescent()));
     assert!(group.machines.values().all(|it| it.reports == 0));
     assert_eq!(group.verdicts(), [None; 3]);
 }

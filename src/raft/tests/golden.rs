@@ -135,7 +135,7 @@ impl Script {
         config.max_inflight_bytes = words.get("window-bytes").unwrap_or(4000);
         config.max_append_bytes = words.get("append-bytes").unwrap_or(1000);
         config.lease_us = words.get("lease").map(|ms| 1000 * ms);
-        config.rest_after_us = words.get("rest").map_or(u64::MAX, |ms| 1000 * ms);
+        config.quiesce_after_us = words.get("rest").map_or(u64::MAX, |ms| 1000 * ms);
         let membership = Membership {
             voters: (1..=words.number(0)).collect(),
             outgoing: words.list("outgoing"),
@@ -392,7 +392,7 @@ fn status(cluster: &mut Cluster, id: u64) {
             let _ = write!(line, " {:?} in flight {sent}, {bytes} bytes", peer.mode);
         }
     }
-    if core.is_resting() {
+    if core.is_quiescent() {
         line.push_str(" | rests");
     }
     cluster.log_line(line);

@@ -8,7 +8,7 @@
 //! | `promises` | no vote, acknowledgement or term is sent before it is durable |
 //! | `bounds` | `purged <= older snapshot`, `purged <= applied <= committed`, `durable <= written`; rings and tables keep their limits |
 //! | `events` | the events of a node tell whom it follows, and its committed members |
-//! | `rest` | a quiescent group has no timer; no follower stays quiescent without its leader |
+//! | `quiesce` | a quiescent group has no timer; no follower stays quiescent without its leader |
 //! | `wakes` | a thread polls each group that has work; a fault ends only its group |
 //!
 //! The reference history (`machine::reference`) checks that state machines agree and that no command is applied twice or
@@ -20,7 +20,7 @@ pub(crate) mod leadership;
 pub(crate) mod logs;
 pub(crate) mod members;
 pub(crate) mod promises;
-pub(crate) mod rest;
+pub(crate) mod quiesce;
 pub(crate) mod wakes;
 
 use std::fmt;

@@ -32,7 +32,7 @@ use crate::runtime::group::stages::{BackgroundStages, Stages};
 use crate::sim::invariants::events::Subscriber;
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::logs::{DurableState, LogModel};
-use crate::sim::invariants::rest::SeenRest;
+use crate::sim::invariants::quiesce::SeenQuiescence;
 use crate::sim::invariants::wakes::Chosen;
 use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::clock::NodeClock;
@@ -83,7 +83,7 @@ pub(crate) struct Process {
     /// The node's stages that the threads of its host are about to poll.
     pub(crate) chosen: Chosen,
     pub(crate) events: Subscriber,
-    pub(crate) rest: SeenRest,
+    pub(crate) quiescence: SeenQuiescence,
     pub(crate) subscription: Option<Subscription>,
     /// A driver runs `stages`, and asks them for their work and their deadline.
     is_driven: bool,
@@ -195,7 +195,7 @@ impl Process {
             .expect("the first queue of a node");
         let process = Self {
             events: Subscriber::new(stages.consensus.core()),
-            rest: SeenRest::default(),
+            quiescence: SeenQuiescence::default(),
             subscription: None,
             is_driven,
             stages,
@@ -242,7 +242,7 @@ impl Process {
         if let Some(fault) = self.shared.fault().filter(|_| task == Task::Background) {
             return Err(fault);
         }
-        if work == 0 && self.shared.is_resting() && !self.has_work() {
+        if work == 0 && self.shared.is_quiescent() && !self.has_work() {
             if !self.is_driven {
                 self.stages.release_memory();
             }

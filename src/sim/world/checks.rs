@@ -52,7 +52,7 @@ impl World<'_> {
             _ => {}
         }
         if task == Task::Consensus {
-            self.check_rest(at)?;
+            self.check_quiescence(at)?;
             self.note_true_time(at);
         }
         let node = &mut self.nodes[at];

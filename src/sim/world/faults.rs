@@ -25,7 +25,7 @@ const HOUR_US: u64 = 3_600_000_000;
 impl World<'_> {
     /// Ends the faults that are over, and schedules the next one.
     pub(crate) fn on_fault_time(&mut self) -> CheckResult {
-        self.check_resting_followers()?;
+        self.check_quiescent_followers()?;
         let now_us = self.now_us;
         let over: Vec<Undo> = self
             .faults

@@ -39,7 +39,7 @@ impl World<'_> {
             if !self.run(self.now_us + election_us / 4, most)? {
                 return violation("liveness", "not finished after 20 million polls");
             }
-            self.check_resting_followers()?;
+            self.check_quiescent_followers()?;
             (0..self.groups.len()).try_for_each(|group| self.take_answer(group))?;
             let is_over = |(group, last): (usize, &Option<u64>)| {
                 last.is_some_and(|op| self.is_done(group, op)) && self.is_settled(group)

@@ -16,9 +16,9 @@ mod journal;
 mod liveness;
 mod members;
 mod operations;
+mod quiesce;
 mod requests;
 mod reset;
-mod rest;
 pub(crate) mod restart;
 mod time;
 

@@ -139,7 +139,7 @@ fn without_a_majority_all_count_the_difference_and_none_stops() {
     }
     let index = request(&nodes[0], Request::Plain);
     until(
-        "each has compared with both peers, and the group rests",
+        "each has compared with both peers, and the group quiesces",
         || {
             let mut all = nodes.iter().map(Node::status);
             all.all(|status| status.state_mismatches >= 2 && status.resting)

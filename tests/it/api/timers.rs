@@ -30,7 +30,7 @@ fn fired(feed: &mut Subscription) -> Vec<(Index, u64)> {
 }
 
 #[test]
-fn timers_survive_snapshots_and_leaders_and_wake_a_group_that_rests() {
+fn timers_survive_snapshots_and_leaders_and_wake_a_quiescent_group() {
     let mut cluster = TestCluster::configured(1, 3, Tally::default, |group| {
         short_simulated_log(group);
         group.rest_after = Some(Duration::from_secs(2));

@@ -740,7 +740,7 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
 }
 
 #[test]
-fn a_lost_directory_heals_while_its_group_rests() {
+fn a_lost_directory_heals_while_its_group_is_quiescent() {
     let mut site = Site::new(true);
     site.tune = |builder| {
         // A leader ends quiescence by itself after 40 election timeouts, which is later than the test's deadline.
@@ -753,7 +753,7 @@ fn a_lost_directory_heals_while_its_group_rests() {
     let leader = site.leader();
     let lost = leader % 3 + 1;
     site.wipe(lost);
-    until("the group rests", || site.status(leader).resting);
+    until("the group quiesces", || site.status(leader).resting);
     site.start(lost, "1 2 3");
     site.until_waits(lost);
     site.until_members("1 2 3");

@@ -8,7 +8,7 @@ use super::hosts::{Hosts, commit, group_on};
 use super::{DEADLINE, Machine, answer, until};
 
 /// Opens groups that quiesce soon, on all hosts, and waits until they do. Each has applied a command.
-fn open_resting(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
+fn open_quiescent(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
     let open = |id| {
         let open = |host| {
             group_on(host, id, &hosts.members)
@@ -23,12 +23,12 @@ fn open_resting(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
     for group in &groups {
         assert_eq!(commit(&group[0], b"x"), 1);
     }
-    until_rest(&groups);
+    until_quiescent(&groups);
     groups
 }
 
-fn until_rest(groups: &[Vec<Node>]) {
-    until("all groups rest", || {
+fn until_quiescent(groups: &[Vec<Node>]) {
+    until("all groups quiesce", || {
         let mut nodes = groups.iter().flatten();
         nodes.all(|node| node.status().resting)
     });
@@ -41,9 +41,9 @@ fn messages<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> u64 {
 }
 
 #[test]
-fn a_group_at_rest_exchanges_no_messages_and_answers_as_usual() {
+fn a_quiescent_group_exchanges_no_messages_and_answers_as_usual() {
     let hosts = Hosts::start();
-    let groups = open_resting(&hosts, 0..8);
+    let groups = open_quiescent(&hosts, 0..8);
     let open = |host| {
         group_on(host, 100, &hosts.members)
             .rest_after(None)
@@ -52,7 +52,7 @@ fn a_group_at_rest_exchanges_no_messages_and_answers_as_usual() {
     };
     let awake: Vec<Node> = hosts.hosts.iter().map(open).collect();
     assert_eq!(commit(&awake[0], b"x"), 1);
-    until_rest(&groups);
+    until_quiescent(&groups);
     let (before, before_awake) = (messages(groups.iter().flatten()), messages(&awake));
     until("the other group has exchanged heartbeats", || {
         messages(&awake) > before_awake + 50
@@ -66,27 +66,27 @@ fn a_group_at_rest_exchanges_no_messages_and_answers_as_usual() {
         let read = follower.read(b"", Consistency::Linearizable);
         read.and_then(answer).expect("it is answered");
     }
-    until_rest(&groups);
+    until_quiescent(&groups);
 }
 
 #[test]
-fn a_group_rests_again_after_another_node_was_made_the_leader() {
+fn a_group_quiesces_again_after_another_node_was_made_the_leader() {
     let hosts = Hosts::start();
-    let groups = open_resting(&hosts, 0..1);
+    let groups = open_quiescent(&hosts, 0..1);
     let leader = groups[0]
         .iter()
         .find(|node| node.status().role == Role::Leader);
     let leader = leader.expect("the group has one");
     let transferred = leader.transfer_leadership(None).expect("it begins");
     answer(transferred).expect("another node leads");
-    until_rest(&groups);
+    until_quiescent(&groups);
 }
 
 /// A follower stays quiescent for 60 s at most, and the test waits for half of that.
 #[test]
-fn groups_at_rest_elect_another_leader_when_theirs_is_gone() {
+fn quiescent_groups_elect_another_leader_when_theirs_is_gone() {
     let hosts = Hosts::start();
-    let groups = open_resting(&hosts, 0..12);
+    let groups = open_quiescent(&hosts, 0..12);
     let leads = |node: &Node| node.status().role == Role::Leader;
     let gone = groups[0].iter().position(leads).expect("there is a leader");
     for group in &groups {
@@ -100,7 +100,7 @@ fn groups_at_rest_elect_another_leader_when_theirs_is_gone() {
         let first = others().next().expect("two are left");
         assert_eq!(commit(&group[first], b"x"), 2, "group {id}");
     }
-    until("those that are left rest without the third", || {
+    until("those that are left quiesce without the third", || {
         groups
             .iter()
             .all(|group| others().all(|at| group[at].status().resting))
@@ -108,9 +108,9 @@ fn groups_at_rest_elect_another_leader_when_theirs_is_gone() {
 }
 
 #[test]
-fn a_leader_at_rest_learns_what_its_followers_attach() {
+fn a_quiescent_leader_learns_what_its_followers_attach() {
     let hosts = Hosts::start();
-    let groups = open_resting(&hosts, 0..1);
+    let groups = open_quiescent(&hosts, 0..1);
     let leader = groups[0]
         .iter()
         .find(|node| node.status().role == Role::Leader);

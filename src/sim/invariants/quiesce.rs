@@ -1,9 +1,9 @@
-//! The state that the checks keep about a quiescent node (`world/rest.rs`).
+//! The state that the checks keep about a quiescent node (`world/quiesce.rs`).
 
 /// The quiescence of a node, as last seen.
 #[derive(Debug, Default)]
-pub(crate) struct SeenRest {
-    pub(crate) is_resting: bool,
+pub(crate) struct SeenQuiescence {
+    pub(crate) is_quiescent: bool,
     /// The leader with which the node is quiescent, the term, and since when that leader does not lead the term any more.
     pub(crate) orphaned: Option<(u64, u64, u64)>,
 }

@@ -10,25 +10,26 @@ const ORPHAN_TIMEOUTS: u64 = 12;
 
 impl World<'_> {
     /// Counts how often groups quiesce, and checks that a node has no timer then.
-    pub(crate) fn check_rest(&mut self, at: Replica) -> CheckResult {
+    pub(crate) fn check_quiescence(&mut self, at: Replica) -> CheckResult {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
         let process = self.nodes[at].process.as_mut().expect("it runs");
         let core = process.stages.consensus.core();
-        let is_resting = core.is_resting();
-        if is_resting == std::mem::replace(&mut process.rest.is_resting, is_resting) {
+        let is_quiescent = core.is_quiescent();
+        if is_quiescent == std::mem::replace(&mut process.quiescence.is_quiescent, is_quiescent) {
             return Ok(());
         }
         let (role, leader) = (core.role(), core.leader());
         let due_us = process.stages.consensus.deadline_us();
         let now_us = process.clock.now_us();
-        match (is_resting, role) {
+        match (is_quiescent, role) {
             (true, Role::Leader) => self.counts.add("path: group at rest"),
             (false, Role::Leader) => self.counts.add("path: group awake again"),
             (false, _) if leader.is_none() => self.counts.add("path: leader lost at rest"),
             _ => {}
         }
-        let needs_leader = is_resting && leader.is_none();
-        if needs_leader || is_resting && role == Role::Leader && due_us < now_us + 2 * election_us {
+        let needs_leader = is_quiescent && leader.is_none();
+        if needs_leader || is_quiescent && role == Role::Leader && due_us < now_us + 2 * election_us
+        {
             let facts = format!(
                 "node {} rests, with leader {leader:?} and a timer in {} us",
                 at.id(),
@@ -40,7 +41,7 @@ impl World<'_> {
     }
 
     /// Checks that quiescent followers notice when their leader leads no more. Called now and then.
-    pub(crate) fn check_resting_followers(&mut self) -> CheckResult {
+    pub(crate) fn check_quiescent_followers(&mut self) -> CheckResult {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
         let conditions = &self.plan.conditions;
         if conditions.loss_ppm > 0 {
@@ -54,10 +55,11 @@ impl World<'_> {
                 let Some(process) = &mut self.nodes[at].process else {
                     continue;
                 };
-                let before = process.rest.orphaned;
+                let before = process.quiescence.orphaned;
                 let since_us = before.filter(|it| Some((it.0, it.1)) == orphaned);
                 let since_us = since_us.map_or(now_us, |it| it.2);
-                process.rest.orphaned = orphaned.map(|(leader, term)| (leader, term, since_us));
+                process.quiescence.orphaned =
+                    orphaned.map(|(leader, term)| (leader, term, since_us));
                 if now_us > since_us + limit_us {
                     let facts = format!(
                         "node {} of group {} rests with {orphaned:?}, which ended {} us ago",
@@ -76,7 +78,7 @@ impl World<'_> {
     fn orphaned_with(&self, at: Replica) -> Option<(u64, u64)> {
         let process = self.nodes[at].process.as_ref()?;
         let core = process.stages.consensus.core();
-        let is_follower = core.is_resting() && !core.is_leader();
+        let is_follower = core.is_quiescent() && !core.is_leader();
         if !is_follower || !self.runs(at) || self.hosts[at.host].stalled.is_some() {
             return None;
         }
