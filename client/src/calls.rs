@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fetch_that_found_no_room_gets_the_next_free_place() {
+    fn a_fetch_that_found_no_room_gets_the_next_free_slot() {
         let node = Status {
             cluster: 1,
             group: 0,

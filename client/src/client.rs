@@ -46,9 +46,9 @@ impl Client {
         Engine::new(addresses, options).and_then(Self::start)
     }
 
-    /// The address at this place of the list. `None` after the last one.
-    pub(crate) fn address(&self, place: usize) -> Option<String> {
-        lock(&self.0.state).engine.address(place)
+    /// The address at this index of the list. `None` after the last one.
+    pub(crate) fn address(&self, index: usize) -> Option<String> {
+        lock(&self.0.state).engine.address(index)
     }
 
     /// A client of the same group with only this address.

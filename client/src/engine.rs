@@ -88,8 +88,8 @@ impl<T> Engine<T> {
         })
     }
 
-    pub(crate) fn address(&self, place: usize) -> Option<String> {
-        self.finder.address(place).map(String::from)
+    pub(crate) fn address(&self, index: usize) -> Option<String> {
+        self.finder.address(index).map(String::from)
     }
 
     pub(crate) fn set_addresses(&mut self, addresses: Vec<String>) {

@@ -72,9 +72,9 @@ impl Drop for OpenFetch {
 /// The connected node has dropped the next entries or cannot read them, so the feed asks each address in turn.
 #[derive(Debug)]
 struct Detour {
-    /// A client of only the address at `place`.
+    /// A client of only the address at `index`.
     client: Client,
-    place: usize,
+    index: usize,
     /// The entry from which the connected node has the feed.
     until: u64,
     /// The earliest entry after the position that any node has offered.
@@ -186,7 +186,7 @@ impl Feed {
     /// Begins or continues a detour after a failed fetch. Returns the error for the caller if there is no other way.
     fn ask_next_address(&mut self, error: Error) -> Result<(), Error> {
         let mut damage = self.detour.as_mut().and_then(|it| it.damage.take());
-        let (place, until, first) = match (self.detour.take(), error) {
+        let (index, until, first) = match (self.detour.take(), error) {
             (None, Error::Compacted { first }) => (0, first, first),
             (None, error @ Error::Failed(_)) => {
                 damage = Some(error);
@@ -195,17 +195,17 @@ impl Feed {
             (None, error) | (_, error @ Error::OtherHistory) => return Err(error),
             // The search begins anew, because a node that was passed over has the feed from here on.
             (Some(it), _) if self.position.index() > it.first => return Ok(()),
-            (Some(it), Error::Compacted { first }) => (it.place + 1, it.until, first.min(it.first)),
-            (Some(it), _) => (it.place + 1, it.until, it.first),
+            (Some(it), Error::Compacted { first }) => (it.index + 1, it.until, first.min(it.first)),
+            (Some(it), _) => (it.index + 1, it.until, it.first),
         };
         let client = self
             .client
-            .address(place)
+            .address(index)
             .and_then(|address| self.client.of_address(&address).ok())
             .ok_or_else(|| damage.take().unwrap_or(Error::Compacted { first }))?;
         self.detour = Some(Detour {
             client,
-            place,
+            index,
             until,
             first,
             damage,

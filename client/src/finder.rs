@@ -25,7 +25,7 @@ pub(crate) struct Finder {
     timeout_us: u64,
     /// Each address with its last problem.
     addresses: Vec<(String, Option<ChannelError>)>,
-    /// The place of the address that is being tried, and its socket addresses that are left.
+    /// The index of the address that is being tried, and its socket addresses that are left.
     at: usize,
     resolved: Vec<SocketAddr>,
     step: Step,
@@ -91,8 +91,8 @@ impl Finder {
         }
     }
 
-    pub(crate) fn address(&self, place: usize) -> Option<&str> {
-        Some(&self.addresses.get(place)?.0)
+    pub(crate) fn address(&self, index: usize) -> Option<&str> {
+        Some(&self.addresses.get(index)?.0)
     }
 
     /// Replaces the addresses, and renumbers those of the `links`. An attempt at an address that is
@@ -106,11 +106,11 @@ impl Finder {
         if present == BTreeSet::from_iter(&addresses) {
             return;
         }
-        let new_place = |old: usize| addresses.iter().position(|it| *it == self.addresses[old].0);
+        let new_index = |old: usize| addresses.iter().position(|it| *it == self.addresses[old].0);
         for link in links {
-            link.address = link.address.and_then(new_place);
+            link.address = link.address.and_then(new_index);
         }
-        let at = new_place(self.at);
+        let at = new_index(self.at);
         match (&mut self.step, at) {
             (Step::Handshake(link), Some(_)) => link.address = at,
             (Step::Lookup { .. }, Some(_)) => {}
@@ -286,8 +286,8 @@ impl Finder {
     }
 
     pub(crate) fn note_loss(&mut self, link: &Link, why: ChannelError) {
-        if let Some(place) = link.address {
-            self.addresses[place].1 = Some(why);
+        if let Some(index) = link.address {
+            self.addresses[index].1 = Some(why);
         }
     }
 

@@ -33,7 +33,7 @@ impl Client {
             max_bytes,
         });
         let requests = (0..)
-            .map_while(|place| self.address(place))
+            .map_while(|index| self.address(index))
             .flat_map(|name| nodes_of(&name, name.to_socket_addrs().unwrap_or_default()))
             .map(|address| self.of_address(&address))
             .map(|client| {

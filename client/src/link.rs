@@ -12,7 +12,7 @@ pub(crate) struct Link {
     channel: Channel,
     /// The number of its socket.
     socket: usize,
-    /// The place of its address in the client's list. `None`: the list no longer has it.
+    /// The index of its address in the client's list. `None`: the list no longer has it.
     pub(crate) address: Option<usize>,
     /// `None` during the handshake.
     pub(crate) status: Option<Status>,

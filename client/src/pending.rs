@@ -24,7 +24,7 @@ pub struct Reply {
 #[must_use = "only the answer tells whether the request has succeeded"]
 pub struct Pending(pub(crate) Promise);
 
-/// The place of an answer.
+/// The slot of an answer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Promise(Arc<Mutex<State>>);
 

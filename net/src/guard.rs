@@ -208,8 +208,8 @@ impl Guard {
         let nodes = secrets.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let loaded = secrets.source.load()?;
         nodes.iter().try_for_each(|node| loaded.check(*node))?;
-        let place = secrets.loaded.write();
-        *place.unwrap_or_else(PoisonError::into_inner) = loaded;
+        let current = secrets.loaded.write();
+        *current.unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(())
     }
 

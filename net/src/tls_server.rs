@@ -175,8 +175,8 @@ impl TlsServer {
     }
 
     fn set(&self, loaded: Loaded) {
-        let place = self.0.loaded.write();
-        *place.unwrap_or_else(PoisonError::into_inner) = loaded;
+        let current = self.0.loaded.write();
+        *current.unwrap_or_else(PoisonError::into_inner) = loaded;
     }
 
     /// Protects a connection that was accepted.

@@ -164,11 +164,11 @@ impl<T: Send + Sync + 'static> Sender<T> {
         );
         let capacity = self.counters.capacity();
         self.counters.is_preallocated.store(true, Relaxed);
-        let (mut slots, mut place) = (first_slots.min(capacity), &mut self.array);
+        let (mut slots, mut slot) = (first_slots.min(capacity), &mut self.array);
         while slots <= capacity {
             let (producer, poller) = make_slots(slots, &mut self.slot);
             self.counters.add_larger(Box::new(poller));
-            place = &mut place.insert(Array::new(producer, slots)).next;
+            slot = &mut slot.insert(Array::new(producer, slots)).next;
             slots *= 2;
         }
     }

@@ -226,7 +226,7 @@ pub(crate) fn public_index(membership: &Membership) -> u64 {
     }
 }
 
-/// The names under which events are counted, in the order of [`place`].
+/// The names under which events are counted, in the order of [`name_index`].
 const NAMES: [&str; 10] = [
     "leads",
     "transfers_leadership",
@@ -240,8 +240,8 @@ const NAMES: [&str; 10] = [
     "caught_up",
 ];
 
-/// The place of an event's name.
-fn place(record: &Record) -> usize {
+/// The index of an event's name.
+fn name_index(record: &Record) -> usize {
     match record {
         Record::Leads { .. } => 0,
         Record::TransfersLeadership { .. } => 1,
@@ -298,10 +298,10 @@ impl EventWriter {
     pub(crate) fn publish(&mut self, record: Record) {
         let log = &self.log;
         let number = log.count.load(Ordering::Relaxed);
-        log.by_name[place(&record)].fetch_add(1, Ordering::Relaxed);
+        log.by_name[name_index(&record)].fetch_add(1, Ordering::Relaxed);
         // A reader that holds the lock is reading the event that was kept here: it is about to miss events anyway, and misses this one.
-        if let Ok(mut place) = log.place(number).try_lock() {
-            *place = Some((number, record));
+        if let Ok(mut slot) = log.slot(number).try_lock() {
+            *slot = Some((number, record));
         }
         log.count.store(number + 1, Ordering::Release);
         self.changes.wake_watchers();
@@ -342,19 +342,19 @@ impl EventLog {
         }
     }
 
-    fn place(&self, number: u64) -> &EventSlot {
-        let (chunk, place) = (number % KEPT / CHUNK, number % CHUNK);
+    fn slot(&self, number: u64) -> &EventSlot {
+        let (chunk, index) = (number % KEPT / CHUNK, number % CHUNK);
         let chunk = match (chunk as usize).checked_sub(1) {
             None => &self.first,
             Some(later) => &self.later.get_or_init(Box::default)[later],
         };
-        &chunk.get_or_init(Box::default)[place as usize]
+        &chunk.get_or_init(Box::default)[index as usize]
     }
 
     fn kept(&self, number: u64) -> Option<Record> {
-        let place = self.place(number).lock();
-        let place = place.unwrap_or_else(PoisonError::into_inner);
-        let (kept, record) = place.as_ref()?;
+        let slot = self.slot(number).lock();
+        let slot = slot.unwrap_or_else(PoisonError::into_inner);
+        let (kept, record) = slot.as_ref()?;
         (*kept == number).then(|| record.clone())
     }
 }
@@ -389,9 +389,9 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_found_its_place_locked_is_counted_as_missed() {
+    fn an_event_that_found_its_slot_locked_is_counted_as_missed() {
         let (log, mut writer) = log();
-        let reading = log.place(1).lock().expect("no panic with the lock");
+        let reading = log.slot(1).lock().expect("no panic with the lock");
         for term in 0..3 {
             writer.publish(leads(term));
         }

@@ -64,8 +64,8 @@ impl Node {
         let mut tagged: [(u64, &[u8]); CLAIM_COMMANDS] = [(0, &[]); CLAIM_COMMANDS];
         let mut accepted = 0;
         for commands in commands.chunks(CLAIM_COMMANDS) {
-            for (place, (tag, command)) in tagged.iter_mut().zip(commands) {
-                *place = (*tag, command.as_ref());
+            for (slot, (tag, command)) in tagged.iter_mut().zip(commands) {
+                *slot = (*tag, command.as_ref());
             }
             match self.submit_many(caller, now_us, &tagged[..commands.len()], &mut accepted) {
                 Ok(()) => {}

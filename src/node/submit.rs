@@ -100,8 +100,8 @@ impl Node {
             slot.is_large = is_large;
             slot.inline.clear();
             if is_large {
-                let place = slot.large.get_mut();
-                *place.unwrap_or_else(PoisonError::into_inner) = large.take();
+                let buffer = slot.large.get_mut();
+                *buffer.unwrap_or_else(PoisonError::into_inner) = large.take();
             } else {
                 slot.inline.extend_from_slice(command);
             }

@@ -116,7 +116,7 @@ impl Core {
         }
     }
 
-    /// As a leader: the peer at this place lacks entries that it had acknowledged.
+    /// As a leader: `peers[at]` lacks entries that it had acknowledged.
     pub(super) fn note_follower_loss(&mut self, at: usize) {
         let peer = &mut self.peers[at];
         let (id, acknowledged) = (peer.id, peer.matched);

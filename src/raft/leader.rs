@@ -127,7 +127,7 @@ impl Core {
     }
 }
 
-/// Sending. Peers are named by their place in `peers`.
+/// Sending. Peers are named by their index in `peers`.
 impl Core {
     pub(super) fn send_heartbeat(&mut self, at: usize) {
         let (term, round) = (self.term, self.reads.round());
@@ -256,7 +256,7 @@ impl Core {
 
 /// Replies.
 impl Core {
-    /// Notes that a follower replied in this term, and returns its place in `peers`. `None` if the reply is not for the
+    /// Notes that a follower replied in this term, and returns its index in `peers`. `None` if the reply is not for the
     /// current leadership; a later term ends it.
     pub(super) fn accept_reply(&mut self, from: u64, term: u64, round: u64) -> Option<usize> {
         if term > self.term {

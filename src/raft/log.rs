@@ -57,7 +57,7 @@ impl TermSpans {
         self.spans.last().map_or(self.base_term, |span| span.0)
     }
 
-    /// The place in `spans` of the span that holds `index`, which must be in the log.
+    /// The position in `spans` of the span that holds `index`, which must be in the log.
     fn span_of(&self, index: u64) -> usize {
         self.spans.partition_point(|span| span.1 <= index) - 1
     }

@@ -284,7 +284,7 @@ impl Core {
         self.lead_peer_read(Reader::Peer(from), term, request_id);
     }
 
-    /// Whether this node and the peer at this place are a quorum. A directory that does not count may request reads too, but the caller
+    /// Whether this node and `peers[at]` are a quorum. A directory that does not count may request reads too, but the caller
     /// passes on none of its acknowledgements, so the peer has to have acknowledged an entry on its present connection.
     fn is_quorum_with(&self, at: usize) -> bool {
         let peer = &self.peers[at];

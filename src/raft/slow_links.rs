@@ -16,7 +16,7 @@ use crate::raft::{Core, Message, Role};
 /// most. A peer that sends more of them, for other groups, has nothing to say to this one.
 const MAX_LONG_FRAMES: u32 = 2;
 
-/// Probes. Peers are named by their place in `peers`.
+/// Probes. Peers are named by their index in `peers`.
 impl Core {
     /// Probes a peer that answers heartbeats, if it has left appends unanswered for long.
     pub(super) fn probe_if_overdue(&mut self, at: usize) {

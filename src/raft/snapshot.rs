@@ -84,7 +84,7 @@ impl Core {
 
 /// On a leader.
 impl Core {
-    /// Requests a snapshot for the peer at place `at`, whose next entry is compacted.
+    /// Requests a snapshot for `peers[at]`, whose next entry is compacted.
     pub(super) fn begin_snapshot(&mut self, at: usize) {
         let peer = &mut self.peers[at];
         peer.await_snapshot(self.log.base_index(), self.now_us);

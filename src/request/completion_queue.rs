@@ -7,7 +7,7 @@ use ringbuf::Notify;
 
 use crate::request::group_queue::{Completion, GroupQueue};
 use crate::request::host_queue::HostQueue;
-use crate::request::sinks::{PLACE, SinkId};
+use crate::request::sinks::{SinkId, sink_index};
 use crate::request::table::Table;
 
 /// The answers to many requests, read by one thread.
@@ -33,7 +33,7 @@ impl Drop for CompletionQueue {
 impl fmt::Debug for CompletionQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Source::Group(queue) => write!(f, "CompletionQueue {}", queue.id & PLACE),
+            Source::Group(queue) => write!(f, "CompletionQueue {}", sink_index(queue.id)),
             Source::Host(_) => f.write_str("CompletionQueue of a host"),
         }
     }

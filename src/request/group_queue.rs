@@ -62,7 +62,7 @@ impl GroupQueue {
         while heard < limit {
             let left = limit - heard;
             let hear = |request: Caller, outcome: Result<Index, Failure>, reply: &[u8]| {
-                // An answer for the previous queue in this place has no reader.
+                // An answer for the previous queue at this index has no reader.
                 if request.sink == id {
                     heard += 1;
                     each(Completion {

@@ -21,8 +21,8 @@ pub(crate) struct HostQueue {
     marks: ReadySet,
     sleeper: Sleeper,
     /// By mark.
-    places: Vec<GroupQueues>,
-    /// The places that may have answers, in the order of their turns.
+    slots: Vec<GroupQueues>,
+    /// The slots that may have answers, in the order of their turns.
     due: VecDeque<usize>,
 }
 
@@ -77,7 +77,7 @@ impl HostQueue {
             inbox,
             marks,
             sleeper,
-            places: Vec::new(),
+            slots: Vec::new(),
             due: VecDeque::new(),
         }
     }
@@ -94,13 +94,13 @@ impl HostQueue {
             if count == limit {
                 break;
             }
-            let place = &mut self.places[self.due[0]];
+            let slot = &mut self.slots[self.due[0]];
             self.due.rotate_left(1); // It stays due if `each` panics.
-            for queue in &mut place.queues {
+            for queue in &mut slot.queues {
                 count += queue.drain(limit - count, &mut each);
             }
-            if place.queues.iter_mut().all(GroupQueue::arm) {
-                place.is_due = false;
+            if slot.queues.iter_mut().all(GroupQueue::arm) {
+                slot.is_due = false;
                 self.due.pop_back();
             }
         }
@@ -117,8 +117,8 @@ impl HostQueue {
             ARRIVALS => has_arrivals = true,
             // A queue that has not arrived yet is due when it does.
             _ => {
-                if let Some(place) = self.places.get_mut(mark) {
-                    place.make_due(mark, &mut self.due);
+                if let Some(slot) = self.slots.get_mut(mark) {
+                    slot.make_due(mark, &mut self.due);
                 }
             }
         });
@@ -130,19 +130,19 @@ impl HostQueue {
     /// Adds the new queues, and forgets the groups that are gone, so that opening and closing does not accumulate memory.
     #[cold]
     fn take_arrivals(&mut self) {
-        for place in &mut self.places {
-            place.queues.retain_mut(|queue| !queue.is_finished());
+        for slot in &mut self.slots {
+            slot.queues.retain_mut(|queue| !queue.is_finished());
         }
         for (mark, queue) in self.inbox.arrivals().drain(..) {
-            if self.places.len() <= mark {
-                self.places.resize_with(mark + 1, GroupQueues::default);
+            if self.slots.len() <= mark {
+                self.slots.resize_with(mark + 1, GroupQueues::default);
             }
-            let place = &mut self.places[mark];
-            place.queues.reserve_exact(1);
-            place.queues.push(queue);
-            place.make_due(mark, &mut self.due);
+            let slot = &mut self.slots[mark];
+            slot.queues.reserve_exact(1);
+            slot.queues.push(queue);
+            slot.make_due(mark, &mut self.due);
         }
-        self.due.reserve(self.places.len());
+        self.due.reserve(self.slots.len());
     }
 }
 

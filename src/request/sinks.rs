@@ -28,16 +28,24 @@ pub(crate) const MAX_QUEUES: usize = SINKS - 1;
 #[derive(Default)]
 pub(crate) struct Answered(pub(crate) AtomicU64);
 
-/// Names a sink and its reader: `generation << 4 | place`. The reply stage is 0. The generation of a completion queue is above 0 and
-/// never reused in its place.
+/// Names a sink and its reader: `generation << INDEX_BITS | index`. The reply stage is 0. The generation of a completion queue is above 0 and
+/// never reused at its index.
 pub(crate) type SinkId = u64;
 
-pub(super) const PLACE: u64 = SINKS as u64 - 1;
+const INDEX_BITS: u32 = SINKS.ilog2();
+// An id has whole bits for the index, and `Notifiers::owed` has a bit for each sink.
+const _: () = assert!(SINKS.is_power_of_two() && SINKS <= u64::BITS as usize);
 
-/// The answered slots of each sink. A completion queue that is dropped leaves its list to the next one in its place.
+/// The index of the sink that `id` names.
+#[inline]
+pub(super) fn sink_index(id: SinkId) -> usize {
+    (id % SINKS as u64) as usize
+}
+
+/// The answered slots of each sink. A completion queue that is dropped leaves its list to the next one at its index.
 pub(crate) struct Sinks {
     replied: ManySender<Answered>,
-    /// The completion queues, by their places; the first place has none. Made with the first queue.
+    /// The completion queues, by their indexes; index 0 has none. Made with the first queue.
     queues: OnceLock<Box<[Queue; SINKS]>>,
     pub(crate) notifiers: Arc<Notifiers>,
     /// Sink 0 was full: the reply stage searches the whole table.
@@ -49,16 +57,16 @@ pub(crate) struct Sinks {
 struct Queue {
     /// Closed while no queue is open.
     list: OnceLock<Box<List>>,
-    /// The id of the open completion queue; 0 for none. Written under the lock of the place.
+    /// The id of the open completion queue; 0 for none. Written under the lock of `state`.
     reader: AtomicU64,
     /// The number of the host's queue that the open one is a part of; otherwise 0.
     host_queue: AtomicU64,
-    place: Mutex<QueueSlot>,
+    state: Mutex<QueueState>,
 }
 
-/// A place for one completion queue at a time.
+/// The state of an index, which one completion queue uses at a time.
 #[derive(Default)]
-pub(super) struct QueueSlot {
+pub(super) struct QueueState {
     generation: u64,
     is_open: bool,
     /// The sleeper that the list wakes, while no queue is open.
@@ -78,19 +86,19 @@ pub(crate) struct Notifiers {
 }
 
 impl Notifiers {
-    fn place(&self, at: usize) -> MutexGuard<'_, Option<Arc<dyn Notify>>> {
-        let place = self.notify.get_or_init(Box::default)[at].lock();
-        place.unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self, index: usize) -> MutexGuard<'_, Option<Arc<dyn Notify>>> {
+        let notify = self.notify.get_or_init(Box::default)[index].lock();
+        notify.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set(&self, at: usize, notify: Option<Arc<dyn Notify>>) {
-        let before = std::mem::replace(&mut *self.place(at), notify);
+    fn set(&self, index: usize, notify: Option<Arc<dyn Notify>>) {
+        let before = std::mem::replace(&mut *self.lock(index), notify);
         drop(before); // After the lock is released, because this may run user code.
     }
 
     /// Calls the `notify`; a panic in it is logged.
-    fn notify_queue(&self, at: usize) {
-        let notify = self.place(at).clone();
+    fn notify_queue(&self, index: usize) {
+        let notify = self.lock(index).clone();
         if let Some(notify) = notify {
             panic::contain("the notify of a completion queue", || notify.notify());
         }
@@ -109,8 +117,8 @@ impl Notifiers {
             return 0;
         }
         let owed = self.owed.swap(0, Ordering::AcqRel);
-        for at in (0..SINKS).filter(|at| owed & (1 << at) != 0) {
-            self.notify_queue(at);
+        for index in (0..SINKS).filter(|index| owed & (1 << index) != 0) {
+            self.notify_queue(index);
         }
         owed.count_ones() as usize
     }
@@ -139,37 +147,37 @@ impl Sinks {
     }
 
     #[inline]
-    fn queue(&self, at: usize) -> &Queue {
-        &self.queues.get_or_init(Box::default)[at]
+    fn queue(&self, index: usize) -> &Queue {
+        &self.queues.get_or_init(Box::default)[index]
     }
 
-    fn place(&self, at: usize) -> MutexGuard<'_, QueueSlot> {
-        let place = self.queue(at).place.lock();
-        place.unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self, index: usize) -> MutexGuard<'_, QueueState> {
+        let state = self.queue(index).state.lock();
+        state.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a completion queue; `None` when all places are taken.
+    /// Opens a completion queue; `None` when all indexes are taken.
     pub(super) fn open(
         &self,
         host_queue: u64,
         notify: impl Notify + 'static,
     ) -> Option<(SinkId, Sleeper)> {
-        for at in 1..SINKS {
-            let mut place = self.place(at);
-            if place.is_open {
+        for index in 1..SINKS {
+            let mut state = self.lock_state(index);
+            if state.is_open {
                 continue;
             }
-            let parked = place.parked.take();
-            let sleeper = parked.unwrap_or_else(|| Sleeper::new(self.notifier(at)));
+            let parked = state.parked.take();
+            let sleeper = parked.unwrap_or_else(|| Sleeper::new(self.notifier(index)));
             // Writers: any stage that answers a request. Reader: the queue.
             let new = || Box::new(List::new(sleeper.waker()));
-            self.queue(at).list.get_or_init(new).reopen();
-            place.is_open = true;
-            place.generation += 1;
-            let id = place.generation << PLACE.count_ones() | at as u64;
-            self.notifiers.set(at, Some(Arc::new(notify)));
-            self.queue(at).reader.store(id, Ordering::SeqCst);
-            self.queue(at)
+            self.queue(index).list.get_or_init(new).reopen();
+            state.is_open = true;
+            state.generation += 1;
+            let id = state.generation << INDEX_BITS | index as u64;
+            self.notifiers.set(index, Some(Arc::new(notify)));
+            self.queue(index).reader.store(id, Ordering::SeqCst);
+            self.queue(index)
                 .host_queue
                 .store(host_queue, Ordering::SeqCst);
             return Some((id, sleeper));
@@ -177,22 +185,25 @@ impl Sinks {
         None
     }
 
-    /// Frees the place of a completion queue whose list is closed.
+    /// Frees the index of a completion queue whose list is closed.
     pub(super) fn close(&self, id: SinkId, sleeper: Sleeper) {
-        let at = (id & PLACE) as usize;
+        let index = sink_index(id);
+        debug_assert_ne!(index, 0, "sink {id} is no completion queue");
         sleeper.withdraw();
-        self.queue(at).host_queue.store(0, Ordering::SeqCst);
-        self.queue(at).reader.store(0, Ordering::SeqCst);
-        self.notifiers.set(at, None);
-        let mut place = self.place(at);
-        place.parked = Some(sleeper);
-        place.is_open = false;
+        self.queue(index).host_queue.store(0, Ordering::SeqCst);
+        self.queue(index).reader.store(0, Ordering::SeqCst);
+        self.notifiers.set(index, None);
+        let mut state = self.lock_state(index);
+        debug_assert!(state.is_open, "sink {id} is closed twice");
+        debug_assert_eq!(state.generation, id >> INDEX_BITS);
+        state.parked = Some(sleeper);
+        state.is_open = false;
     }
 
     /// The answered slots of a completion queue.
     #[inline]
     pub(super) fn list(&self, id: SinkId) -> &List {
-        let list = self.queue((id & PLACE) as usize).list.get();
+        let list = self.queue(sink_index(id)).list.get();
         list.expect("the queue was opened")
     }
 
@@ -201,28 +212,23 @@ impl Sinks {
         let is_its = |queue: &&Queue| queue.host_queue.load(Ordering::SeqCst) == number;
         let queue = self.queues.get()?.iter().find(is_its)?;
         let id = queue.reader.load(Ordering::SeqCst);
-        is_its(&queue).then_some(id) // Another queue may have taken the place meanwhile.
+        is_its(&queue).then_some(id) // Another queue may have taken the index meanwhile.
     }
 
     /// Whether the sink still has its reader.
     #[inline]
     pub(crate) fn is_open(&self, id: SinkId) -> bool {
-        id == 0
-            || self
-                .queue((id & PLACE) as usize)
-                .reader
-                .load(Ordering::SeqCst)
-                == id
+        id == 0 || self.queue(sink_index(id)).reader.load(Ordering::SeqCst) == id
     }
 
-    /// Notifies the queue at `at`: at once, or through the reply stage if this thread must not run user code.
-    fn notifier(&self, at: usize) -> impl Notify + 'static {
+    /// Notifies the queue at `index`: at once, or through the reply stage if this thread must not run user code.
+    fn notifier(&self, index: usize) -> impl Notify + 'static {
         let (notifiers, reply_stage) = (self.notifiers.clone(), self.reply_stage.clone());
         move || {
             if own_thread::runs_user_code() {
-                notifiers.notify_queue(at);
+                notifiers.notify_queue(index);
             } else {
-                notifiers.owed.fetch_or(1 << at, Ordering::SeqCst);
+                notifiers.owed.fetch_or(1 << index, Ordering::SeqCst);
                 reply_stage.wake();
                 if notifiers.has_ended.load(Ordering::SeqCst) {
                     notifiers.notify_owed();
@@ -247,8 +253,8 @@ impl Sinks {
         self.replied.try_send(fill).is_ok()
     }
 
-    /// Sends an answered slot to a completion queue. False if that is closed. If it is closed right now and another one opened in its
-    /// place, that one gets the slot, and discards it.
+    /// Sends an answered slot to a completion queue. False if that is closed. If it is closed right now and another one opened at its
+    /// index, that one gets the slot, and discards it.
     #[inline]
     pub(super) fn push(&self, id: SinkId, token: Token, link: &Link) -> bool {
         self.is_open(id) && self.list(id).push(token.slot() as u32, link)

@@ -107,9 +107,9 @@ impl Requests {
                 bounds[count] = self.encoded.len();
             }
             let mut batch: [(u64, &[u8]); BATCH_COMMANDS] = [(0, &[]); BATCH_COMMANDS];
-            for (at, place) in batch[..count].iter_mut().enumerate() {
+            for (at, slot) in batch[..count].iter_mut().enumerate() {
                 let tag = Tag::new(from.connection, false, (first + at as u64) as u32);
-                *place = (tag.0, &self.encoded[bounds[at]..bounds[at + 1]]);
+                *slot = (tag.0, &self.encoded[bounds[at]..bounds[at + 1]]);
             }
             self.propose(session != 0, &batch[..count], &mut from);
             if count < BATCH_COMMANDS {

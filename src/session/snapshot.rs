@@ -133,7 +133,7 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
     }
     found.sort_by_key(|session| session.used_at);
     let mut wanted = BTreeMap::new();
-    let mut places = BTreeMap::new();
+    let mut session_indexes = BTreeMap::new();
     let mut used_at = 0;
     for session in found {
         // The times need not rise: a node that has diverged may have applied entries of two logs.
@@ -144,11 +144,11 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
             )));
         }
         used_at = session.used_at;
-        let place = table.add(session.id, session.used_at, session.used_us, session.low);
-        table.session_mut(place).key = session.key;
-        places.insert(session.id, place);
+        let session_index = table.add(session.id, session.used_at, session.used_us, session.low);
+        table.session_mut(session_index).key = session.key;
+        session_indexes.insert(session.id, session_index);
         for (sequence, answer) in session.answers {
-            table.session_mut(place).put(sequence, answer);
+            table.session_mut(session_index).put(sequence, answer);
             if let Stored::Long(index) = answer
                 && wanted.insert(index, (session.id, sequence)).is_some()
             {
@@ -181,7 +181,7 @@ pub(super) fn read(from: &mut dyn Read, metrics: SessionMetrics) -> io::Result<T
             return Err(from.ends());
         }
         let long = LongAnswer {
-            place: places[&session],
+            session_index: session_indexes[&session],
             sequence,
             bytes: bytes.into(),
         };

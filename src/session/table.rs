@@ -77,7 +77,7 @@ pub(super) struct Session {
 /// A long answer and the session and sequence that it belongs to.
 #[derive(Clone, Debug)]
 pub(super) struct LongAnswer {
-    pub(super) place: u32,
+    pub(super) session_index: u32,
     pub(super) sequence: Sequence,
     pub(super) bytes: Arc<[u8]>,
 }
@@ -86,7 +86,7 @@ pub(super) struct LongAnswer {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AnswerSlot {
     pub(super) session: u64,
-    place: u32,
+    session_index: u32,
     sequence: Sequence,
     index: Index,
 }
@@ -105,7 +105,7 @@ pub(super) enum Admission {
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) limits: SessionLimits,
-    places: Vec<Session>,
+    sessions: Vec<Session>,
     free: Vec<u32>,
     by_id: HashMap<u64, u32, BuildHasherDefault<IdHasher>>,
     oldest: u32,
@@ -147,7 +147,7 @@ impl Table {
     pub(super) fn new(limits: SessionLimits, metrics: SessionMetrics) -> Self {
         Self {
             limits,
-            places: Vec::new(),
+            sessions: Vec::new(),
             free: Vec::new(),
             by_id: HashMap::default(),
             oldest: NONE,
@@ -195,12 +195,12 @@ impl Table {
                 }
             },
             Request::Open => {
-                let place = self.open(entry);
-                self.opened(place)
+                let session_index = self.open(entry);
+                self.opened(session_index)
             }
             Request::Close { session } => match self.touch(entry, session, |key| key == 0) {
-                Ok(place) => {
-                    self.remove(place);
+                Ok(session_index) => {
+                    self.remove(session_index);
                     Answer::Done
                 }
                 Err(refusal) => refusal,
@@ -209,8 +209,8 @@ impl Table {
                 session,
                 acked_below,
             } => match self.touch(entry, session, |key| key == 0) {
-                Ok(place) => {
-                    self.keep(place, acked_below);
+                Ok(session_index) => {
+                    self.keep(session_index, acked_below);
                     Answer::Done
                 }
                 Err(refusal) => refusal,
@@ -235,27 +235,27 @@ impl Table {
     fn claim(&mut self, entry: &Entry<'_>) -> Result<Answer<'static>, Answer<'static>> {
         self.has_claims = true;
         let claim = Claim::decode(entry.command).ok_or(Answer::Malformed)?;
-        let place = match claim.session {
+        let session_index = match claim.session {
             0 if !claim.closes => self.open(entry),
             id => self.touch(entry, id, |key| key == 0 || key == claim.key)?,
         };
         if claim.closes {
-            self.remove(place);
+            self.remove(session_index);
             return Ok(Answer::Done);
         }
-        self.places[place as usize].key = claim.key;
-        self.keep(place, claim.acked_below);
-        Ok(self.opened(place))
+        self.sessions[session_index as usize].key = claim.key;
+        self.keep(session_index, claim.acked_below);
+        Ok(self.opened(session_index))
     }
 
-    fn keep(&mut self, place: u32, acked_below: Sequence) {
-        self.drop_answers_below(place, acked_below);
-        self.places[place as usize].release_empty_ring();
+    fn keep(&mut self, session_index: u32, acked_below: Sequence) {
+        self.drop_answers_below(session_index, acked_below);
+        self.sessions[session_index as usize].release_empty_ring();
     }
 
-    fn opened(&self, place: u32) -> Answer<'static> {
+    fn opened(&self, session_index: u32) -> Answer<'static> {
         Answer::Opened {
-            session: self.places[place as usize].id,
+            session: self.sessions[session_index as usize].id,
             window: self.limits.window,
         }
     }
@@ -270,12 +270,12 @@ impl Table {
         reply: &mut Vec<u8>,
     ) -> Result<Option<AnswerSlot>, Answer<'static>> {
         let (id, is_from_owner) = (session & !FROM_OWNER, session & FROM_OWNER != 0);
-        let place = match self.touch(entry, id, |key| (key != 0) == is_from_owner) {
+        let session_index = match self.touch(entry, id, |key| (key != 0) == is_from_owner) {
             // For 0.1.1 the mark is part of an unknown id, and its logs replay with the same answer.
             Err(_) if is_from_owner => return Err(Answer::Expired),
-            place => place?,
+            session_index => session_index?,
         };
-        let session = &self.places[place as usize];
+        let session = &self.sessions[session_index as usize];
         if sequence < session.low {
             return Err(Answer::TooOld);
         }
@@ -292,11 +292,11 @@ impl Table {
         if is_from_owner && answer == Stored::NotApplied && follows_gap() {
             return Err(Answer::OutOfOrder);
         }
-        self.drop_answers_below(place, low);
+        self.drop_answers_below(session_index, low);
         match answer {
             Stored::NotApplied => Ok(Some(AnswerSlot {
                 session: id,
-                place,
+                session_index,
                 sequence,
                 index: entry.index,
             })),
@@ -317,19 +317,19 @@ impl Table {
     /// Stores the first answer to a command that [`admit`](Self::admit) let through.
     pub(super) fn store_answer(&mut self, slot: AnswerSlot, answer: &[u8]) {
         let AnswerSlot {
-            place,
+            session_index,
             sequence,
             index,
             ..
         } = slot;
-        let stored = self.places[place as usize].slot(sequence);
+        let stored = self.sessions[session_index as usize].slot(sequence);
         if answer.len() > SHORT_BYTES {
             *stored = Stored::Long(index);
             let bytes = answer.into();
             self.add_long(
                 index,
                 LongAnswer {
-                    place,
+                    session_index,
                     sequence,
                     bytes,
                 },
@@ -360,20 +360,20 @@ impl Table {
             self.expire(entry.time_us);
         }
         // The commands of a client come in batches.
-        let place = match self.places.get(self.newest as usize) {
+        let session_index = match self.sessions.get(self.newest as usize) {
             Some(newest) if newest.id == session => self.newest,
             _ => *self.by_id.get(&session).ok_or(Answer::Expired)?,
         };
-        if !may_use(self.places[place as usize].key) {
+        if !may_use(self.sessions[session_index as usize].key) {
             return Err(Answer::NotOwner);
         }
-        if place != self.newest {
-            self.unlink(place);
-            self.link_newest(place);
+        if session_index != self.newest {
+            self.unlink(session_index);
+            self.link_newest(session_index);
         }
-        let session = &mut self.places[place as usize];
+        let session = &mut self.sessions[session_index as usize];
         (session.used_at, session.used_us) = (entry.index, entry.time_us);
-        Ok(place)
+        Ok(session_index)
     }
 
     /// The id of a session that this entry opens. The index alone would come back when a group goes on from an earlier state (a backup, or a
@@ -413,20 +413,20 @@ impl Table {
             older: NONE,
             newer: NONE,
         };
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.places[place as usize] = session;
-                place
+        let session_index = match self.free.pop() {
+            Some(session_index) => {
+                self.sessions[session_index as usize] = session;
+                session_index
             }
             None => {
-                self.places.push(session);
-                self.places.len() as u32 - 1
+                self.sessions.push(session);
+                self.sessions.len() as u32 - 1
             }
         };
-        let before = self.by_id.insert(id, place);
+        let before = self.by_id.insert(id, session_index);
         assert_eq!(before, None, "session {id} was opened twice");
-        self.link_newest(place);
-        place
+        self.link_newest(session_index);
+        session_index
     }
 
     /// Evicts the sessions that have been idle for too long at log time `now_us`.
@@ -437,7 +437,7 @@ impl Table {
         let after_us = micros(after);
         let before = self.evicted;
         while self.oldest != NONE
-            && now_us.saturating_sub(self.places[self.oldest as usize].used_us) > after_us
+            && now_us.saturating_sub(self.sessions[self.oldest as usize].used_us) > after_us
         {
             self.evict_oldest();
         }
@@ -448,7 +448,7 @@ impl Table {
 
     fn evict_oldest(&mut self) {
         assert_ne!(self.oldest, NONE, "only a table with sessions can be full");
-        let session = &self.places[self.oldest as usize];
+        let session = &self.sessions[self.oldest as usize];
         tracing::debug!(
             session = session.id,
             last_used = session.used_at,
@@ -458,23 +458,23 @@ impl Table {
         self.remove(self.oldest);
     }
 
-    fn remove(&mut self, place: u32) {
-        self.unlink(place);
-        let session = &mut self.places[place as usize];
+    fn remove(&mut self, session_index: u32) {
+        self.unlink(session_index);
+        let session = &mut self.sessions[session_index as usize];
         let slots = std::mem::take(&mut session.slots);
         let id = session.id;
         for answer in slots {
             self.drop_long(answer);
         }
         let removed = self.by_id.remove(&id);
-        assert_eq!(removed, Some(place), "session {id} is indexed once");
-        self.free.push(place);
+        assert_eq!(removed, Some(session_index), "session {id} is indexed once");
+        self.free.push(session_index);
         self.ended.push(id);
     }
 
     #[inline]
-    fn drop_answers_below(&mut self, place: u32, acked_below: Sequence) {
-        let session = &mut self.places[place as usize];
+    fn drop_answers_below(&mut self, session_index: u32, acked_below: Sequence) {
+        let session = &mut self.sessions[session_index as usize];
         let before = session.low;
         if acked_below <= before {
             return;
@@ -482,7 +482,7 @@ impl Table {
         session.low = acked_below;
         let len = session.slots.len() as u64;
         for sequence in before..acked_below.min(before.saturating_add(len)) {
-            let session = &mut self.places[place as usize];
+            let session = &mut self.sessions[session_index as usize];
             let at = session.at(sequence);
             let answer = std::mem::replace(&mut session.slots[at], Stored::NotApplied);
             self.drop_long(answer);
@@ -508,41 +508,41 @@ impl Table {
             && let Some((_, long)) = self.long.pop_first()
         {
             self.long_bytes -= long.bytes.len() as u64;
-            self.places[long.place as usize].put(long.sequence, Stored::Evicted);
+            self.sessions[long.session_index as usize].put(long.sequence, Stored::Evicted);
         }
     }
 
-    fn unlink(&mut self, place: u32) {
+    fn unlink(&mut self, session_index: u32) {
         let (older, newer) = {
-            let session = &self.places[place as usize];
+            let session = &self.sessions[session_index as usize];
             (session.older, session.newer)
         };
-        match self.places.get_mut(older as usize) {
+        match self.sessions.get_mut(older as usize) {
             Some(session) => session.newer = newer,
             None => self.oldest = newer,
         }
-        match self.places.get_mut(newer as usize) {
+        match self.sessions.get_mut(newer as usize) {
             Some(session) => session.older = older,
             None => self.newest = older,
         }
     }
 
-    fn link_newest(&mut self, place: u32) {
+    fn link_newest(&mut self, session_index: u32) {
         let newest = self.newest;
-        match self.places.get_mut(newest as usize) {
-            Some(session) => session.newer = place,
-            None => self.oldest = place,
+        match self.sessions.get_mut(newest as usize) {
+            Some(session) => session.newer = session_index,
+            None => self.oldest = session_index,
         }
-        let session = &mut self.places[place as usize];
+        let session = &mut self.sessions[session_index as usize];
         (session.older, session.newer) = (newest, NONE);
-        self.newest = place;
+        self.newest = session_index;
     }
 
     /// All sessions, ordered by id.
     pub(super) fn sorted(&self) -> Vec<&Session> {
         let mut sessions: Vec<&Session> = Vec::with_capacity(self.by_id.len());
         let mut at = self.oldest;
-        while let Some(session) = self.places.get(at as usize) {
+        while let Some(session) = self.sessions.get(at as usize) {
             sessions.push(session);
             at = session.newer;
         }
@@ -552,14 +552,14 @@ impl Table {
 
     /// Long answers, oldest first, with the ids of their sessions.
     pub(super) fn long(&self) -> impl ExactSizeIterator<Item = (Index, u64, &LongAnswer)> {
-        let id = |long: &LongAnswer| self.places[long.place as usize].id;
+        let id = |long: &LongAnswer| self.sessions[long.session_index as usize].id;
         self.long
             .iter()
             .map(move |(&index, long)| (index, id(long), long))
     }
 
-    pub(super) fn session_mut(&mut self, place: u32) -> &mut Session {
-        &mut self.places[place as usize]
+    pub(super) fn session_mut(&mut self, session_index: u32) -> &mut Session {
+        &mut self.sessions[session_index as usize]
     }
 
     /// Mixes the limits, the counters and the session that was used last into `seed`. Another set of sessions shows in them, or in the
@@ -567,7 +567,7 @@ impl Table {
     pub(super) fn digest(&self, seed: u64) -> u64 {
         let mut limits = Vec::with_capacity(SessionLimits::BYTES);
         self.limits.encode(&mut limits);
-        let newest = self.places.get(self.newest as usize);
+        let newest = self.sessions.get(self.newest as usize);
         let newest = newest.map_or([0; 3], |session| [session.id, session.used_at, session.low]);
         let counts = [
             self.opened,

@@ -78,7 +78,7 @@ fn with_host<T>(run: impl FnOnce(&mut dyn DrivenHost) -> T) -> T {
     done
 }
 
-/// Stands for the stages of a group, by its place on the host.
+/// Stands for the stages of a group, by its index on the host.
 pub(crate) struct DrivenGroup(usize);
 
 impl Agent for DrivenGroup {

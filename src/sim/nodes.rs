@@ -55,8 +55,8 @@ impl Nodes {
         &self.nodes[host * self.groups..][..self.groups]
     }
 
-    /// The places on a host.
-    pub(crate) fn places(&self, host: usize) -> impl Iterator<Item = Replica> + use<> {
+    /// The replicas on a host.
+    pub(crate) fn replicas(&self, host: usize) -> impl Iterator<Item = Replica> + use<> {
         (0..self.groups).map(move |group| Replica { group, host })
     }
 }
@@ -90,9 +90,9 @@ impl NodesOfHost<'_> {
         nodes.map(|node| node.disk.steps()).sum()
     }
 
-    fn place(&self, group: u32) -> Option<Replica> {
-        let mut places = self.nodes.places(self.host);
-        places.find(|&at| self.nodes[at].config.group.id == group)
+    fn replica(&self, group: u32) -> Option<Replica> {
+        let mut replicas = self.nodes.replicas(self.host);
+        replicas.find(|&at| self.nodes[at].config.group.id == group)
     }
 }
 
@@ -104,13 +104,13 @@ impl OpenGroups for NodesOfHost<'_> {
     }
 
     fn with<T>(&mut self, group: u32, run: impl FnOnce(&mut Network) -> T) -> Option<T> {
-        let at = self.place(group)?;
+        let at = self.replica(group)?;
         let process = self.nodes[at].process.as_mut()?;
         Some(run(&mut process.stages.network))
     }
 
     fn poll_next(&mut self, group: u32) {
-        let at = self.place(group).expect("it has received something");
+        let at = self.replica(group).expect("it has received something");
         self.received |= 1 << at.group;
     }
 }

@@ -125,10 +125,10 @@ impl<T> Mailbox<T> {
 
 impl<T: Send + 'static, E: Send + 'static> Mailbox<Result<T, E>> {
     pub(crate) fn of(pending: Pending<E, T>) -> Self {
-        let place = Arc::new(Mutex::new(None));
-        let mailbox = Self(place.clone());
+        let slot = Arc::new(Mutex::new(None));
+        let mailbox = Self(slot.clone());
         pending.on_complete(move |outcome| {
-            *place.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
         });
         mailbox
     }

@@ -189,7 +189,7 @@ impl TestCluster {
         self.check_group(group);
         let process = self.world.nodes[Replica {
             group,
-            ..self.place(id)
+            ..self.replica(id)
         }]
         .process
         .as_ref();
@@ -275,7 +275,7 @@ impl TestCluster {
     /// # Panics
     /// If it is the last voter.
     pub fn remove_node(&mut self, id: NodeId) {
-        self.place(id);
+        self.replica(id);
         self.change_members(|members| members.retain(|member| member.id != id));
         self.kill(id);
     }
@@ -347,17 +347,17 @@ impl TestCluster {
     }
 
     fn end(&mut self, id: NodeId, how: ProcessEnd) {
-        let at = self.place(id);
+        let at = self.replica(id);
         sound(self.world.end_host(at.host, how));
-        for at in self.world.nodes.places(at.host) {
+        for at in self.world.nodes.replicas(at.host) {
             self.world.nodes[at].start_us = u64::MAX;
         }
     }
 
     /// Starts a node again, with what its disk has. Time passes until it runs.
     pub fn restart(&mut self, id: NodeId) {
-        let at = self.place(id);
-        for at in self.world.nodes.places(at.host) {
+        let at = self.replica(id);
+        for at in self.world.nodes.replicas(at.host) {
             self.world.nodes[at].start_us = self.world.now_us;
             self.until("the node runs", |world| {
                 world.nodes[at].process.is_some().then_some(())
@@ -388,20 +388,20 @@ impl TestCluster {
     pub fn cut_one_way(&mut self, from: NodeId, to: NodeId) {
         assert_ne!(from, to, "a link has two nodes");
         self.cut_links
-            .insert((self.place(from).id(), self.place(to).id()));
+            .insert((self.replica(from).id(), self.replica(to).id()));
         self.apply_cuts();
     }
 
     /// Restores the link between two nodes, in both directions. A node that is [disconnected](Self::disconnect) stays so.
     pub fn restore_link(&mut self, a: NodeId, b: NodeId) {
-        let (a, b) = (self.place(a).id(), self.place(b).id());
+        let (a, b) = (self.replica(a).id(), self.replica(b).id());
         self.cut_links
             .retain(|link| *link != (a, b) && *link != (b, a));
         self.apply_cuts();
     }
 
     fn cut(&mut self, id: NodeId, is_cut: bool) {
-        let host = self.place(id).host;
+        let host = self.replica(id).host;
         self.is_cut[host] = is_cut;
         self.apply_cuts();
     }
@@ -416,7 +416,7 @@ impl TestCluster {
         }
     }
 
-    fn place(&self, id: NodeId) -> Replica {
+    fn replica(&self, id: NodeId) -> Replica {
         let count = self.is_cut.len();
         let host = (id.0 as usize).wrapping_sub(1);
         assert!(
@@ -590,7 +590,7 @@ mod tests {
             cluster.run_for(Duration::from_secs(5));
             cluster.disconnect(paused);
             cluster.run_for(Duration::from_secs(60));
-            let at = cluster.place(paused);
+            let at = cluster.replica(paused);
             let process = cluster.world.nodes[at].process.as_mut().expect("it runs");
             process.stages.consensus.miss_time(60_000_000);
             if is_leader_lost {
@@ -611,7 +611,7 @@ mod tests {
     /// The commit index that a node finds at a restart.
     fn stored_commit(cluster: &mut TestCluster, id: NodeId) -> u64 {
         cluster.restart(id);
-        let process = cluster.world.nodes[cluster.place(id)].process.as_ref();
+        let process = cluster.world.nodes[cluster.replica(id)].process.as_ref();
         process.expect("it runs").stages.append.log().committed()
     }
 
@@ -707,7 +707,7 @@ mod tests {
             let pending = cluster.node(follower).propose(b"a");
             let pending = pending.expect("it takes commands");
             cluster.run_for(Duration::from_micros(5 * seed));
-            let [a, b] = [leader, follower].map(|id| cluster.place(id).host);
+            let [a, b] = [leader, follower].map(|id| cluster.replica(id).host);
             cluster.world.network.state().disconnect(a, b);
             cluster.restore_link(follower, leader);
             let begin = cluster.elapsed();
@@ -811,7 +811,7 @@ mod tests {
         // The connections close, with the appends in them that would truncate the old log.
         cluster.run_for(Duration::from_secs(10));
         cluster.reconnect(former);
-        let at = cluster.place(former);
+        let at = cluster.replica(former);
         let until_us = cluster.world.now_us + 3_000_000;
         cluster.world.hosts[at.host].stalled =
             Some((crate::sim::node::task::Task::Write.bit(), until_us));

@@ -9,7 +9,7 @@ use crate::raft::{Append, Membership, Message, Outcome, Role, Step, Transition};
 /// Simulated time begins at this second. All time stamps are equally long, so lines can be sorted as text.
 const FIRST_SECOND: u64 = 1_000_000_000;
 
-/// The place of a line among all lines of a run.
+/// The index of a line among all lines of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stamp {
     pub(super) now_us: u64,

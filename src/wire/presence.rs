@@ -304,7 +304,7 @@ fn pair(low: u32, high: u32) -> u64 {
     u64::from(high) << 32 | u64::from(low)
 }
 
-/// The integer at this place of a row.
+/// The integer at this index of a row.
 fn u64_at(row: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(row[8 * at..8 * at + 8].try_into().expect("eight bytes"))
 }

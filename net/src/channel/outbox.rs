@@ -73,8 +73,8 @@ impl Outbox {
 
     fn seal(&mut self) {
         if let Some((start, kind)) = self.open.take() {
-            let (place, body) = self.bytes[start..].split_at_mut(HEADER_BYTES);
-            place.copy_from_slice(&header(
+            let (header_bytes, body) = self.bytes[start..].split_at_mut(HEADER_BYTES);
+            header_bytes.copy_from_slice(&header(
                 Label { group: 0, kind },
                 &[],
                 body.len(),

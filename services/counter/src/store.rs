@@ -114,21 +114,19 @@ impl Store {
 
     /// Adds to a counter, which begins with 0. Returns the sum; `None` if it would overflow.
     pub fn add(&mut self, key: &[u8], delta: i64) -> Option<i64> {
-        let Some(place) = self.get_mut(key) else {
+        let Some(slot) = self.get_mut(key) else {
             self.insert(key, delta);
             return Some(delta);
         };
-        let sum = place.checked_add(delta)?;
-        let old = std::mem::replace(place, sum);
+        let sum = slot.checked_add(delta)?;
+        let old = std::mem::replace(slot, sum);
         self.note_change(key, Some(old), Some(sum));
         Some(sum)
     }
 
     /// Returns the previous value.
     pub fn insert(&mut self, key: &[u8], value: i64) -> Option<i64> {
-        let old = self
-            .get_mut(key)
-            .map(|place| std::mem::replace(place, value));
+        let old = self.get_mut(key).map(|slot| std::mem::replace(slot, value));
         self.note_change(key, old, Some(value));
         if old.is_some() {
             return old;

@@ -148,12 +148,12 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
         }
         match accepted {
             Ok((stream, _)) => {
-                let Some(place) = ConnectionPermit::take(server, stream) else {
+                let Some(permit) = ConnectionPermit::take(server, stream) else {
                     continue;
                 };
                 // Without a thread, the connection is closed.
                 let _ = thread("metrics client", move || {
-                    let _ = place.serve(); // The client has gone, or was too slow.
+                    let _ = permit.serve(); // The client has gone, or was too slow.
                 });
             }
             // No descriptors are left, for example.

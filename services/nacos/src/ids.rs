@@ -6,9 +6,9 @@
 //! 3. the one that the list of a server with entries has for it, or its own last list
 //! 4. that of the empty server which answers there
 //! 5. that of a member which is not listed and does not answer: it has moved, or is replaced
-//! 6. its place in the list, or else the lowest
+//! 6. its position in the list, or else the lowest
 //!
-//! If no server has entries, the ids are the places. An empty server that has guessed so goes on asking, and starts again if it was wrong.
+//! If no server has entries, the ids are the positions. An empty server that has guessed so goes on asking, and starts again if it was wrong.
 //! So does a server with entries and a changed list: if all servers move at once, none may answer at the start of another.
 
 use std::collections::BTreeSet;
@@ -244,7 +244,7 @@ fn assign(servers: &[Server], directory: Option<&Witness>, others: &[Witness]) -
     running.filter(is_free).for_each(|line| ids.give(line));
     let gone: Vec<u32> = members.iter().filter(is_free).map(|line| line.0).collect();
     let is_unused = |id: &u32| !has_answered(*id) && members.iter().all(|line| line.0 != *id);
-    ids.give_each(|place| Vec::from_iter(gone.contains(&place).then_some(place)));
+    ids.give_each(|position| Vec::from_iter(gone.contains(&position).then_some(position)));
     ids.give_each(|_| gone.clone());
     ids.finish(servers, is_unused)
 }
@@ -267,9 +267,10 @@ struct Ids {
 }
 
 impl Ids {
-    /// An id that is not the place of its line was written there.
+    /// An id that is not the position of its line was written there.
     fn new(servers: &[Server]) -> Self {
-        let written = |(place, server): (u32, &Server)| Some(server.id).filter(|id| *id != place);
+        let written =
+            |(position, server): (u32, &Server)| Some(server.id).filter(|id| *id != position);
         Self {
             addrs: servers.iter().map(|server| server.member().addr).collect(),
             given: (1..).zip(servers).map(written).collect(),
@@ -289,9 +290,9 @@ impl Ids {
         }
     }
 
-    /// Gives the remaining lines their places, or the lowest ids that no member has.
+    /// Gives the remaining lines their positions, or the lowest ids that no member has.
     fn finish(mut self, servers: &[Server], is_unused: impl Fn(&u32) -> bool) -> Vec<Server> {
-        self.give_each(|place| Vec::from_iter(Some(place).filter(&is_unused)));
+        self.give_each(|position| Vec::from_iter(Some(position).filter(&is_unused)));
         self.give_each(|_| (1..).filter(&is_unused).take(servers.len()).collect());
         self.of(servers).expect("there were as many ids as lines")
     }
@@ -305,7 +306,7 @@ impl Ids {
         servers.iter().zip(self.given).map(with_id).collect()
     }
 
-    /// Gives each line without an id the first free one of those for its place.
+    /// Gives each line without an id the first free one of those for its position.
     fn give_each(&mut self, choice: impl Fn(u32) -> Vec<u32>) {
         for at in 0..self.given.len() {
             for id in choice(at as u32 + 1) {

@@ -51,14 +51,14 @@ impl SnapshotTrigger {
     /// take their snapshots together, and no majority would hide the disturbance. The later
     /// intervals are whole, and keep the distance.
     ///
-    /// Founders go by their places among the members. After a snapshot the node's distance to the
+    /// Founders go by their indexes among the members. After a snapshot the node's distance to the
     /// others is unknown, and the same lead again would align it with one of them.
     pub(crate) fn stagger(&mut self, membership: &Membership, id: u64) {
         let members = membership.members();
         let count = members.len() as u64;
         self.lead = match members.iter().position(|member| member.id == id) {
-            Some(place) if self.last == 0 || count == 1 => {
-                (place as u64 * PARTS / (2 * count)) as u16
+            Some(index) if self.last == 0 || count == 1 => {
+                (index as u64 * PARTS / (2 * count)) as u16
             }
             _ => self.random_lead,
         };

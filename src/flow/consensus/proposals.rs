@@ -204,8 +204,8 @@ impl Engine {
         };
         if gathered > 0 && gathered + bytes > batch.max_bytes {
             // It opens the next batch: put it back.
-            if let Ok(mut place) = slot.large.try_lock() {
-                *place = large;
+            if let Ok(mut buffer) = slot.large.try_lock() {
+                *buffer = large;
             }
             self.appended.is_long = true;
             return Take::Stop;

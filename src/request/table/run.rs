@@ -216,8 +216,8 @@ impl Table {
         answer.bytes.clear();
         answer.bytes.extend_from_slice(reply);
         match (&mut answer.outcome, outcome) {
-            (Ok(place), Ok(index)) => *place = index,
-            (place, outcome) => *place = outcome.map_err(Failure::clone),
+            (Ok(stored), Ok(index)) => *stored = index,
+            (stored, outcome) => *stored = outcome.map_err(Failure::clone),
         }
         // The reader of the last answer frees the slot. Any other one is published in FILLING: otherwise a thread that fails the rest
         // could come to list the run, after this one has listed a later run.

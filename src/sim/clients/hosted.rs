@@ -50,14 +50,14 @@ impl Clients {
             }
             Operation::Update(_) => {
                 let reference = self.reference.lock();
-                let place = reference.index_of(op);
-                let entry = place.and_then(|place| reference.entry(place));
+                let applied_index = reference.index_of(op);
+                let entry = applied_index.and_then(|applied_index| reference.entry(applied_index));
                 let is_right = entry.is_some_and(|entry| entry.answer == digest(&reply.bytes));
-                if place != Some(reply.index) || !is_right {
+                if applied_index != Some(reply.index) || !is_right {
                     violation(
                         "replies are those of the applied commands",
                         format!(
-                            "command {op} is answered at index {}, and was applied at {place:?}; same reply: {is_right}",
+                            "command {op} is answered at index {}, and was applied at {applied_index:?}; same reply: {is_right}",
                             reply.index
                         ),
                     )?;

@@ -466,14 +466,14 @@ impl Clients {
             Operation::Wait(_) => return Ok(Outcome::Done),
             Operation::Update(update) => {
                 let observed = update.decode_answer(plain);
-                let place = check_update_answer(
+                let applied_index = check_update_answer(
                     op,
                     (op, update),
                     observed,
                     &reply,
                     &self.reference.lock(),
                 )?;
-                if place != reply.index {
+                if applied_index != reply.index {
                     wrong_answer(
                         op,
                         pending.operation,
@@ -555,8 +555,8 @@ impl Clients {
         let Some((first, call, update, observed)) = known else {
             return Ok(());
         };
-        let place = check_update_answer(op, (first, update), observed, reply, &reference)?;
-        if reference.entry(place).map(|entry| entry.answer) != Some(digest(&reply.bytes)) {
+        let applied_index = check_update_answer(op, (first, update), observed, reply, &reference)?;
+        if reference.entry(applied_index).map(|entry| entry.answer) != Some(digest(&reply.bytes)) {
             wrong_answer(op, Operation::Session(next), observed, reply, &reference)?;
         }
         drop(reference);

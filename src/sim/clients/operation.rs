@@ -72,16 +72,18 @@ pub(crate) fn check_update_answer(
     reply: &Reply,
     reference: &ReferenceHistory,
 ) -> Result<Index, Violation> {
-    let place = reference.index_of(op).filter(|&place| place <= reply.index);
-    let right = place.map(|place| match update {
-        Update::Increment => Observed::Count(reference.value_at(place)),
+    let applied_index = reference
+        .index_of(op)
+        .filter(|&applied_index| applied_index <= reply.index);
+    let right = applied_index.map(|applied_index| match update {
+        Update::Increment => Observed::Count(reference.value_at(applied_index)),
         Update::Write { .. } => Observed::Written(true),
         Update::CompareAndSet {
             register, expected, ..
-        } => Observed::Written(reference.register_at(register, place - 1) == expected),
+        } => Observed::Written(reference.register_at(register, applied_index - 1) == expected),
     });
-    match (place, observed == right) {
-        (Some(place), true) => Ok(place),
+    match (applied_index, observed == right) {
+        (Some(applied_index), true) => Ok(applied_index),
         _ => wrong_answer(
             request,
             Operation::Update(update),

@@ -410,7 +410,7 @@ impl SessionClients {
         let tracked = &mut self.commands[command as usize];
         tracked.open -= 1;
         let (session, op, state) = (tracked.session, tracked.op, tracked.state);
-        let place = reference.index_of(op);
+        let applied_index = reference.index_of(op);
         match answer {
             Answer::Expired => self.session_missing(session, index, &wrong)?,
             _ => self.session_found(session, index, &wrong)?,
@@ -418,18 +418,20 @@ impl SessionClients {
         if let Answer::Applied(_) | Answer::NotKept = answer {
             self.settle(session, acked_below, index);
             let floor = self.commands[command as usize].floor;
-            if place.is_none_or(|place| place <= floor || place > index) {
+            if applied_index
+                .is_none_or(|applied_index| applied_index <= floor || applied_index > index)
+            {
                 wrong(&format!(
-                    "the command took effect at {place:?}, but was sent after {floor}"
+                    "the command took effect at {applied_index:?}, but was sent after {floor}"
                 ))?;
             }
-        } else if place == Some(index) {
+        } else if applied_index == Some(index) {
             wrong("the command took effect by this attempt")?;
         }
         let tracked = &mut self.commands[command as usize];
         match answer {
             Answer::Applied(answer) => {
-                if place < Some(index) {
+                if applied_index < Some(index) {
                     counts.add("sessions: retry got the first answer");
                 }
                 let call = (state == State::Unknown).then_some(tracked.call);
@@ -538,17 +540,19 @@ impl SessionClients {
         }
         let mut open = Vec::new();
         for (number, tracked) in self.commands.iter().enumerate() {
-            let place = reference.index_of(tracked.op);
+            let applied_index = reference.index_of(tracked.op);
             let gone = self.sessions[tracked.session as usize].missed;
-            let right = match place {
-                Some(place) => place < gone && place < tracked.decided && !tracked.never,
+            let right = match applied_index {
+                Some(applied_index) => {
+                    applied_index < gone && applied_index < tracked.decided && !tracked.never
+                }
                 None => !matches!(tracked.state, State::Known | State::NotKept),
             };
             if !right {
                 violation(
                     "sessions",
                     format!(
-                        "command {number} took effect at {place:?}, but its session ended at {gone}: {tracked:?}"
+                        "command {number} took effect at {applied_index:?}, but its session ended at {gone}: {tracked:?}"
                     ),
                 )?;
             }
@@ -556,11 +560,11 @@ impl SessionClients {
                 State::Known => continue,
                 State::Unknown => "sessions: outcome unknown at the end",
                 State::NotKept => "sessions: applied, answer not kept",
-                State::GivenUp if place.is_some() => {
+                State::GivenUp if applied_index.is_some() => {
                     "sessions: given up after the command was applied"
                 }
                 State::GivenUp => "sessions: given up, command never applied",
-                State::Expired if place.is_some() => {
+                State::Expired if applied_index.is_some() => {
                     "sessions: expired after the command was applied"
                 }
                 State::Expired => "sessions: expired, command never applied",

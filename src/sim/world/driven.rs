@@ -213,7 +213,7 @@ impl DrivenHost for Lent<'_, '_> {
         let host = self.host;
         self.run(|world| {
             let flushed = std::mem::take(&mut world.driver(host).flushed);
-            for at in world.nodes.places(host) {
+            for at in world.nodes.replicas(host) {
                 if flushed >> at.group & 1 == 1 {
                     world.driver(host).waker(at.group).wake();
                 }

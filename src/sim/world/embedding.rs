@@ -58,19 +58,19 @@ impl World<'_> {
     /// Deletes the first group and founds it again with the same members, as the next generation. One host misses that at first, and
     /// runs its old replica, whose term and log are ahead of the new group's.
     pub(crate) fn delete_and_found_again(&mut self, until_us: u64) -> CheckResult {
-        let places: Vec<Replica> = (0..self.hosts.len())
+        let replicas: Vec<Replica> = (0..self.hosts.len())
             .map(|host| Replica { group: 0, host })
             .collect();
-        places.iter().try_for_each(|at| self.end_node(*at))?;
-        let id = self.nodes[places[0]].config.group.id;
+        replicas.iter().try_for_each(|at| self.end_node(*at))?;
+        let id = self.nodes[replicas[0]].config.group.id;
         self.network.state().drop_small_frames(id);
         self.check_reference(0)?;
         self.groups[0].clients.check_history(&mut self.counts)?;
         let new = SimGroup::new(self.rng.fork(), &self.plan, 0);
         self.groups[0].subscriber = std::mem::replace(&mut self.groups[0], new).subscriber;
         self.groups[0].subscriber.begin_anew(0);
-        let missed = self.rng.pick(&places);
-        for at in places.into_iter().filter(|at| *at != missed) {
+        let missed = self.rng.pick(&replicas);
+        for at in replicas.into_iter().filter(|at| *at != missed) {
             self.replace_replica(at);
         }
         self.nodes[missed].is_left_behind = true;

@@ -113,8 +113,8 @@ impl World<'_> {
                 {
                     journal.stepped().begin_close();
                 }
-                let places = self.nodes.places(host);
-                places.for_each(|at| self.begin_shutdown(at));
+                let replicas = self.nodes.replicas(host);
+                replicas.for_each(|at| self.begin_shutdown(at));
             }
             FaultKind::PowerCut if host_runs => {
                 let loss = self.draw_loss();
@@ -217,7 +217,7 @@ impl World<'_> {
                 let own = &mut self.hosts[at.host].disk;
                 own.memory.set_capacity(Some(0));
                 (own.is_full, own.armed.full) = (true, true);
-                for at in self.nodes.places(at.host) {
+                for at in self.nodes.replicas(at.host) {
                     let node = &mut self.nodes[at];
                     node.disk.set_capacity(Some(0));
                     (node.disk_full, node.armed.full) = (true, true);
@@ -228,7 +228,7 @@ impl World<'_> {
             FaultKind::ReadError if self.hosts[at.host].process.is_some() => {
                 self.end_host(at.host, ProcessEnd::Killed)?;
                 self.hosts[at.host].disk.fail_reads(true);
-                for at in self.nodes.places(at.host) {
+                for at in self.nodes.replicas(at.host) {
                     self.nodes[at].disk.fail_reads(true);
                     self.nodes[at].reads_fail = true;
                 }
@@ -378,7 +378,7 @@ impl World<'_> {
             }
             Undo::Reads(host) => {
                 self.hosts[*host].disk.fail_reads(false);
-                for at in self.nodes.places(*host) {
+                for at in self.nodes.replicas(*host) {
                     self.nodes[at].disk.fail_reads(false);
                     self.nodes[at].reads_fail = false;
                 }
@@ -388,7 +388,7 @@ impl World<'_> {
                 let own = &mut self.hosts[*host].disk;
                 own.memory.set_capacity(None);
                 own.is_full = false;
-                for at in self.nodes.places(*host) {
+                for at in self.nodes.replicas(*host) {
                     self.nodes[at].disk.set_capacity(None);
                     self.nodes[at].disk_full = false;
                 }
@@ -570,9 +570,9 @@ impl World<'_> {
         let changed = log.iter().any(|name| {
             let mut found = false;
             let damaged = node.disk.damage(&format!("log/{name}"), |bytes| {
-                let place = bytes.windows(record.len()).position(|at| at == record);
-                if let Some(place) = place {
-                    bytes[place + byte] ^= 1 << (bit % 8);
+                let offset = bytes.windows(record.len()).position(|at| at == record);
+                if let Some(offset) = offset {
+                    bytes[offset + byte] ^= 1 << (bit % 8);
                     found = true;
                 }
             });
@@ -609,7 +609,7 @@ impl World<'_> {
         let host = &mut self.hosts[at];
         host.slow_until_us = 0;
         host.paused_until_us = host.paused_until_us.map(|_| soon);
-        for at in self.nodes.places(at) {
+        for at in self.nodes.replicas(at) {
             let node = &mut self.nodes[at];
             node.panics.store(false, Ordering::Relaxed);
             if node.start_us != u64::MAX {
@@ -621,7 +621,7 @@ impl World<'_> {
             self.end_host(at, ProcessEnd::Killed)?;
             let own = &mut self.hosts[at].disk;
             (own.memory, own.armed) = (own.memory.power_cut(Loss::Nothing), Default::default());
-            for at in self.nodes.places(at) {
+            for at in self.nodes.replicas(at) {
                 let node = &mut self.nodes[at];
                 node.disk = node.disk.power_cut(Loss::Nothing);
                 node.armed = Default::default();

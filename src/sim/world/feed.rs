@@ -28,7 +28,7 @@ impl World<'_> {
         }
         let here = process.shared.origin;
         let outcome = match &mut subscriber.subscription {
-            Some((place, subscription)) if *place == here => subscription.try_next(),
+            Some((replica, subscription)) if *replica == here => subscription.try_next(),
             Some(_) if self.rng.chance(800_000) => return Ok(()),
             _ => {
                 if subscriber.outdated_by.is_none() && self.rng.chance(50_000) {

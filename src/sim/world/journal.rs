@@ -38,7 +38,9 @@ impl World<'_> {
         if !self.shares_journal() {
             return self.mount(Replica { group: 0, host });
         }
-        self.nodes.places(host).for_each(|at| drop(self.mount(at)));
+        self.nodes
+            .replicas(host)
+            .for_each(|at| drop(self.mount(at)));
         self.hosts[host].disk.memory.clone()
     }
 
@@ -142,7 +144,7 @@ impl World<'_> {
         };
         let flushed = journal.advance(self.now_us, speed, &mut self.counts)?;
         self.hosts[host].receives |= journal.has_unreaped();
-        for at in self.nodes.places(host) {
+        for at in self.nodes.replicas(host) {
             if flushed >> at.group & 1 == 1 && self.nodes[at].process.is_some() {
                 trace!(self, at => "has its round of the journal");
                 self.schedule(at, Task::FinishFlush.bit());

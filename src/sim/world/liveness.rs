@@ -78,7 +78,7 @@ impl World<'_> {
             .add("operator: former member stopped for a node that joins");
         self.nodes[former].retired = true;
         self.end_host(former.host, ProcessEnd::Killed)?;
-        for at in self.nodes.places(former.host) {
+        for at in self.nodes.replicas(former.host) {
             let start_us = &mut self.nodes[at].start_us;
             if *start_us != u64::MAX {
                 *start_us = self.now_us + 1;

@@ -63,7 +63,7 @@ pub(crate) struct World<'a> {
     pub(crate) rng: Rng,
 }
 
-/// Writes a line of the trace if there is a listener. `place => …`: the line begins with the name of that node.
+/// Writes a line of the trace if there is a listener. `replica => …`: the line begins with the name of that node.
 macro_rules! trace {
     ($world:expr, $at:expr => $($what:tt)*) => {
         if $world.trace.listens() {
@@ -206,7 +206,7 @@ impl<'a> World<'a> {
 
     /// Lets all tasks on a host be polled.
     pub(crate) fn schedule_all(&mut self, host: usize) {
-        for at in self.nodes.places(host) {
+        for at in self.nodes.replicas(host) {
             if self.nodes[at].process.is_some() {
                 self.schedule(at, ALL_TASKS);
             }
@@ -280,7 +280,7 @@ impl<'a> World<'a> {
                 _ => Ok(()),
             };
         }
-        for at in self.nodes.places(at.host) {
+        for at in self.nodes.replicas(at.host) {
             if self.ready(at) == 0 {
                 self.sleep(at)?;
             }
@@ -369,7 +369,7 @@ impl<'a> World<'a> {
         }
         let received = nodes.received;
         self.trace_link_events();
-        for at in self.nodes.places(host) {
+        for at in self.nodes.replicas(host) {
             if received >> at.group & 1 == 1 {
                 self.finish_receiving(at)?;
             }
@@ -549,7 +549,7 @@ impl<'a> World<'a> {
         {
             self.advance_journal(at)?;
         }
-        for at in self.nodes.places(at) {
+        for at in self.nodes.replicas(at) {
             self.wake_node(at)?;
         }
         if let Some(process) = &self.hosts[at].process {
@@ -604,8 +604,8 @@ impl<'a> World<'a> {
         group: usize,
         is_it: impl Fn(Replica, &SimNode) -> bool,
     ) -> Option<Replica> {
-        let places = (0..self.hosts.len()).map(|host| Replica { group, host });
-        places.into_iter().find(|&at| is_it(at, &self.nodes[at]))
+        let replicas = (0..self.hosts.len()).map(|host| Replica { group, host });
+        replicas.into_iter().find(|&at| is_it(at, &self.nodes[at]))
     }
 }
 
@@ -615,8 +615,8 @@ fn draw_nodes(plan: &RunPlan, rng: &mut Rng) -> (Vec<SimHost>, Nodes) {
     let mut nodes = Vec::new();
     let hosts = (0..plan.hosts).map(|host| {
         let host_is_outside = host >= plan.founders;
-        let places = (0..groups).map(|group| Replica { group, host });
-        let here = places.map(|at| SimNode::new(at, plan, rng));
+        let replicas = (0..groups).map(|group| Replica { group, host });
+        let here = replicas.map(|at| SimNode::new(at, plan, rng));
         let mut here: Vec<SimNode> = here.collect();
         let host = SimHost::new(host, plan, rng);
         for node in &mut here {

@@ -49,7 +49,7 @@ impl World<'_> {
         }
         let limit_us = conditions.stall_us + ORPHAN_TIMEOUTS * election_us;
         for host in 0..self.hosts.len() {
-            for at in self.nodes.places(host) {
+            for at in self.nodes.replicas(host) {
                 let orphaned = self.orphaned_with(at);
                 let now_us = self.now_us;
                 let Some(process) = &mut self.nodes[at].process else {

@@ -51,8 +51,8 @@ impl World<'_> {
             left = last.into_iter().collect();
         }
         while left.len() > most {
-            let place = self.operator(group).rng.below(left.len() as u64) as usize;
-            left.swap_remove(place);
+            let index = self.operator(group).rng.below(left.len() as u64) as usize;
+            left.swap_remove(index);
         }
         // Of those that are left, the one with the most recent log (`Node::unsafe_reset_members`).
         let last = |at: &Replica| {

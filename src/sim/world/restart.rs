@@ -432,7 +432,7 @@ impl World<'_> {
     fn check_neighbours(&mut self, at: Replica, fault: Fault) -> CheckResult {
         let host = self.hosts[at.host].process.as_mut().expect("it runs");
         host.threads.fail(at.number(), fault, host.clock.now_us());
-        for other in self.nodes.places(at.host).filter(|&other| other != at) {
+        for other in self.nodes.replicas(at.host).filter(|&other| other != at) {
             let process = self.nodes[other].process.as_ref();
             if process.is_some_and(|process| process.shared.stop() == Stop::Now) {
                 violation(
@@ -526,7 +526,7 @@ impl World<'_> {
         (host.leaves, host.receives) = (false, false);
         let has_nodes = self.nodes.on_host(at).iter().any(|it| it.process.is_some());
         let closes = how == ProcessEnd::Closed && (self.ends_with_its_node() || !has_nodes);
-        for at in self.nodes.places(at) {
+        for at in self.nodes.replicas(at) {
             self.remove_process(at, how, restart_us);
         }
         if let Some(journal) = journal {

@@ -29,7 +29,7 @@ impl World<'_> {
             let process = self.nodes[at].process.as_ref();
             process.is_some_and(|process| process.stages.consensus.core().is_leader())
         };
-        let leads_all = self.nodes.places(host).all(leads);
+        let leads_all = self.nodes.replicas(host).all(leads);
         let Some(process) = self.hosts[host].process.as_ref().filter(|_| leads_all) else {
             return false;
         };

@@ -13,7 +13,7 @@ use crate::warnings::{OrWarn, Survived};
 
 const FOUNDERS_NAME: &str = "founders";
 const HEAD: usize = 24;
-const PLACE: usize = 8;
+const SLOT_BYTES: usize = 8;
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr fndr\n");
 const IS_RESTORED: u8 = 1;
@@ -33,7 +33,7 @@ impl Founders {
     /// `None`: there is no file, or neither of its copies can be read. The peers have the same data.
     pub(crate) fn read<D: Dir>(dir: &D) -> Option<Self> {
         let decode = |bytes: &[u8; COPY_LEN]| {
-            let slots = bytes[HEAD..].chunks_exact(PLACE);
+            let slots = bytes[HEAD..].chunks_exact(SLOT_BYTES);
             let places = slots.take(bytes[14].into());
             Ok(Self {
                 founding: u64_at(bytes, 16),
@@ -54,7 +54,7 @@ impl Founders {
     pub(crate) fn publish<D: Dir>(&self, dir: &D, sync: bool) -> Result<(), StorageError> {
         let mut out = [0; COPY_LEN];
         let places = &self.places[..self.places.len().min(u8::MAX.into())];
-        for (slot, (id, address)) in out[HEAD..].chunks_exact_mut(PLACE).zip(places) {
+        for (slot, (id, address)) in out[HEAD..].chunks_exact_mut(SLOT_BYTES).zip(places) {
             slot[..4].copy_from_slice(&id.to_le_bytes());
             slot[4..].copy_from_slice(&address.to_le_bytes());
         }

@@ -45,8 +45,8 @@ impl ServiceName {
     /// `None`: the name is too long, or has a zero byte.
     pub fn new(name: &str) -> Option<Self> {
         let mut bytes = [0; Self::MAX];
-        let place = bytes.get_mut(..name.len())?;
-        place.copy_from_slice(name.as_bytes());
+        let field = bytes.get_mut(..name.len())?;
+        field.copy_from_slice(name.as_bytes());
         (!name.contains('\0')).then_some(Self(bytes))
     }
 

@@ -17,28 +17,28 @@ pub(super) struct NameFilter(OnceLock<Box<[AtomicU32]>>);
 impl NameFilter {
     pub(super) fn insert(&self, name: &[u8]) {
         let new = || (0..COUNTERS).map(|_| AtomicU32::new(0)).collect();
-        for at in places(name) {
+        for at in bit_indexes(name) {
             self.0.get_or_init(new)[at].fetch_add(1, Ordering::SeqCst);
         }
     }
 
     pub(super) fn remove(&self, name: &[u8]) {
         let counters = self.0.get().expect("the name was inserted");
-        for at in places(name) {
+        for at in bit_indexes(name) {
             counters[at].fetch_sub(1, Ordering::SeqCst);
         }
     }
 
     pub(super) fn may_contain(&self, name: &[u8]) -> bool {
         self.0.get().is_some_and(|counters| {
-            places(name)
+            bit_indexes(name)
                 .iter()
                 .all(|at| counters[*at].load(Ordering::SeqCst) > 0)
         })
     }
 }
 
-fn places(name: &[u8]) -> [usize; 4] {
+fn bit_indexes(name: &[u8]) -> [usize; 4] {
     let mut hasher = DefaultHasher::new();
     hasher.write(name);
     let hash = hasher.finish();

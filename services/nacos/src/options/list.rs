@@ -19,7 +19,7 @@ impl Options {
         lines: impl IntoIterator<Item = &'a str>,
     ) -> Result<(), String> {
         let lines = (1..).zip(lines);
-        let lines = lines.map(|(place, line)| (format!("server {place} of the list"), line));
+        let lines = lines.map(|(position, line)| (format!("server {position} of the list"), line));
         self.set_lines(lines.collect())
     }
 
@@ -47,8 +47,8 @@ impl Options {
             false => self.listen.port,
         };
         let mut earlier: Vec<(String, Server, bool)> = Vec::new();
-        for (place, (name, line)) in (1..).zip(lines) {
-            let new = server(place, line, default_port);
+        for (position, (name, line)) in (1..).zip(lines) {
+            let new = server(position, line, default_port);
             let new = new.map_err(|error| format!("{name}: {error}"))?;
             let (name, has_id) = (format!("{name} ({line})"), line.contains("id="));
             for (other_name, other, other_has_id) in &earlier {
@@ -116,7 +116,7 @@ impl Options {
     }
 }
 
-fn server(place: u32, line: &str, default_port: u16) -> Result<Server, String> {
+fn server(position: u32, line: &str, default_port: u16) -> Result<Server, String> {
     let (clients, options) = line.split_once('?').unwrap_or((line, ""));
     let is_of_address = |char: char| char.is_ascii_alphanumeric() || ".-_:[]%".contains(char);
     if let Some(other) = clients.chars().find(|char| !is_of_address(*char)) {
@@ -135,7 +135,7 @@ fn server(place: u32, line: &str, default_port: u16) -> Result<Server, String> {
             "{line}: an IPv6 address needs brackets, as in [fd00::1]:8848"
         ));
     }
-    let (mut id, mut raft_port) = (place, clients.port.checked_sub(RAFT_PORT_OFFSET));
+    let (mut id, mut raft_port) = (position, clients.port.checked_sub(RAFT_PORT_OFFSET));
     for option in options.split('&').filter(|option| !option.is_empty()) {
         let wrong = || format!("{line}: {option} is not a known option with a number");
         match option.split_once('=') {

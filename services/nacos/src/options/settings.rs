@@ -218,12 +218,12 @@ impl Options {
 /// The precedence of a setting within its source, if it sets the option with these names.
 fn precedence(setting: &Setting, names: &[&str]) -> Option<usize> {
     let key = letters(&setting.key);
-    let place = names.iter().rev().position(|name| letters(name) == key)?;
+    let index = names.iter().rev().position(|name| letters(name) == key)?;
     match names[0] {
         _ if !setting.is_in_force => None,
         TOKEN_KEY | TOKEN_SECONDS | LOGIN_SYSTEM => Some(0),
         // A file that no setting names may be another server's.
-        _ => (setting.source.0 > Rank::NearbyFile).then_some(place),
+        _ => (setting.source.0 > Rank::NearbyFile).then_some(index),
     }
 }
 

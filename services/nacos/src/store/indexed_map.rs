@@ -37,9 +37,9 @@ impl<K: Clone + Eq + Hash + Ord, V: Clone> Named<K, V> {
     {
         match self.values.entry(key.clone()) {
             Entry::Occupied(value) => value.into_mut(),
-            Entry::Vacant(place) => {
+            Entry::Vacant(slot) => {
                 self.keys.insert(key.clone());
-                place.insert(V::default())
+                slot.insert(V::default())
             }
         }
     }

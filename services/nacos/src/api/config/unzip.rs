@@ -101,9 +101,9 @@ fn charge_directory(archive: &[u8], max_entries: usize) -> Result<(), Damage> {
     };
     // An end record states the number of entries twice. The library reserves that many, unless the archive has fewer bytes.
     let stated = |signature: &'static [u8], offset: usize, length: usize| {
-        let places =
+        let offsets =
             find_iter(archive, signature).flat_map(|at| [at + offset, at + offset + length]);
-        let counts = places.map(|at| number(at, length));
+        let counts = offsets.map(|at| number(at, length));
         counts
             .filter(|count| *count <= archive.len())
             .max()

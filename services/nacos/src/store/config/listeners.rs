@@ -58,7 +58,7 @@ struct Entry {
 struct Request {
     client: Client,
     known: Vec<Known>,
-    /// The place of the configuration that has changed, or one of the two below.
+    /// The index of the configuration that has changed, or one of the two below.
     changed: AtomicU32,
     wake: Notify,
 }
