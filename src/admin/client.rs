@@ -12,7 +12,7 @@ use crate::types::NodeId;
 /// The longest answer: the status of thousands of groups.
 const MAX_ANSWER_BYTES: usize = 256 << 20;
 /// How much longer than the host a client waits.
-const GRACE: Duration = Duration::from_secs(2);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
 /// A connection to a host; see the [module](crate::admin).
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl Client {
     /// # Errors
     /// The connection is lost, or the answer cannot be read: connect again. The request may have been executed.
     pub fn ask(&mut self, request: &Request) -> io::Result<Answer> {
-        let limit = request.limit() + GRACE;
+        let limit = request.limit() + TIMEOUT_MARGIN;
         self.connection
             .send_unless_stalled(&serde_json::to_vec(request)?, limit)?;
         let answer = self.connection.receive_unless_stalled(limit)?;
@@ -77,7 +77,7 @@ impl Client {
     /// # Errors
     /// As [`ask`](Client::ask), and the error of `to`. Connect again.
     pub fn export_snapshot(&mut self, request: &Request, to: &mut dyn Write) -> io::Result<Answer> {
-        let limit = request.limit() + GRACE;
+        let limit = request.limit() + TIMEOUT_MARGIN;
         let request = serde_json::to_vec(request)?;
         self.connection.send_unless_stalled(&request, limit)?;
         loop {

@@ -14,7 +14,7 @@ use crate::admin::message::{Answer, Command, Request};
 use crate::admin::report::{GroupReport, HostReport, MemberReport};
 
 /// How long a host may take to accept a connection, and to report its status.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before something is tried again.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
@@ -340,7 +340,7 @@ impl Hosts {
     /// Fetches the report of `group` from a host that has answered before.
     pub(super) fn report(&mut self, node: u32, group: u32) -> Option<GroupReport> {
         let mut request = Request::new(Command::Status { detail: false }).of_group(group);
-        request.limit_ms = ANSWER_LIMIT.as_millis() as u64;
+        request.limit_ms = ANSWER_TIMEOUT.as_millis() as u64;
         match self.send(node, &request) {
             Ok(Answer::Status(host)) => host.group(group).cloned(),
             _ => None,
@@ -435,8 +435,8 @@ impl Hosts {
 
 fn ask_one(addr: &str, guard: &Guard, detail: bool) -> io::Result<(Client, HostReport)> {
     let mut request = Request::new(Command::Status { detail });
-    request.limit_ms = ANSWER_LIMIT.as_millis() as u64;
-    let mut client = Client::connect(addr, guard, ANSWER_LIMIT)?;
+    request.limit_ms = ANSWER_TIMEOUT.as_millis() as u64;
+    let mut client = Client::connect(addr, guard, ANSWER_TIMEOUT)?;
     match client.ask(&request)? {
         Answer::Status(report) => Ok((client, report)),
         other => Err(io::Error::other(format!("unexpected answer: {other:?}"))),

@@ -8,7 +8,7 @@ use crate::admin::report::{HostReport, MemberReport};
 use crate::error::{ChangeError, SnapshotError, TransferError};
 
 /// The timeout of a request unless another one is set.
-const LIMIT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first byte of a message that is not JSON, but the next bytes of a file.
 pub(super) const PART_OF_FILE: u8 = 0;
@@ -35,7 +35,7 @@ impl Request {
         Self {
             group: None,
             backup_of_group: None,
-            limit_ms: LIMIT.as_millis() as u64,
+            limit_ms: DEFAULT_TIMEOUT.as_millis() as u64,
             command,
         }
     }

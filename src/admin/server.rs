@@ -15,17 +15,17 @@ use crate::types::{Member, NodeId};
 /// Clients that are served at a time. Further ones are closed at once.
 const MAX_CLIENTS: usize = 32;
 /// A client that asks nothing for this long is closed.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a client's first request, which the tool sends at once.
-const SILENT: Duration = Duration::from_secs(5);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Refused clients are logged this often.
-const REFUSALS: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A client that takes nothing of its answer for this long is closed.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that takes nothing of a backup for this long is closed.
-const STALLED: Duration = Duration::from_secs(30);
+const BACKUP_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest timeout of a request.
-const LONGEST: Duration = Duration::from_secs(3600);
+const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The groups of a host that clients can reach.
 #[derive(Debug, Default)]
@@ -124,7 +124,7 @@ impl Server {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if refusals
             .logged
-            .is_some_and(|logged| logged.elapsed() < REFUSALS)
+            .is_some_and(|logged| logged.elapsed() < REFUSAL_LOG_INTERVAL)
         {
             refusals.suppressed += 1;
             return;
@@ -178,9 +178,9 @@ impl Session {
     }
 
     fn serve(&self, mut client: net::Client) -> io::Result<()> {
-        let mut limit = SILENT;
+        let mut limit = FIRST_REQUEST_TIMEOUT;
         while let Some(message) = client.receive(Instant::now() + limit)? {
-            limit = IDLE;
+            limit = IDLE_TIMEOUT;
             let answer = match serde_json::from_slice::<Request>(&message) {
                 Ok(request) => match request.command {
                     Command::ExportSnapshot { stale } => self.export(&request, stale, &mut client),
@@ -190,7 +190,7 @@ impl Session {
                     "the request cannot be read, the tool may be of another version: {error}"
                 )),
             };
-            client.send_unless_stalled(&serde_json::to_vec(&answer)?, PATIENCE)?;
+            client.send_unless_stalled(&serde_json::to_vec(&answer)?, ANSWER_WRITE_TIMEOUT)?;
         }
         Ok(())
     }
@@ -212,7 +212,10 @@ impl Session {
             },
             (_, None) => Answer::refused("the command needs a group"),
             (command, Some(group)) => match self.nodes.get(group) {
-                Some(node) => execute(node.with_timeout(request.limit().min(LONGEST)), command),
+                Some(node) => execute(
+                    node.with_timeout(request.limit().min(MAX_REQUEST_TIMEOUT)),
+                    command,
+                ),
                 None => self.not_open(group),
             },
         }
@@ -230,7 +233,7 @@ impl Session {
         let Some(node) = self.nodes.get(group) else {
             return self.not_open(group);
         };
-        let node = node.with_timeout(request.limit().min(LONGEST));
+        let node = node.with_timeout(request.limit().min(MAX_REQUEST_TIMEOUT));
         let caught_up = match stale {
             true => None,
             false => Some(node.until_caught_up()),
@@ -289,7 +292,8 @@ struct FileParts<'a> {
 impl Write for FileParts<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let message = [&[PART_OF_FILE], bytes].concat();
-        self.client.send_unless_stalled(&message, STALLED)?;
+        self.client
+            .send_unless_stalled(&message, BACKUP_WRITE_TIMEOUT)?;
         Ok(bytes.len())
     }
 

@@ -19,7 +19,7 @@ use crate::types::{Index, NodeId};
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest wait for a member's answer, and for a transfer. Then the next group has its turn.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a group is left alone after a failed transfer, which may have paused its commands.
 const BACKOFF: Duration = Duration::from_secs(10);
 
@@ -115,12 +115,12 @@ impl Rounds {
     /// Lets `to` lead if it is fit, and has applied `index`.
     fn attempt(&mut self, group: u32, to: NodeId, index: Index) -> Attempt {
         let answer = self.movable(group).and_then(|node| ask(&node, to, index));
-        let is_ready = answer.is_some_and(|answer| answer.recv_timeout(PATIENCE) == Ok(true));
+        let is_ready = answer.is_some_and(|answer| answer.recv_timeout(STEP_TIMEOUT) == Ok(true));
         let node = self.movable(group).filter(|_| is_ready);
         let Some(Ok(pending)) = node.map(|node| node.move_leadership(Some(to), false)) else {
             return Attempt::NotReady;
         };
-        if matches!(pending.wait_timeout(PATIENCE), Ok(Ok(leader)) if leader.id == to) {
+        if matches!(pending.wait_timeout(STEP_TIMEOUT), Ok(Ok(leader)) if leader.id == to) {
             return Attempt::Moved;
         }
         self.failed.insert(group, Instant::now());

@@ -19,7 +19,7 @@ use crate::types::Index;
 use crate::util::clock::Clock;
 
 /// How often a writer is flushed while the snapshot is taken.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before another caller's snapshot is awaited again.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -111,11 +111,11 @@ impl WeakNode {
             let mut pending = node.call_for_snapshot(true)?;
             drop(node);
             let taken = loop {
-                if flushed.elapsed() >= SIGN_OF_LIFE {
+                if flushed.elapsed() >= KEEPALIVE_INTERVAL {
                     to.flush().map_err(failed)?;
                     flushed = Instant::now();
                 }
-                match pending.wait_timeout(SIGN_OF_LIFE) {
+                match pending.wait_timeout(KEEPALIVE_INTERVAL) {
                     Ok(taken) => break taken,
                     Err(waits) => pending = waits,
                 }

@@ -684,7 +684,7 @@ impl Inner {
 }
 
 /// How long dropping the last handle waits for the node's threads.
-const DROP_LIMIT: Duration = Duration::from_secs(1);
+const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Drop for Inner {
     fn drop(&mut self) {
@@ -693,7 +693,7 @@ impl Drop for Inner {
             return;
         }
         let (node, group) = self.shared.ids();
-        match self.ending.wait(DROP_LIMIT) {
+        match self.ending.wait(DROP_TIMEOUT) {
             Ok(()) => {
                 self.join();
                 if let Some(fault) = self.shared.fault() {

@@ -9,7 +9,7 @@ use ringbuf::Waker;
 use crate::request::own_thread;
 
 /// How long a thread that has polled the driver waits for another one to take it over.
-const HANDOVER: Duration = Duration::from_millis(100);
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Driving {
@@ -87,16 +87,17 @@ impl Driving {
     /// Whether a wait of this thread for `limit` would stall the host. The move of a driver to another thread shows only with its
     /// next poll, so a thread's first call waits for that. A wait that is shorter than that is let through.
     pub(crate) fn would_stall(&self, limit: Duration) -> bool {
-        if limit < HANDOVER || !self.is_this_thread() {
+        if limit < HANDOVER_TIMEOUT || !self.is_this_thread() {
             return false;
         }
         let (thread, begin) = (own_thread::thread(), Instant::now());
         while self.is_this_thread() {
-            if self.keeper.load(Ordering::Relaxed) == thread || begin.elapsed() >= HANDOVER {
+            if self.keeper.load(Ordering::Relaxed) == thread || begin.elapsed() >= HANDOVER_TIMEOUT
+            {
                 self.keeper.store(thread, Ordering::Relaxed);
                 return true;
             }
-            std::thread::sleep(HANDOVER / 100);
+            std::thread::sleep(HANDOVER_TIMEOUT / 100);
         }
         false
     }

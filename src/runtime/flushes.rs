@@ -63,7 +63,7 @@ mod tests {
     use super::*;
     use crate::entry::KIND_COMMAND;
 
-    const LOST: Duration = Duration::from_secs(60);
+    const WAKE_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn a_flush_ends_one_sleep_however_long_it_takes() {
@@ -84,7 +84,7 @@ mod tests {
 
         let (begin, mut sleeps) = (Instant::now(), 0);
         let mut is_durable = || log.poll_flush().expect("the disk works") == FlushState::Done;
-        while sleeper.sleep(&mut is_durable, || flushes.sleep(LOST)) {
+        while sleeper.sleep(&mut is_durable, || flushes.sleep(WAKE_UP_TIMEOUT)) {
             env.reap();
             sleeps += 1;
         }
@@ -93,7 +93,7 @@ mod tests {
 
         sleeper.announce();
         sleeper.waker().wake();
-        flushes.sleep(LOST);
-        assert!(begin.elapsed() < LOST, "a wake-up was lost");
+        flushes.sleep(WAKE_UP_TIMEOUT);
+        assert!(begin.elapsed() < WAKE_UP_TIMEOUT, "a wake-up was lost");
     }
 }

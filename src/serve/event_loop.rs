@@ -41,7 +41,7 @@ const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
 /// waits behind its requests. It is far below any useful `connection_timeout` of a client.
 const MAX_UNANSWERED_US: u64 = 100_000;
 /// The interval at which timeouts are checked and idle buffers released.
-const TICK: Duration = Duration::from_millis(500);
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which a node that is about to be fit is checked.
 const SETTLING_TICK: Duration = Duration::from_millis(10);
 /// The most new connections, and the most answers, in one turn.
@@ -218,7 +218,7 @@ impl EventLoop {
                 return;
             }
             if self.now_us >= next_tick_us {
-                next_tick_us = self.now_us + micros(TICK);
+                next_tick_us = self.now_us + micros(TICK_INTERVAL);
                 self.tick();
             }
             self.wait();
@@ -528,7 +528,7 @@ impl EventLoop {
         let tick = if self.role.is_settling {
             SETTLING_TICK
         } else {
-            TICK
+            TICK_INTERVAL
         };
         if !(is_idle
             && self

@@ -30,7 +30,7 @@ Keys:
 /// Width and height of the text that `--once` prints.
 const ONCE: (u16, u16) = (80, 24);
 /// How often the screen is drawn, and keys are read.
-const FRAME: Duration = Duration::from_millis(50);
+const FRAME_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
@@ -109,7 +109,7 @@ fn keep_drawing(
 ) -> std::io::Result<()> {
     let mut model = Model::default();
     loop {
-        match looks.recv_timeout(FRAME) {
+        match looks.recv_timeout(FRAME_INTERVAL) {
             Ok((at, Ok(survey))) => model.add(at, survey),
             Ok((_, Err(problem))) => model.problem = Some(problem),
             Err(RecvTimeoutError::Timeout) => {}

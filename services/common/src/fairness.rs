@@ -18,7 +18,7 @@ const MAX_GAP: Duration = Duration::from_millis(1);
 /// The time of a request includes waits for disks and peers, which delay nobody else.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// A connection counts as heavy for this long after a heavy request.
-const HEAVY_FOR: Duration = Duration::from_secs(2);
+const HEAVY_PERIOD: Duration = Duration::from_secs(2);
 
 /// The requests of connections that are not heavy.
 #[derive(Debug, Default)]
@@ -98,7 +98,8 @@ impl Pace {
     /// Whether the connection has had a heavy request recently.
     #[inline]
     pub fn is_heavy(&self, now: Instant) -> bool {
-        self.last_heavy.is_some_and(|it| now - it.time < HEAVY_FOR)
+        self.last_heavy
+            .is_some_and(|it| now - it.time < HEAVY_PERIOD)
     }
 }
 

@@ -16,7 +16,7 @@ const MIN_SNAPSHOT_BYTES_PER_SECOND: u64 = 10_000;
 /// With a longer timeout, pings would be too rare for a peer that has the default.
 const MAX_CONNECTION_TIMEOUT: Duration = Duration::from_secs(9);
 /// With rarer heartbeats, a follower that still has the default election timeout would campaign.
-const MAX_HEARTBEAT: Duration = Duration::from_millis(300);
+const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The election timeout and the rate of snapshots of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Timing {
     pub fn apply(self, node: Builder) -> Builder {
         let election = self.election();
         node.election_timeout(election)
-            .heartbeat((election / 10 > MAX_HEARTBEAT).then_some(MAX_HEARTBEAT))
+            .heartbeat((election / 10 > MAX_HEARTBEAT_INTERVAL).then_some(MAX_HEARTBEAT_INTERVAL))
             .proposal_timeout(self.request_timeout(PROPOSAL_TIMEOUT))
             // A broken connection to the leader starts an election early.
             .connection_timeout(election.clamp(CONNECTION_TIMEOUT, MAX_CONNECTION_TIMEOUT))
@@ -127,7 +127,7 @@ mod tests {
         let election = Duration::from_secs(8);
         let expected = node()
             .election_timeout(election)
-            .heartbeat(MAX_HEARTBEAT)
+            .heartbeat(MAX_HEARTBEAT_INTERVAL)
             .proposal_timeout(4 * election)
             .connection_timeout(election)
             .snapshot_bytes_per_second(2_000_000);
@@ -142,11 +142,11 @@ mod tests {
         let election = Duration::from_secs(20);
         let expected = node()
             .election_timeout(election)
-            .heartbeat(MAX_HEARTBEAT)
+            .heartbeat(MAX_HEARTBEAT_INTERVAL)
             .proposal_timeout(4 * election)
             .connection_timeout(MAX_CONNECTION_TIMEOUT);
         assert_applies_as(timing, expected);
-        assert!(3 * MAX_HEARTBEAT < ELECTION_TIMEOUT);
+        assert!(3 * MAX_HEARTBEAT_INTERVAL < ELECTION_TIMEOUT);
     }
 
     #[test]

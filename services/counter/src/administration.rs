@@ -20,7 +20,7 @@ use crate::servers::Servers;
 /// Limit on commands in flight; further ones are refused.
 const MAX_RUNNING: usize = 16;
 /// How long a command waits for a leader, for another change to end, or for a new node that does not answer.
-const PATIENCE: Duration = Duration::from_secs(15);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The group of the counters.
 const GROUP: u32 = 0;
@@ -104,7 +104,7 @@ fn run_command(node: &Node, guard: &Guard, command: &Command) -> Reply {
     let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|one| one.id == status.id);
     let addrs = own.into_iter().chain(others);
     let addrs: Vec<String> = addrs.map(|member| member.addr.clone()).collect();
-    let mut hosts = Hosts::new(&addrs, guard.clone(), PATIENCE);
+    let mut hosts = Hosts::new(&addrs, guard.clone(), COMMAND_TIMEOUT);
     let done = match command {
         Command::Change(change) => hosts.change_members(GROUP, change, None),
         Command::TakeBack => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ringraft::{Node, Status, Unfit};
 
 /// How long a node may take to show that it has caught up. Probes usually wait for a second or longer.
-const LIMIT: Duration = Duration::from_millis(800);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Whether the node is [fit](Node::fitness), and is not [recovering](Status::why_recovering): an
 /// orchestrator stops the next node once this one is ready. Blocks for less than a second.
@@ -20,7 +20,7 @@ pub fn readiness(node: &Node) -> Result<(), String> {
     if let Some(reason) = obstacle(&status) {
         return Err(reason);
     }
-    let node = node.with_timeout(LIMIT);
+    let node = node.with_timeout(CATCH_UP_TIMEOUT);
     let caught_up = node.until_caught_up().and_then(|pending| pending.wait());
     readiness_after_round(&node, caught_up.is_ok())
 }

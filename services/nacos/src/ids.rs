@@ -21,7 +21,7 @@ use ringraft::{Guard, Member, Status, StoredNode};
 use crate::options::{Options, Server};
 
 /// How long another server may take.
-pub(crate) const LIMIT: Duration = Duration::from_secs(1);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The only group of a server.
 pub(crate) const GROUP: u32 = 0;
 
@@ -178,14 +178,15 @@ impl Witness {
 
 /// The state of the server whose address for the other servers this is. Blocks.
 pub(crate) fn ask(addr: &str, guard: &Guard) -> Result<(Client, GroupReport), String> {
-    let mut client = Client::connect(addr, guard, LIMIT).map_err(|error| error.to_string())?;
+    let mut client =
+        Client::connect(addr, guard, PEER_TIMEOUT).map_err(|error| error.to_string())?;
     report_of(&mut client).map(|report| (client, report))
 }
 
 /// The state of a connected server. Blocks.
 pub(crate) fn report_of(client: &mut Client) -> Result<GroupReport, String> {
     let mut request = Request::new(Command::Status { detail: false }).of_group(GROUP);
-    request.limit_ms = LIMIT.as_millis() as u64;
+    request.limit_ms = PEER_TIMEOUT.as_millis() as u64;
     match client.ask(&request).map_err(|error| error.to_string())? {
         Answer::Status(host) => {
             let report = host.groups.into_iter().find(|report| report.group == GROUP);

@@ -31,7 +31,7 @@ use crate::api::{access, config, enveloped, monitoring, naming, raftcore};
 use crate::app::connections::Connections;
 use crate::app::cost::Budgets;
 use crate::app::{App, Local};
-use crate::http::connection::{self, HEAD_LIMIT};
+use crate::http::connection::{self, HEAD_TIMEOUT};
 use crate::http::parameters::{MAX_CONTENT, Peer};
 use crate::ids::Assigned;
 use crate::options::{Options, Probes, Server};
@@ -46,13 +46,13 @@ const MAX_CONNECTIONS: usize = 50_000;
 /// Clients add this to the port that they are given, and speak gRPC there.
 const GRPC_PORT_OFFSET: u16 = 1_000;
 /// A port for gRPC that is taken is tried again so often.
-const BIND_RETRY: Duration = Duration::from_secs(1);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for requests in flight when the server shuts down.
-const END_LIMIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A server that has guessed the ids asks the others for theirs so often.
-const SURVEY: Duration = Duration::from_secs(1);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// The server looks for a signal to stop so often.
-const STOP_CHECK: Duration = Duration::from_millis(50);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// All options of a server: [`Options`], and those that came after its fields were fixed.
 #[derive(Clone, Debug)]
@@ -227,7 +227,9 @@ fn run(
     let shared = Arc::new(Shared::default());
     let node = setup.timing.apply(node_builder(&options, listening)?);
     setup.timing.log();
-    let request_timeout = setup.timing.request_timeout(crate::options::LIMIT);
+    let request_timeout = setup
+        .timing
+        .request_timeout(crate::options::REQUEST_TIMEOUT);
     let node = node.proposal_timeout(request_timeout);
     let node = match &setup.pod {
         Some(pod) => pod.apply(node).cluster(pod.cluster_name()),
@@ -326,7 +328,7 @@ async fn until_listening(
         if let Ok(listener) = bound {
             return listener;
         }
-        sleep(BIND_RETRY).await;
+        sleep(BIND_RETRY_INTERVAL).await;
         bound = listen_for_grpc(http, port).await;
     }
 }
@@ -370,7 +372,7 @@ async fn revise_ids(app: Arc<App>, listed: Option<Arc<Options>>) -> Vec<Server> 
     while let Some(listed) = &listed
         && listed.servers.len() > 1
     {
-        sleep(SURVEY).await;
+        sleep(SURVEY_INTERVAL).await;
         let (running, listed, status) = (app.clone(), listed.clone(), app.node.status());
         if status.last == 0 {
             let revised = spawn_blocking(move || ids::revised(&listed, &running.options)).await;
@@ -399,7 +401,7 @@ async fn accept(
 ) -> Option<Vec<Server>> {
     let signalled = async {
         while !stop.load(Ordering::Relaxed) {
-            sleep(STOP_CHECK).await;
+            sleep(STOP_CHECK_INTERVAL).await;
         }
     };
     let mut watch = app.node.watch();
@@ -446,10 +448,10 @@ async fn accept(
     let sent_away = async {
         while !app.connections.all().is_empty() {
             app.connections.send_all_away();
-            sleep(STOP_CHECK).await;
+            sleep(STOP_CHECK_INTERVAL).await;
         }
     };
-    let _ = timeout(END_LIMIT, async {
+    let _ = timeout(SHUTDOWN_TIMEOUT, async {
         tokio::join!(sent_away, graceful.shutdown())
     })
     .await;
@@ -557,7 +559,7 @@ async fn handshake(
     client: SocketAddr,
     tls: Arc<ServerConfig>,
 ) -> Option<TlsStream<TcpStream>> {
-    match timeout(HEAD_LIMIT, TlsAcceptor::from(tls).accept(stream)).await {
+    match timeout(HEAD_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
         Ok(Ok(stream)) => return Some(stream),
         Ok(Err(error)) => clients::failed(client, &error),
         Err(_) => clients::cut_off(client, "its TLS handshake has timed out"),

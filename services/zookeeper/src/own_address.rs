@@ -27,7 +27,7 @@ use crate::protocol::reconfiguration::lines;
 use crate::protocol::server_line::{ServerLine, is_wildcard, node_id};
 
 /// How long another server may take.
-const LIMIT: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -88,7 +88,8 @@ fn learn(setup: &Setup, port: u16, stop: &AtomicBool) -> Result<Option<String>, 
     let stored = directory.and_then(stored_address);
     if let Some(addr) = choose(&survey.ask_all(), stored.as_ref()) {
         // The old machine of a server that has moved hears of the new address too.
-        let runs_there = || peer::find(node_id(config.id), &addr, &survey.guard, LIMIT).is_some();
+        let runs_there =
+            || peer::find(node_id(config.id), &addr, &survey.guard, PEER_TIMEOUT).is_some();
         let is_left_behind = |own: &String| *own != addr && runs_there();
         return Ok(Some(stored.filter(is_left_behind).unwrap_or(addr)));
     }
@@ -180,13 +181,13 @@ impl Survey<'_> {
 
     /// The address at which that server dials this one.
     fn ask(&self, other: &ServerLine) -> Option<String> {
-        let mut client = Client::connect(&other.addr, &self.guard, LIMIT).ok()?;
+        let mut client = Client::connect(&other.addr, &self.guard, PEER_TIMEOUT).ok()?;
         let is_foreign = |own| ![own, WAITING].contains(&client.cluster());
         if client.node() != node_id(other.id) || self.cluster.is_some_and(is_foreign) {
             return None;
         }
         let mut request = Request::new(Command::Status { detail: false }).of_group(GROUP);
-        request.limit_ms = LIMIT.as_millis() as u64;
+        request.limit_ms = PEER_TIMEOUT.as_millis() as u64;
         let own = self.config.id;
         match client.ask(&request).ok()? {
             Answer::Status(host) => {
@@ -214,7 +215,7 @@ impl Survey<'_> {
 
     /// Every request gets the same answer, which an operator's tool prints too.
     fn answer(&self, mut client: net::Client) -> std::io::Result<()> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + PEER_TIMEOUT;
         client.receive(deadline)?;
         let why = format!(
             "this server waits until another one names its address. Its list:\n{}",

@@ -26,7 +26,7 @@ use crate::wire::time::TimeMessage;
 /// How long a leader's wall clock has to disagree with log time before it counts.
 const PATIENCE_US: u64 = 60_000_000;
 /// A larger difference between log time and the wall clock is logged.
-const WARN_ABOVE: Duration = Duration::from_secs(60);
+const MAX_UNLOGGED_SKEW: Duration = Duration::from_secs(60);
 /// How long a leader uses a reference.
 const REFERENCE_US: u64 = 1_000_000;
 /// The pause before a question for the time is repeated.
@@ -342,8 +342,8 @@ impl LogClock {
     /// Logs once that log time and the wall clock differ, and once that they agree again.
     fn compare(&mut self, wall_us: u64) {
         let difference = Duration::from_micros(self.last_us.abs_diff(wall_us));
-        let differs = difference > WARN_ABOVE;
-        if differs == self.warned || (self.warned && difference > WARN_ABOVE / 2) {
+        let differs = difference > MAX_UNLOGGED_SKEW;
+        if differs == self.warned || (self.warned && difference > MAX_UNLOGGED_SKEW / 2) {
             return;
         }
         self.warned = differs;

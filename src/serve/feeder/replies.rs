@@ -15,7 +15,7 @@ const MAX_ITEMS_BYTES: usize = 4 << 20;
 /// The most bytes of long batches that are kept beside the one that was used last.
 const MAX_KEPT_BYTES: usize = 128 << 20;
 /// A long batch is kept for so long after its last use: enough for a reply on a link of 2 Mbit/s.
-const KEPT_FOR: Duration = Duration::from_secs(20);
+const BATCH_RETENTION_TIME: Duration = Duration::from_secs(20);
 
 struct LongBatch {
     outputs_only: bool,
@@ -36,7 +36,7 @@ impl Replies {
         };
         let mut batch = self.0.remove(self.0.iter().position(has_it)?)?;
         let reply = batch.replies[&fetch.position].clone();
-        batch.expires = Instant::now() + KEPT_FOR;
+        batch.expires = Instant::now() + BATCH_RETENTION_TIME;
         self.0.push_back(batch);
         Some(reply)
     }
@@ -78,7 +78,7 @@ impl Replies {
         self.0.push_back(LongBatch {
             outputs_only: fetch.outputs_only,
             replies,
-            expires: Instant::now() + KEPT_FOR,
+            expires: Instant::now() + BATCH_RETENTION_TIME,
         });
         self.kept(fetch)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::journal::direct::GatheredLock;
 use crate::journal::gathered::Writing;
-use crate::journal::thread::{IDLE, Next, Progress};
+use crate::journal::thread::{IDLE_TIMEOUT, Next, Progress};
 use crate::journal::{Core, Journal, JournalOptions, locked};
 use crate::medium::Dir;
 
@@ -68,7 +68,7 @@ impl<F> StandIn<F> {
             (_, State::Reaping) => ThreadWaits::Disk,
             (_, State::Asleep { wakes }) if *wakes == self.wakes() => ThreadWaits::WakeUp,
             (_, State::AsleepUntilIdle { wakes, .. }) if *wakes == self.wakes() => {
-                ThreadWaits::Timeout(IDLE)
+                ThreadWaits::Timeout(IDLE_TIMEOUT)
             }
             _ => ThreadWaits::Processor,
         }

@@ -14,7 +14,7 @@ use crate::journal::{Core, locked};
 use crate::medium::{Dir, File};
 
 /// A journal that is not used for so long writes everything back.
-pub(super) const IDLE: Duration = Duration::from_secs(1);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state that the thread keeps between two steps.
 pub(super) struct Progress<F> {
@@ -39,7 +39,7 @@ pub(super) enum Next<'a, D: Dir> {
     Reap,
     /// Sleeps until it is woken.
     Sleep(GatheredLock<'a, D>),
-    /// Sleeps until it is woken, for [`IDLE`] at most. Direct writes do not wake it.
+    /// Sleeps until it is woken, for [`IDLE_TIMEOUT`] at most. Direct writes do not wake it.
     SleepUntilIdle(GatheredLock<'a, D>),
     End,
 }
@@ -71,7 +71,7 @@ impl<D: Dir> Core<D> {
                 }
                 Next::SleepUntilIdle(gathered) => {
                     let next = gathered.next;
-                    let waited = self.changed.wait_timeout(gathered, IDLE);
+                    let waited = self.changed.wait_timeout(gathered, IDLE_TIMEOUT);
                     let (gathered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
                     if timeout.timed_out() {
                         self.on_timeout(gathered, next);
@@ -136,7 +136,7 @@ impl<D: Dir> Core<D> {
         Next::Step
     }
 
-    /// The thread has slept for [`IDLE`]. `next` was the number of the next entry before that.
+    /// The thread has slept for [`IDLE_TIMEOUT`]. `next` was the number of the next entry before that.
     pub(super) fn on_timeout(self: &Arc<Self>, gathered: GatheredLock<'_, D>, next: u64) {
         let (is_idle, writing, is_due) = (gathered.next == next, gathered.writing, gathered.is_due);
         drop(gathered);

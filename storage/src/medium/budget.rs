@@ -27,7 +27,7 @@ const IDLE_AFTER_US: u64 = 250_000;
 /// A suspension of the pauses lasts this long, unless it is renewed.
 const SUSPENSION_US: u64 = 1_000_000;
 /// A job that sleeps checks at this interval whether it has become urgent.
-const CHECK_EVERY: Duration = Duration::from_millis(2);
+const URGENCY_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The state that the logs and the bulk jobs of a host share. Times count from `epoch`.
 #[derive(Debug)]
@@ -137,7 +137,7 @@ impl Throttle {
         while let Some(left) = end.checked_duration_since(Instant::now())
             && pauses()
         {
-            std::thread::sleep(left.min(CHECK_EVERY));
+            std::thread::sleep(left.min(URGENCY_CHECK_INTERVAL));
         }
     }
 

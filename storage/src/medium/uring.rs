@@ -13,7 +13,7 @@
 //! Which errors are temporary:
 //! - `io_uring_enter`, which submits requests, may return EINTR, EAGAIN (out of memory) or EBUSY (too many unread
 //!   completions). Then the kernel has accepted no request, or only some; the rest is still in the ring. Completions
-//!   are read, and the call is repeated. After [`MAX_REFUSAL`] all flushes fail, with an error that says so.
+//!   are read, and the call is repeated. After [`REFUSAL_TIMEOUT`] all flushes fail, with an error that says so.
 //! - A flush that completes with EINTR did not run to its end. It has not reported an error: the kernel keeps one for
 //!   the next flush of the file. So the file is flushed again, a bounded number of times. The standard library does the
 //!   same for the thread's `fdatasync`.
@@ -41,7 +41,7 @@ use crate::medium::ticket::{Request, Ticket};
 const SLOTS: usize = 64;
 
 /// How long the kernel may refuse requests before all flushes fail.
-const MAX_REFUSAL: Duration = Duration::from_secs(10);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause before requests that the kernel refused are submitted again.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
@@ -253,10 +253,10 @@ impl Uring {
                     self.is_refused.store(true, Ordering::Relaxed);
                     let mut requests = self.requests();
                     let since = *requests.refused_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= MAX_REFUSAL {
+                    if since.elapsed() >= REFUSAL_TIMEOUT {
                         let text = format!(
                             "io_uring has accepted no flush for {} s: {e}; FlushBackend::Thread works without io_uring",
-                            MAX_REFUSAL.as_secs()
+                            REFUSAL_TIMEOUT.as_secs()
                         );
                         return self.fail(requests, io::Error::new(e.kind(), text).into());
                     }
@@ -472,7 +472,7 @@ mod tests {
         let file = Disk::new(dir.path()).create("f", 8192).expect("created");
         *uring.test_errors.lock().expect("no panic") = [Errno::AGAIN; 3].into();
         let tickets = [(); 2].map(|()| start(&uring, vec![file.clone()]));
-        let since = Instant::now().checked_sub(MAX_REFUSAL);
+        let since = Instant::now().checked_sub(REFUSAL_TIMEOUT);
         if since.is_none() {
             return crate::tests::skip("this machine has only just started");
         }

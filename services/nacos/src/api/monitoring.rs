@@ -23,7 +23,7 @@ use crate::http::envelope::{Style, refuse};
 use crate::store::naming::names::short_name;
 
 /// How long a server may take to show that it has caught up. Probes usually wait for a second.
-const PROBE_LIMIT: Duration = Duration::from_millis(800);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The routes below `/v1`.
 pub(crate) fn routes() -> Router<Arc<App>> {
@@ -86,7 +86,7 @@ async fn readiness(State(app): State<Arc<App>>, style: Style) -> Result<Response
 
 async fn is_ready(app: &App) -> bool {
     let is_ready = async {
-        let has_caught_up = matches!(timeout(PROBE_LIMIT, app.read_barrier()).await, Ok(Ok(())));
+        let has_caught_up = matches!(timeout(PROBE_TIMEOUT, app.read_barrier()).await, Ok(Ok(())));
         readiness_after_round(&app.node, has_caught_up).is_ok()
     };
     app.is_serving() && app.serves_grpc() && is_ready.await

@@ -8,7 +8,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use super::App;
-use crate::ids::{LIMIT, ask};
+use crate::ids::{PEER_TIMEOUT, ask};
 
 /// The result of a survey counts for this time, however many clients ask.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -33,7 +33,10 @@ impl App {
             return silent.map(|peer| peer.id).collect();
         }
         let survey = &mut *self.liveness.0.lock().await;
-        if survey.begun.is_none_or(|at| at.elapsed() > LIMIT + MAX_AGE) {
+        if survey
+            .begun
+            .is_none_or(|at| at.elapsed() > PEER_TIMEOUT + MAX_AGE)
+        {
             *survey = Survey {
                 begun: Some(Instant::now()),
                 ..Survey::default()
@@ -46,7 +49,7 @@ impl App {
                 );
                 let answers = spawn_blocking(move || ask(&addr, &guard).is_ok());
                 survey.questions.spawn(async move {
-                    (!matches!(timeout(LIMIT, answers).await, Ok(Ok(true)))).then_some(id)
+                    (!matches!(timeout(PEER_TIMEOUT, answers).await, Ok(Ok(true)))).then_some(id)
                 });
             }
         }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::token::mac;
 use crate::error::Refusal;
-use crate::options::LIMIT;
+use crate::options::REQUEST_TIMEOUT;
 use crate::store::access::state::Secret;
 
 const AT_A_TIME: usize = 2;
@@ -49,7 +49,7 @@ impl Passwords {
         &self,
         compute: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
-        let turn = timeout(LIMIT, self.turns.clone().acquire_owned()).await;
+        let turn = timeout(REQUEST_TIMEOUT, self.turns.clone().acquire_owned()).await;
         let Ok(Ok(turn)) = turn else {
             return Err(Refusal::down());
         };

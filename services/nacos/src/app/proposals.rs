@@ -14,7 +14,7 @@ use crate::store::version::Version;
 /// Most changes are shorter. The memory of others grows.
 const USUAL_BYTES: usize = 2 << 10;
 /// How long a change waits for the cluster to have its version. Clients of gRPC wait for 3 s.
-const VERSION_LIMIT: Duration = Duration::from_secs(2);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl App {
     /// Proposes a change, and returns its answer once it is durable and applied here. It is proposed again only after it is certain that
@@ -65,13 +65,13 @@ impl App {
         if version == Version::BASE {
             return Ok(());
         }
-        let deadline = Instant::now() + VERSION_LIMIT;
+        let deadline = Instant::now() + VERSION_TIMEOUT;
         while self.shared.state().version < version {
             if Instant::now() >= deadline {
                 let text = "this request needs all servers of the cluster to run this version: upgrade or start the others";
                 return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text));
             }
-            sleep(VERSION_LIMIT / 100).await;
+            sleep(VERSION_TIMEOUT / 100).await;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use crate::store::naming::views::ListRequest;
 /// A service that changes all the time is pushed so often.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// A datagram without an answer is repeated after this time, then after twice this time, and no more.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_ATTEMPTS: u32 = 3;
 /// Longer ones are compressed.
 const MAX_PLAIN: usize = 1024;
@@ -34,7 +34,7 @@ const MAX_DATAGRAM: usize = 65_507;
 /// A list with more hosts is not encoded: compressed, each still takes over 8 bytes.
 const MAX_HOSTS: usize = MAX_DATAGRAM / 8;
 /// Subscriptions that have ended are looked for so often.
-const SWEEP: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Operators see so much of the name of a subscriber's application.
 const MAX_APP_CHARS: usize = 64;
 /// Further clients ask more often instead.
@@ -271,7 +271,7 @@ impl Subscribers {
         }
         let is_sweep = all
             .swept
-            .is_none_or(|last| now.duration_since(last) >= SWEEP);
+            .is_none_or(|last| now.duration_since(last) >= SWEEP_INTERVAL);
         if !is_sweep && !all.has_work && all.known.ptr_eq(&state.services) {
             return Vec::new();
         }
@@ -351,7 +351,7 @@ impl Subscribers {
                         continue;
                     }
                     push.attempts += 1;
-                    push.again = now + RETRY * push.attempts;
+                    push.again = now + RETRY_DELAY * push.attempts;
                     due.push((subscriber.addr, push.datagram.clone()));
                 }
                 has_work = true;

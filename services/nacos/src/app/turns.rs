@@ -22,10 +22,10 @@ use crate::error::Refusal;
 /// The most requests of one [`Queue`] that take turns, each on a thread. Further ones wait without a thread.
 pub(super) const MAX_THREADS: usize = 32;
 /// A turn lasts as long as its request has waited for it, within these bounds.
-const MIN_TURN: Duration = Duration::from_micros(100);
-const MAX_TURN: Duration = Duration::from_millis(5);
+const MIN_TURN_TIME: Duration = Duration::from_micros(100);
+const MAX_TURN_TIME: Duration = Duration::from_millis(5);
 /// A thread that keeps an offered core for longer computes too, and is no short request.
-const BUSY_CORE: Duration = Duration::from_millis(1);
+const BUSY_CORE_TIME: Duration = Duration::from_millis(1);
 
 static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(MAX_THREADS) }; 2];
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
@@ -93,7 +93,7 @@ fn next_turn() {
     let interval = offer_core();
     TURN.set(None);
     let turn = Handle::current().block_on(TURNS.acquire());
-    let end = Instant::now() + asked.elapsed().clamp(MIN_TURN, MAX_TURN);
+    let end = Instant::now() + asked.elapsed().clamp(MIN_TURN_TIME, MAX_TURN_TIME);
     TURN.set(turn.ok().map(|turn| (turn, end)));
     YIELD_AT.set(Some(Instant::now() + interval));
 }
@@ -113,10 +113,10 @@ fn offer_core() -> Duration {
     let offered = Instant::now();
     thread::yield_now();
     let away = offered.elapsed();
-    if away < BUSY_CORE {
-        MIN_TURN
+    if away < BUSY_CORE_TIME {
+        MIN_TURN_TIME
     } else {
-        away.min(MAX_TURN)
+        away.min(MAX_TURN_TIME)
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::app::App;
 use crate::error::Refusal;
-use crate::ids::{GROUP, LIMIT, ask};
+use crate::ids::{GROUP, PEER_TIMEOUT, ask};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -90,10 +90,12 @@ pub(super) async fn read(State(app): State<Arc<App>>) -> Result<Response, Refusa
         let guard = app.options.guard.clone();
         asked.spawn(async move {
             let answer = spawn_blocking(move || ask(&addresses.raft, &guard));
-            match timeout(LIMIT, answer).await {
+            match timeout(PEER_TIMEOUT, answer).await {
                 Ok(Ok(Ok((_, report)))) => server.is(report),
                 Ok(Ok(Err(problem))) => server.problem = Some(problem),
-                Ok(Err(_)) | Err(_) => server.problem = Some(format!("no answer within {LIMIT:?}")),
+                Ok(Err(_)) | Err(_) => {
+                    server.problem = Some(format!("no answer within {PEER_TIMEOUT:?}"))
+                }
             }
             server
         });

@@ -15,7 +15,7 @@ use crate::app::spliced::Spliced;
 /// The most that waits in HTTP/2 for the socket, for each stream.
 pub(super) const SEND_BUFFER: usize = 32 << 10;
 /// How long a client may take to send a request, or to read [`SEND_BUFFER`] bytes.
-pub(super) const TRANSFER_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The outcome of a call for gRPC itself. A request that Nacos's protocol refuses still has `OK`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,7 +194,7 @@ pub(super) async fn send(stream: &mut SendStream<Bytes>, message: Spliced) -> Re
             if is_long {
                 piece = Bytes::copy_from_slice(&piece);
             }
-            let sent = timeout(TRANSFER_LIMIT, send_piece(stream, piece)).await;
+            let sent = timeout(TRANSFER_TIMEOUT, send_piece(stream, piece)).await;
             sent.unwrap_or(Err(Status::UNREAD))?;
         }
     }

@@ -20,7 +20,7 @@ use crate::store::access::permission::Action;
 use crate::store::locks::Change as LockChange;
 
 /// A request may overtake the set-up, which comes on another stream, by this time.
-const SETUP_LIMIT: Duration = Duration::from_secs(1);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Only a user with some permission may send a longer request. The names whose permission counts are within its JSON.
 const MAX_UNPERMITTED: usize = 2 << 10;
 
@@ -92,7 +92,7 @@ async fn try_answer(
     }
     let setup = match connection.setup() {
         Some(setup) => setup,
-        None => (timeout(SETUP_LIMIT, connection.until_set_up()).await)
+        None => (timeout(SETUP_TIMEOUT, connection.until_set_up()).await)
             .map_err(|_| Failure::general(301, "Connection is unregistered."))?,
     };
     if message.kind == "HealthCheckRequest" {

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout_at};
 use super::answer::{ERROR_RESPONSE, Object, abilities};
 use super::envelope::{Message, encode};
 use super::fields::{Texts, given};
-use super::framing::{self, Reader, SEND_BUFFER, Status, TRANSFER_LIMIT};
+use super::framing::{self, Reader, SEND_BUFFER, Status, TRANSFER_TIMEOUT};
 use super::pushes;
 use crate::app::App;
 use crate::app::connections::connection::{Connection, Ending, Setup};
@@ -28,11 +28,11 @@ use crate::store::config::listeners::Client;
 /// The longest set-up or acknowledgement.
 pub(super) const MAX_MESSAGE: usize = 32 << 10;
 /// A client that was silent for this time is asked whether it is there, as in Nacos.
-const SILENCE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for the answer of a silent client that was asked whether it is there.
-const DETECTION_LIMIT: Duration = Duration::from_secs(5);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The stream looks for the answer each second. A longer time between two looks than this one is a pause of the server.
-const MAX_STEP: Duration = Duration::from_millis(1_500);
+const MAX_CHECK_GAP: Duration = Duration::from_millis(1_500);
 /// A long push for which there is no memory waits for this time.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -186,7 +186,7 @@ async fn deliver(
     id: u64,
     push: &Push,
 ) -> Result<(), End> {
-    let end = Instant::now() + TRANSFER_LIMIT;
+    let end = Instant::now() + TRANSFER_TIMEOUT;
     let (message, _memory) = loop {
         let message = pin!(pushes::message(app, connection, id, push));
         if let Ok(message) = cost::meter(budget.clone(), message).await {
@@ -232,26 +232,26 @@ struct Detection {
 impl Detection {
     /// Whether the client has to be asked now. Its time runs from the question, and only while the server runs.
     fn is_due(&mut self, heard: Instant, now: Instant) -> Result<bool, &'static str> {
-        if now < heard + SILENCE {
+        if now < heard + IDLE_TIMEOUT {
             self.asked = None;
             return Ok(false);
         }
         let asked = self
             .asked
             .as_mut()
-            .filter(|(asked, _)| heard + SILENCE <= *asked);
+            .filter(|(asked, _)| heard + IDLE_TIMEOUT <= *asked);
         let Some((asked, clock)) = asked else {
-            self.asked = Some((now, RunningClock::new(now, MAX_STEP)));
+            self.asked = Some((now, RunningClock::new(now, MAX_CHECK_GAP)));
             return Ok(true);
         };
-        match clock.read(now) < *asked + DETECTION_LIMIT {
+        match clock.read(now) < *asked + DETECTION_TIMEOUT {
             true => Ok(false),
             false => Err("it does not answer"),
         }
     }
 
     fn next_time(&self, heard: Instant, now: Instant) -> Instant {
-        self.asked.as_ref().map_or(heard + SILENCE, |_| now)
+        self.asked.as_ref().map_or(heard + IDLE_TIMEOUT, |_| now)
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{sleep, timeout};
 
 use super::cork::{Cork, PORTION_BYTES};
-use super::framing::{self, Reader, SEND_BUFFER, Status, TRANSFER_LIMIT};
+use super::framing::{self, Reader, SEND_BUFFER, Status, TRANSFER_TIMEOUT};
 use super::requests;
 use super::rerun::rerun;
 use super::stream::{self, End};
@@ -34,11 +34,11 @@ const MAX_STREAMS: u32 = 256;
 /// The memory that a call counts as, with a short request and a short answer.
 const CALL_BYTES: usize = 2 << 10;
 /// A connection has this time to send its set-up.
-const SETUP_LIMIT: Duration = Duration::from_secs(20);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A call and its reset take at least these bytes: the heads of two frames, and an error code.
 const MIN_RESET_BYTES: usize = 22;
 /// A socket has this time to take the GOAWAY.
-const GOAWAY_LIMIT: Duration = Duration::from_millis(100);
+const GOAWAY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Serves a client until its connection ends.
 pub(crate) async fn serve(
@@ -97,7 +97,7 @@ async fn speak<S: AsyncRead + AsyncWrite + Unpin>(
         .max_send_buffer_size(SEND_BUFFER)
         .handshake::<_, Bytes>(socket);
     let unset = async {
-        sleep(SETUP_LIMIT).await;
+        sleep(SETUP_TIMEOUT).await;
         if connection.setup().is_some() {
             std::future::pending::<()>().await;
         }
@@ -117,7 +117,7 @@ async fn speak<S: AsyncRead + AsyncWrite + Unpin>(
     if let Some(http) = &mut http {
         // The GOAWAY names the last call that may have had an effect. The client can repeat later ones elsewhere.
         http.abrupt_shutdown(Reason::NO_ERROR);
-        let _ = timeout(GOAWAY_LIMIT, poll_fn(|context| http.poll_closed(context))).await;
+        let _ = timeout(GOAWAY_TIMEOUT, poll_fn(|context| http.poll_closed(context))).await;
     }
     Ok(())
 }
@@ -224,7 +224,7 @@ async fn call(
             .ok_or(Status::NOT_ONE)?;
         reader.expect_end().await.map(|()| request)
     };
-    let request = timeout(TRANSFER_LIMIT, read)
+    let request = timeout(TRANSFER_TIMEOUT, read)
         .await
         .unwrap_or(Err(Status::TIMEOUT));
     let answer = async {

@@ -35,17 +35,17 @@ use crate::app::App;
 use crate::app::cost;
 
 /// How long a client may take to begin with TLS, and for the head of a request, and stay idle between two.
-pub(crate) const HEAD_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may leave an answer unread, or be gone without a word.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may go on sending a request that is answered already.
-const REST_LIMIT: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sets the limits that the operating system keeps: for clients that are gone without a word, or do not read.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<Peer> {
     net::set_client_options(stream)?;
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(stream).set_tcp_user_timeout(Some(SILENCE_LIMIT))?;
+    socket2::SockRef::from(stream).set_tcp_user_timeout(Some(SILENCE_TIMEOUT))?;
     Ok(Peer(stream.peer_addr()?.ip()))
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn serve(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_LIMIT)
+        .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(64 << 10)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = watcher.watch(connection).await {
@@ -252,7 +252,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
                 if !this.unread.bytes.load(Relaxed) {
                     return Poll::Ready(Ok(()));
                 }
-                this.end.insert(Box::pin(sleep(REST_LIMIT)))
+                this.end.insert(Box::pin(sleep(DRAIN_TIMEOUT)))
             }
         };
         let mut dropped = [MaybeUninit::uninit(); 16 << 10];

@@ -29,7 +29,7 @@ pub(crate) const MAX_CONTENT: usize = 10 << 20;
 /// The longest body of a request: a content in which each byte takes three, and the other parameters.
 const MAX_BODY: usize = 3 * MAX_CONTENT + (1 << 20);
 /// How long a client may take for its body.
-const BODY_LIMIT: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A parameter takes more memory than its text.
 const MAX_PARAMETERS: usize = 1_000;
 
@@ -357,7 +357,7 @@ pub(crate) async fn read_body(mut body: Body) -> Result<Vec<u8>, Refusal> {
             bytes.extend_from_slice(&data);
         }
     };
-    match timeout(BODY_LIMIT, read).await {
+    match timeout(BODY_TIMEOUT, read).await {
         Ok(outcome) => outcome?,
         Err(_) => {
             let text = "the body of the request took too long";

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::path::VERSIONS;
 use crate::app::App;
 use crate::error::Refusal;
-use crate::options::LIMIT;
+use crate::options::REQUEST_TIMEOUT;
 
 /// Requests about the server itself. They do not need the state.
 fn is_about_server(path: &str) -> bool {
@@ -48,7 +48,7 @@ pub(crate) async fn refusal(app: &App, path: &str) -> Option<Response> {
     }
     let has_caught_up = app.readiness.has_caught_up.notified();
     if app.node.is_member() && !app.is_serving() {
-        drop(timeout(LIMIT, has_caught_up).await);
+        drop(timeout(REQUEST_TIMEOUT, has_caught_up).await);
     }
     if app.is_serving() {
         return None;

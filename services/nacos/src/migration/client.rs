@@ -20,7 +20,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 /// The time for one request.
-const LIMIT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pauses before a request is sent again, if the server has not answered or is not ready.
 const PAUSES_MS: [u64; 3] = [100, 500, 2_000];
 /// The longest answer: Nacos's lists have the contents.
@@ -189,9 +189,9 @@ impl Client {
     ) -> Result<String, Failure> {
         let mut pauses = PAUSES_MS.into_iter();
         loop {
-            let answer = timeout(LIMIT, self.exchange(method, path, form, token)).await;
-            let answer =
-                answer.unwrap_or_else(|_| Err(format!("no answer within {LIMIT:?}").into()));
+            let answer = timeout(REQUEST_TIMEOUT, self.exchange(method, path, form, token)).await;
+            let answer = answer
+                .unwrap_or_else(|_| Err(format!("no answer within {REQUEST_TIMEOUT:?}").into()));
             let failure = match answer {
                 Ok((status, text)) if status.is_success() => return Ok(text),
                 Ok((status, text)) => {

@@ -25,7 +25,7 @@ pub(crate) use self::sources::letters;
 pub use self::token_key::TokenKey;
 
 /// How long a change waits for a leader and for room, with the default election timeout. Clients give up after a few seconds more.
-pub(crate) const LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The host by which the list names this server. The first of these counts.
 pub(crate) const OWN_HOST_KEYS: [&str; 2] = ["nacos.server.ip", "nacos.inetutils.ip-address"];

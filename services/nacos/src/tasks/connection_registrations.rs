@@ -3,7 +3,7 @@
 //! expired wrongly.
 //!
 //! A connection that the server has ended, or that has closed while the server was stalled or cut off, is released only after
-//! [`GRACE`]: its client is probably on its way to another server.
+//! [`GRACE_PERIOD`]: its client is probably on its way to another server.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use imbl::ordmap::DiffItem;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::incarnations::GRACE;
+use super::incarnations::GRACE_PERIOD;
 use crate::app::App;
 use crate::app::connections::Notice;
 use crate::app::connections::connection::{Connection, Ending, Wanted};
@@ -25,9 +25,9 @@ use crate::store::naming::state::Change;
 /// The incarnation is reported, and the registrations are compared, so often.
 const PERIOD: Duration = Duration::from_millis(500);
 /// Clients may give up a server that has not run, or had no leader, for this time.
-const STALL: Duration = Duration::from_secs(3);
+const MIN_STALL_TIME: Duration = Duration::from_secs(3);
 /// After this time without a leader, connections with instances are closed, so that they move before the incarnation expires.
-const MAX_ALONE: Duration = Duration::from_secs(10);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most connections in one release, and most repairs in flight.
 const MAX_BATCH: usize = 4096;
 
@@ -65,15 +65,17 @@ impl Suspects {
         has_leader: bool,
         now: Instant,
     ) {
-        if self.looked.min(self.had_leader) + STALL < now {
-            self.unsettled_until = now + STALL;
+        if self.looked.min(self.had_leader) + MIN_STALL_TIME < now {
+            self.unsettled_until = now + MIN_STALL_TIME;
             // Without a majority nobody can register again, so nothing expires.
             self.graces
                 .retain(|number, _| registered.contains_key(number));
-            self.graces.values_mut().for_each(|end| *end = now + GRACE);
+            self.graces
+                .values_mut()
+                .for_each(|end| *end = now + GRACE_PERIOD);
         }
         // A server that was paused has its full time to find the leader.
-        if has_leader || self.looked + STALL < now {
+        if has_leader || self.looked + MIN_STALL_TIME < now {
             self.had_leader = now;
         }
         self.looked = now;
@@ -82,7 +84,7 @@ impl Suspects {
             if let Notice::Ended(ending) = notice
                 && (ending == Ending::SentAway || now < self.unsettled_until)
             {
-                self.graces.insert(number, now + GRACE);
+                self.graces.insert(number, now + GRACE_PERIOD);
             }
         }
         let changed = self.known.diff(&registered).map(|item| match item {
@@ -97,7 +99,7 @@ impl Suspects {
 
     /// Whether the clients with instances have to move.
     fn is_cut_off(&self) -> bool {
-        self.had_leader + MAX_ALONE < self.looked
+        self.had_leader + LEADERLESS_TIMEOUT < self.looked
     }
 
     fn take(&mut self) -> Vec<u64> {
@@ -186,15 +188,19 @@ async fn probe(app: Arc<App>, is_heard: Arc<AtomicBool>) {
             .connection_registrations
             .incarnations)
             .contains_key(&app.connections.incarnation);
-        let is_well =
-            !has_registrations || matches!(timeout(STALL, app.read_barrier()).await, Ok(Ok(())));
+        let is_well = !has_registrations
+            || matches!(
+                timeout(MIN_STALL_TIME, app.read_barrier()).await,
+                Ok(Ok(()))
+            );
         is_heard.store(is_well, Ordering::Relaxed);
     }
 }
 
 fn send_owners_away(app: &App, now: Instant) {
     for connection in app.connections.all() {
-        if connection.opened + MAX_ALONE < now && !connection.wanted().services.is_empty() {
+        if connection.opened + LEADERLESS_TIMEOUT < now && !connection.wanted().services.is_empty()
+        {
             common::clients::cut_off(
                 connection.peer,
                 "it has instances, and this server has no leader",
@@ -305,7 +311,7 @@ mod tests {
         let mut server = Server::new();
         server.1 += 10;
         assert!(server.second(Some(Ending::Gone), true).is_empty());
-        assert_eq!(server.seconds_until_release(), Some(GRACE.as_secs()));
+        assert_eq!(server.seconds_until_release(), Some(GRACE_PERIOD.as_secs()));
     }
 
     #[test]
@@ -313,7 +319,10 @@ mod tests {
         let mut server = Server::new();
         assert!(server.second(Some(Ending::SentAway), true).is_empty());
         assert!((0..100).all(|_| server.second(None, false).is_empty()));
-        assert_eq!(server.seconds_until_release(), Some(GRACE.as_secs() + 1));
+        assert_eq!(
+            server.seconds_until_release(),
+            Some(GRACE_PERIOD.as_secs() + 1)
+        );
     }
 
     #[test]
@@ -324,6 +333,6 @@ mod tests {
             server.second(None, false);
             server.0.is_cut_off()
         });
-        assert_eq!(seconds, Some(MAX_ALONE.as_secs() + 1));
+        assert_eq!(seconds, Some(LEADERLESS_TIMEOUT.as_secs() + 1));
     }
 }

@@ -16,7 +16,7 @@ use crate::store::naming::state::{Change, State};
 /// The leader looks for such services so often.
 const PERIOD: Duration = Duration::from_secs(10);
 /// How long they stay. In Nacos it is about two minutes.
-const AGE: Duration = Duration::from_secs(120);
+const MAX_EMPTY_TIME: Duration = Duration::from_secs(120);
 /// Most services that one change removes.
 const MAX_SERVICES: usize = 1000;
 
@@ -38,7 +38,7 @@ impl Unused {
         let over = self
             .0
             .iter()
-            .filter(|(_, (_, since))| now.duration_since(*since) >= AGE);
+            .filter(|(_, (_, since))| now.duration_since(*since) >= MAX_EMPTY_TIME);
         let over = over.map(|(key, (revision, _))| (key.clone(), *revision));
         over.take(MAX_SERVICES).collect()
     }
@@ -93,8 +93,8 @@ mod tests {
         state.apply(create("g@@a", 0.0), 0);
         assert!(unused.check(&state, begin).is_empty());
         state.apply(create("g@@b", 0.0), 0);
-        assert!(unused.check(&state, begin + AGE / 2).is_empty());
-        let over = unused.check(&state, begin + AGE);
+        assert!(unused.check(&state, begin + MAX_EMPTY_TIME / 2).is_empty());
+        let over = unused.check(&state, begin + MAX_EMPTY_TIME);
         assert_eq!(over.len(), 1);
         state.apply(Change::RemoveEmpty(over), 0);
         let names: Vec<_> = state.services.keys().map(|key| &*key.name).collect();

@@ -25,7 +25,7 @@ use crate::store::naming::switches::HealthParameters;
 /// Instances whose time has come are looked for so often.
 const PERIOD: Duration = Duration::from_millis(100);
 /// How long an instance may take for a connection, and for an answer.
-const LIMIT: Duration = Duration::from_millis(500);
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of checks in flight. Further checks wait.
 const MAX_CHECKS: usize = 256;
 
@@ -195,7 +195,7 @@ fn job(state: &State, registration: u64, (service, key): &InstanceAddress) -> Op
 
 impl Job {
     async fn run(&self) -> Outcome {
-        match timeout(LIMIT, self.ask()).await {
+        match timeout(CHECK_TIMEOUT, self.ask()).await {
             Ok(Ok(true)) => Outcome::Good,
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Outcome::Refused,
             Ok(_) | Err(_) => Outcome::Bad,

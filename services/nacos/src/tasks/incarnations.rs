@@ -10,7 +10,7 @@ use crate::store::naming::connection_registrations::Incarnation;
 use crate::store::naming::state::{Change, State};
 
 /// How long the instances of a lost connection wait for their client. Python's client registers again only every 30 s.
-pub(super) const GRACE: Duration = Duration::from_secs(35);
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(35);
 
 /// When the leader has last heard of each incarnation with a registration. A new leader begins with none, and so grants each its full time.
 #[derive(Debug, Default)]
@@ -34,7 +34,10 @@ impl Incarnations {
         self.0 = incarnations
             .map(|incarnation| (*incarnation, heard(incarnation).unwrap_or(now)))
             .collect();
-        let silent = self.0.iter().filter(|(_, heard)| **heard + GRACE <= now);
+        let silent = self
+            .0
+            .iter()
+            .filter(|(_, heard)| **heard + GRACE_PERIOD <= now);
         silent
             .map(|(incarnation, _)| Change::ExpireIncarnation(*incarnation))
             .collect()
@@ -64,12 +67,18 @@ mod tests {
             state.apply(Change::RegisterByConnection(registration), 0);
         }
         assert_eq!(incarnations.check(&state, &[], begin), []);
-        assert_eq!(incarnations.check(&state, &[2], begin + GRACE / 2), []);
         assert_eq!(
-            incarnations.check(&state, &[], begin + GRACE),
+            incarnations.check(&state, &[2], begin + GRACE_PERIOD / 2),
+            []
+        );
+        assert_eq!(
+            incarnations.check(&state, &[], begin + GRACE_PERIOD),
             [Change::ExpireIncarnation(1)]
         );
         let mut of_next_leader = Incarnations::default();
-        assert_eq!(of_next_leader.check(&state, &[], begin + GRACE * 2), []);
+        assert_eq!(
+            of_next_leader.check(&state, &[], begin + GRACE_PERIOD * 2),
+            []
+        );
     }
 }

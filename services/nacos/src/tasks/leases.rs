@@ -19,16 +19,16 @@ use crate::app::App;
 use crate::app::beats::{MAX_LEASES, decode};
 use crate::app::connection_registrations::reported_incarnation;
 use crate::app::running_clock::RunningClock;
-use crate::options::LIMIT;
+use crate::options::REQUEST_TIMEOUT;
 use crate::store::command;
 use crate::store::naming::state::{Change, InstanceAddress, State};
 
 /// Beats are reported, and leases checked, so often.
 const PERIOD: Duration = Duration::from_millis(500);
 /// A leader that did not run for this time has missed beats.
-const STALL: Duration = Duration::from_secs(3);
+const MIN_STALL_TIME: Duration = Duration::from_secs(3);
 /// Without a leader for this time, a server sends its clients to the others.
-const MAX_ALONE: Duration = Duration::from_secs(3);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// When the leader has last heard of each instance.
 #[derive(Debug, Default)]
 struct Leases {
@@ -134,7 +134,7 @@ impl Expiry {
     /// Takes the reports of the servers, and returns the decisions.
     fn check(&mut self, state: &State, messages: &[Box<[u8]>], now: Instant) -> Vec<Change> {
         // Measured from check to check, because a pause may also begin while a decision is in flight.
-        if now.duration_since(self.checked) > STALL {
+        if now.duration_since(self.checked) > MIN_STALL_TIME {
             *self = Self::new(self.term, now);
         }
         self.checked = now;
@@ -163,7 +163,7 @@ pub(crate) async fn keep(app: Arc<App>) {
             had_leader = now;
             app.naming.beats.report(&app.node);
         }
-        let is_alone = now.duration_since(had_leader) > MAX_ALONE;
+        let is_alone = now.duration_since(had_leader) > LEADERLESS_TIMEOUT;
         app.naming.beats.is_alone.store(is_alone, Ordering::Relaxed);
         let messages: Vec<_> = std::iter::from_fn(|| Some(app.node.next_message()?.1)).collect();
         expiry.take_if(|it| role.role != Role::Leader || it.term != role.term);
@@ -184,7 +184,7 @@ pub(super) async fn decide(node: &Node, term: Term, change: impl Into<command::C
         return;
     };
     if let Ok(pending) = node.propose_in_term(term, &command) {
-        let _ = timeout(LIMIT, pending).await;
+        let _ = timeout(REQUEST_TIMEOUT, pending).await;
     }
 }
 

@@ -62,7 +62,7 @@ fn ask(options: &Options, status: &Status, old: &str, new: String) -> Result<(),
     }
     let listed = options.servers.iter().map(|server| server.member().addr);
     let others = Vec::from_iter(listed.filter(|addr| *addr != new));
-    let mut hosts = Hosts::new(&others, guard.clone(), ids::LIMIT);
+    let mut hosts = Hosts::new(&others, guard.clone(), ids::PEER_TIMEOUT);
     let Some((_, leader)) = hosts.leader(GROUP).map_err(|error| error.to_string())? else {
         return Ok(());
     };
@@ -83,7 +83,7 @@ fn ask(options: &Options, status: &Status, old: &str, new: String) -> Result<(),
 
 /// Whether another process of this member runs at the old address. Blocks.
 fn has_original(status: &Status, old: &str, new: &str, guard: &Guard) -> Result<bool, String> {
-    let found = peer::find(status.id, old, guard, ids::LIMIT);
+    let found = peer::find(status.id, old, guard, ids::PEER_TIMEOUT);
     let Some(mut client) = found.filter(|it| it.cluster() == status.cluster) else {
         return Ok(false);
     };

@@ -11,9 +11,9 @@ use super::announce::announce;
 use crate::app::App;
 
 /// A new leader is known at once; this is for what nobody reports.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the server checks whether it is still a member.
-const CHECK: Duration = Duration::from_millis(100);
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Lets the server answer each time that it is a member and has caught up. Runs as long as the node.
 pub(crate) async fn keep(app: Arc<App>) {
@@ -23,7 +23,7 @@ pub(crate) async fn keep(app: Arc<App>) {
             Ok(()) if app.node.is_member() => {}
             Err(ReadError::Stopped) => return,
             _ => {
-                drop(timeout(RETRY, watch.changed()).await);
+                drop(timeout(RETRY_INTERVAL, watch.changed()).await);
                 continue;
             }
         }
@@ -37,7 +37,7 @@ pub(crate) async fn keep(app: Arc<App>) {
         }
         let announcing = tokio::spawn(announce(app.clone()));
         while app.node.is_member() {
-            sleep(CHECK).await;
+            sleep(MEMBER_CHECK_INTERVAL).await;
         }
         announcing.abort();
         app.readiness.is_ready.store(false, Ordering::Release);

@@ -14,7 +14,7 @@ use crate::store::version::Version;
 /// The leader looks at the announcements so often.
 const PERIOD: Duration = Duration::from_millis(50);
 /// A leader warns of a missing announcement after this time, and then at growing intervals.
-const PATIENCE: Duration = Duration::from_secs(3);
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// The longest interval between two warnings.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
@@ -23,12 +23,12 @@ pub(crate) async fn run(app: Arc<App>) {
     let announced = app.node.set_ack_metadata(&[Version::OWN.0]);
     announced.expect("one byte is not too long");
     let watch = app.node.watch();
-    let (mut report_at, mut pause) = (Instant::now() + PATIENCE, PATIENCE);
+    let (mut report_at, mut pause) = (Instant::now() + FIRST_WARNING_DELAY, FIRST_WARNING_DELAY);
     while app.shared.state().version < Version::OWN {
         let has_grpc = app.shared.state().version >= Version::GRPC;
         let role = watch.state();
         if role.role != Role::Leader {
-            report_at = Instant::now() + PATIENCE;
+            report_at = Instant::now() + FIRST_WARNING_DELAY;
         } else if let Some(missing) = not_announced(&app, Version::OWN) {
             if !has_grpc && not_announced(&app, Version::GRPC).is_none() {
                 decide(&app.node, role.term, Version::GRPC).await;
@@ -48,7 +48,7 @@ pub(crate) async fn run(app: Arc<App>) {
         }
         sleep(PERIOD).await;
     }
-    if pause > PATIENCE {
+    if pause > FIRST_WARNING_DELAY {
         tracing::info!("all servers run this version: all its requests are accepted now");
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn sessions(clients: &Clients, tick_ms: i32, ends_them: bool) -> Stri
 
 /// The connections. Those without a session have the time that ZooKeeper gives them.
 pub(crate) fn connections(clients: &Clients, tick_ms: i32) -> String {
-    const WITHOUT_SESSION: Duration = Duration::from_secs(10);
+    const SESSIONLESS_TIMEOUT: Duration = Duration::from_secs(10);
     let connections = clients.iter().map(|connection| {
         let session = connection.attached().map_or(0, |attached| attached.session);
         let timeout = clients.leases.timeout(session);
@@ -33,7 +33,7 @@ pub(crate) fn connections(clients: &Clients, tick_ms: i32) -> String {
             .as_ref()
             .map_or(connection.since, |last| last.at);
         let line = format!("ip: /{} sessionId: 0x{session:x}", connection.socket.peer);
-        (heard + timeout.unwrap_or(WITHOUT_SESSION), line)
+        (heard + timeout.unwrap_or(SESSIONLESS_TIMEOUT), line)
     });
     "Connections dump:\nConnections ".to_owned() + &sets(tick_ms, connections) + "\n"
 }

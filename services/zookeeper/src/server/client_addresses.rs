@@ -13,7 +13,7 @@ use super::maintenance::LISTENS;
 use crate::protocol::server_line::{ServerLine, is_wildcard};
 
 /// How long a server may take to refuse a connection.
-const DIAL_LIMIT: Duration = Duration::from_secs(1);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The addresses for clients without TLS, and with it.
 type Addrs = [Option<String>; 2];
@@ -121,7 +121,7 @@ fn is_closed(addr: &str, raft_addr: &str) -> bool {
     let is_local = machine.iter().any(|it| it.ip().is_loopback());
     targets.retain(|it| is_local || !it.ip().is_loopback());
     let refuses = |target| {
-        TcpStream::connect_timeout(target, DIAL_LIMIT)
+        TcpStream::connect_timeout(target, DIAL_TIMEOUT)
             .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     };
     !targets.is_empty() && targets.iter().all(refuses)

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ringraft::{Consistency, NodeId};
 
-use super::{CHECK, EXPIRED_NODES, IGNORED, NO_LEADER, NO_MEMBER, Server};
+use super::{CHECK_INTERVAL, EXPIRED_NODES, IGNORED, NO_LEADER, NO_MEMBER, Server};
 use crate::clients::connection::Phase;
 use crate::protocol::jute::{Input, Malformed, Output};
 use crate::protocol::records::{Edition, Ids, op};
@@ -24,7 +24,7 @@ const NODE_BYTES: u64 = 300;
 const ALIVE: u8 = 1;
 pub(super) const LISTENS: u8 = 3;
 /// A longer time between two checks means that the server was paused, and could hear nobody.
-const MAX_CHECK_GAP: Duration = CHECK.saturating_mul(2);
+const MAX_CHECK_GAP: Duration = CHECK_INTERVAL.saturating_mul(2);
 /// Servers that announce this format level delete a container that never had a child when the log says so.
 const LEVEL_OF_UNUSED_CONTAINERS: u32 = 5;
 /// Servers that announce this format level know [`Edition::Second`].
@@ -112,7 +112,7 @@ impl Server {
     /// late.
     fn report_interval(&self) -> Duration {
         let eighth = Duration::from_millis(self.config.min_session_timeout.max(0) as u64) / 8;
-        eighth.clamp(CHECK, MAX_REPORT_INTERVAL)
+        eighth.clamp(CHECK_INTERVAL, MAX_REPORT_INTERVAL)
     }
 
     /// Tells the leader which sessions are alive. As the leader, hears that of the others, and ends those that are not.

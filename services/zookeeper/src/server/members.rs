@@ -23,7 +23,7 @@ use crate::protocol::records::{Ids, OwnedIds, SUPER, op};
 use crate::store::tree::CONFIG;
 
 /// How long the leader waits for the first answer of a new voter.
-const PATIENCE: Duration = Duration::from_secs(2);
+const NEW_VOTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state that a leader keeps for one term.
 #[derive(Debug, Default)]
@@ -145,7 +145,8 @@ impl Server {
             leading.given_up = Some(node.version);
             return false;
         }
-        let has_waited = (leading.seen_since).is_some_and(|since| since.elapsed() >= PATIENCE);
+        let has_waited =
+            (leading.seen_since).is_some_and(|since| since.elapsed() >= NEW_VOTER_TIMEOUT);
         let postponed = match has_waited {
             true => postpone_silent(&mut next, &members.list, &self.node.status()),
             false => Vec::new(),

@@ -45,9 +45,9 @@ const EXPIRED_NODES: u64 = u64::MAX - 1;
 const QUERY_BATCH: u64 = u64::MAX - 2;
 
 /// Timers and faults are looked at so often.
-const CHECK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Silent connections, containers that were left, and nodes whose time is over are looked for so often.
-const SCAN: Duration = Duration::from_secs(1);
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The most commands and bytes that gather, or wait for a busy node. Further requests stay in their connections.
 const OUTBOX_COMMANDS: usize = 128;
 const OUTBOX_BYTES: usize = 64 << 10;
@@ -220,7 +220,7 @@ impl Server {
 
 impl Service for Server {
     type Connection = Connection;
-    const CHECK_INTERVAL: Duration = CHECK;
+    const CHECK_INTERVAL: Duration = CHECK_INTERVAL;
 
     fn slots(&mut self) -> &mut Slots<Connection> {
         &mut self.clients.slots
@@ -329,7 +329,7 @@ impl Service for Server {
         self.clients.check_memory();
         self.forget_watches();
         self.keep_sessions(leads.then_some(state.term));
-        let is_scan_due = self.scanned.elapsed() >= SCAN;
+        let is_scan_due = self.scanned.elapsed() >= SCAN_INTERVAL;
         if state.leader.is_some() && (is_scan_due || self.edition.is_none()) {
             self.check_edition();
         }

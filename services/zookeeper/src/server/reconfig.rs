@@ -25,9 +25,9 @@ use crate::protocol::server_line::{ServerLine, node_id};
 use crate::store::query::{PREVIEW, Query};
 
 /// How long another server may take to answer.
-const LIMIT: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a reply waits for the members. The change goes on afterwards.
-const REPLY_LIMIT: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Server {
     /// The request waits in its connection while a worker asks, and is taken again then.
@@ -88,7 +88,7 @@ impl Server {
                 self.clients.release(held, Instant::now(), zxid);
             } else if !has_members && !node.is_requested() {
                 self.clients.cut(id, "its reconfig was given up");
-            } else if held.since.elapsed() > REPLY_LIMIT {
+            } else if held.since.elapsed() > REPLY_TIMEOUT {
                 self.clients.cut(id, "its reconfig is still under way");
             } else {
                 self.clients.held.push(held);
@@ -120,7 +120,7 @@ fn check(
 ) -> Result<Vec<NodeId>, Code> {
     let mut wanted = preview(node, query).ok_or(Code::NEW_CONFIG_NO_QUORUM)?;
     let runs = |line: &ServerLine| {
-        line.id == own || peer::find(node_id(line.id), &line.addr, guard, LIMIT).is_some()
+        line.id == own || peer::find(node_id(line.id), &line.addr, guard, PEER_TIMEOUT).is_some()
     };
     for line in &wanted {
         if let Some(addr) = moved_addr(line, present, || runs(line)) {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use ringraft::Index;
 
-use super::{SCAN, Server};
+use super::{SCAN_INTERVAL, Server};
 
 /// A snapshot needs one entry for so many bytes of the tree: about one for ten small nodes. Fewer
 /// entries add little to the time of the restore.
@@ -17,7 +17,7 @@ const TREE_BYTES_PER_ENTRY: u64 = 4 << 10;
 /// for at most a tenth of the time, at any write rate and on any disk.
 const REST_FACTOR: u32 = 9;
 
-/// Decides when a snapshot is due. It observes the node once in each [`SCAN`].
+/// Decides when a snapshot is due. It observes the node once in each [`SCAN_INTERVAL`].
 pub(super) struct SnapshotSchedule {
     snap_count: u64,
     /// The share of the entries for which this server waits, from 50 to 100 %. It is random, so
@@ -74,7 +74,7 @@ impl SnapshotSchedule {
             newest: 0,
             idle_at: now,
             // A snapshot would slow down the start.
-            rest_end: now + SCAN * REST_FACTOR,
+            rest_end: now + SCAN_INTERVAL * REST_FACTOR,
         }
     }
 
@@ -112,7 +112,7 @@ mod tests {
             if !seen.is_taking {
                 seen.newest = schedule.requested;
             }
-            if schedule.observe(seen, start + SCAN * scan) {
+            if schedule.observe(seen, start + SCAN_INTERVAL * scan) {
                 schedule.requested = seen.applied;
                 begins.push(scan);
             }

@@ -22,11 +22,11 @@ use crate::store::access::permission::Action;
 use crate::store::config::key::{Key, normal_tenant};
 use crate::store::config::listeners::{Client, Known};
 
-const SHORTEST: Duration = Duration::from_secs(10);
+const MIN_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that wants to wait longer asks again.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The margin by which a client gets its answer before its own timeout.
-const EARLIER: Duration = Duration::from_millis(500);
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 /// The most configurations in one request, as in Nacos.
 const MAX_KNOWN: usize = 10_000;
 /// A longer list of changes is only in the body.
@@ -133,7 +133,9 @@ pub(super) async fn wait(
     };
     let wrong = |_| Refusal::illegal(format!("For input string: \"{limit}\""));
     let limit = Duration::from_millis(limit.parse::<i64>().map_err(wrong)?.max(0) as u64);
-    let limit = limit.saturating_sub(EARLIER).clamp(SHORTEST, LONGEST);
+    let limit = limit
+        .saturating_sub(TIMEOUT_MARGIN)
+        .clamp(MIN_POLL_TIMEOUT, MAX_POLL_TIMEOUT);
     let no_hang_up = parameters
         .header("Long-Pulling-Timeout-No-Hangup")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"));

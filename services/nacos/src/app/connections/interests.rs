@@ -17,15 +17,15 @@ use crate::store::machine::State;
 use crate::store::naming::service::ServiceKey;
 
 /// The least time between two pushes of one service.
-const SPACING: Duration = Duration::from_millis(500);
+const MIN_PUSH_INTERVAL: Duration = Duration::from_millis(500);
 /// A list without an acknowledgement is pushed again after this time.
-const ACK_LIMIT: Duration = Duration::from_secs(5);
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A list that has left the server may still be in the network, and has to be parsed. For that it
-/// gets a further second for so many bytes, up to [`MAX_TRANSIT`].
+/// gets a further second for so many bytes, up to [`MAX_TRANSIT_TIME`].
 const TRANSIT_BYTES_PER_SECOND: usize = 64 << 10;
-const MAX_TRANSIT: Duration = Duration::from_secs(30);
+const MAX_TRANSIT_TIME: Duration = Duration::from_secs(30);
 /// The change of a configuration that was not read is pushed again after this time, times the number of tries.
-const READ_LIMIT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most pushes of one change.
 const MAX_TRIES: u32 = 12;
 /// Most names that one pattern follows, as in Nacos.
@@ -33,7 +33,7 @@ pub(crate) const MAX_MATCHES: usize = 500;
 /// A client with more topics that are due does not keep up.
 const MAX_DUE: usize = 50_000;
 /// A push for which the client lacks the permission is judged again after this time: the permission may return.
-const PERMISSION_RETRY: Duration = Duration::from_secs(5);
+const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Most users of one connection whose permissions count. Clients have one.
 const MAX_LOGINS: usize = 8;
 
@@ -244,7 +244,7 @@ impl Interests {
         let entry = self.subscriptions.entry(subscribed.clone());
         let subscription = entry.or_insert(Subscription {
             is_due: true,
-            settles_at: now + ACK_LIMIT,
+            settles_at: now + ACK_TIMEOUT,
             pushed_at: None,
             awaited: None,
             overdue_at: now,
@@ -253,7 +253,8 @@ impl Interests {
             _charge: charge,
         });
         subscription.is_due = true;
-        self.schedule.add(Topic::Service(subscribed), now + SPACING);
+        self.schedule
+            .add(Topic::Service(subscribed), now + MIN_PUSH_INTERVAL);
     }
 
     pub(super) fn unsubscribe(&mut self, subscribed: Subscribed) {
@@ -281,7 +282,7 @@ impl Interests {
     pub(crate) fn note_sent(&mut self, subscribed: &Subscribed, bytes: usize, now: Instant) {
         if let Some(subscription) = self.subscriptions.get_mut(subscribed) {
             let transit = Duration::from_secs((bytes / TRANSIT_BYTES_PER_SECOND) as u64);
-            subscription.overdue_at = now + ACK_LIMIT + transit.min(MAX_TRANSIT);
+            subscription.overdue_at = now + ACK_TIMEOUT + transit.min(MAX_TRANSIT_TIME);
         }
     }
 
@@ -323,7 +324,9 @@ impl Interests {
         let from = (self.subscriptions).range_mut((key.clone(), Arc::default())..);
         for (subscribed, subscription) in from.take_while(|(it, _)| it.0 == *key) {
             subscription.is_due = true;
-            let time = subscription.pushed_at.map_or(now, |at| at + SPACING);
+            let time = subscription
+                .pushed_at
+                .map_or(now, |at| at + MIN_PUSH_INTERVAL);
             self.schedule.add(Topic::Service(subscribed.clone()), time);
         }
     }
@@ -368,7 +371,7 @@ impl Interests {
         }
         while let Some(topic) = self.schedule.take(now) {
             if !self.may_hear(&topic, &state.access) {
-                self.schedule.add(topic, now + PERMISSION_RETRY);
+                self.schedule.add(topic, now + PERMISSION_RETRY_DELAY);
                 // The caller holds the state, and comes back for the next topic.
                 return Ok(None);
             }
@@ -403,7 +406,7 @@ impl Interests {
         listener.is_confirmed = false;
         listener.tries += 1;
         if listener.tries < MAX_TRIES {
-            let again = now + READ_LIMIT * listener.tries;
+            let again = now + READ_TIMEOUT * listener.tries;
             self.schedule.add(Topic::Config(listened.clone()), again);
         }
         Some(Push::Config(listened))
@@ -436,9 +439,9 @@ impl Interests {
             return Err("it acknowledges no push");
         }
         (subscription.is_due, subscription.pushed_at) = (now < subscription.settles_at, Some(now));
-        subscription.overdue_at = now + ACK_LIMIT;
+        subscription.overdue_at = now + ACK_TIMEOUT;
         self.awaited.insert(id, subscribed.clone());
-        (self.schedule).add(Topic::Service(subscribed.clone()), now + ACK_LIMIT);
+        (self.schedule).add(Topic::Service(subscribed.clone()), now + ACK_TIMEOUT);
         Ok(Some(Push::Service(subscribed)))
     }
 
