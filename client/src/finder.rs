@@ -208,7 +208,8 @@ impl Finder {
         if let Some(addr) = self.resolved.pop().or_else(|| name.parse().ok()) {
             return self.dial(addr, now_us);
         }
-        let ((sender, result), waker) = (mpsc::channel(), self.registry.waker.clone());
+        let (sender, result) = mpsc::channel();
+        let waker = self.registry.waker.clone();
         thread::Builder::new()
             .name("rr-lookup".into())
             .spawn(move || {
@@ -250,7 +251,8 @@ impl Finder {
                     MAX_URGENT_PAUSE_US
                 };
                 until_us += self.pause_us;
-                (self.pause_us, self.has_ended_round) = (max_us.min(2 * self.pause_us), true);
+                self.pause_us = max_us.min(2 * self.pause_us);
+                self.has_ended_round = true;
             }
         }
         mem::replace(&mut self.step, Step::Pause { until_us })

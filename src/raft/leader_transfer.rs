@@ -28,6 +28,7 @@
 
 use std::cmp::Reverse;
 
+use crate::raft::lease::LeaseRequestId;
 use crate::raft::{Core, Message, Role};
 use crate::types::rank;
 
@@ -380,11 +381,13 @@ impl Core {
         lease_request: u64,
         by_request: bool,
     ) {
+        let ended = LeaseRequestId {
+            term,
+            number: lease_request,
+        };
         if !self.accept_leader(from, term)
             || !self.can_campaign()
-            || self
-                .vote_blocked_until(Some((term, lease_request)))
-                .is_some()
+            || self.vote_blocked_until(Some(ended)).is_some()
         {
             return;
         }

@@ -50,8 +50,8 @@ pub(crate) struct Lease {
     last_request: u64,
     /// As a leader: when the lease ends.
     until_us: u64,
-    /// The term and the number of the latest request that this node has granted.
-    granted: (u64, u64),
+    /// The latest request that this node has granted.
+    granted: LeaseRequestId,
     /// The time until which the grants forbid votes for other nodes, and campaigns.
     granted_until_us: u64,
     /// The time until which grants of the previous process may forbid votes and campaigns.
@@ -62,10 +62,30 @@ pub(crate) struct Lease {
 
 #[derive(Debug, Default)]
 struct Asked {
-    /// `(number, when it was sent)` of the latest requests.
-    requests: VecDeque<(u64, u64)>,
-    /// `(peer, latest request that it has granted)`.
-    grants: Vec<(u64, u64)>,
+    /// The latest requests, oldest first; at most [`MAX_REQUESTS`].
+    requests: VecDeque<SentRequest>,
+    /// At most one grant for each peer.
+    grants: Vec<Grant>,
+}
+
+#[derive(Debug)]
+struct SentRequest {
+    number: u64,
+    sent_us: u64,
+}
+
+#[derive(Debug)]
+struct Grant {
+    peer: u64,
+    /// The number of the latest request that the peer has granted.
+    number: u64,
+}
+
+/// Names a lease request among those of all leaders. Ordered by term, and then by number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeaseRequestId {
+    pub(super) term: u64,
+    pub(super) number: u64,
 }
 
 impl Lease {
@@ -79,7 +99,7 @@ impl Lease {
             asked: None,
             last_request: 0,
             until_us: 0,
-            granted: (0, 0),
+            granted: LeaseRequestId::default(),
             granted_until_us: 0,
             forgotten_until_us,
             observed_us: 0,
@@ -116,15 +136,18 @@ impl Core {
         }
         self.lease.last_request += 1;
         let number = self.lease.last_request;
-        requests.push_back((number, self.now_us));
+        requests.push_back(SentRequest {
+            number,
+            sent_us: self.now_us,
+        });
         let request = Message::LeaseRequest {
             term: self.term,
             number,
             duration_us: self.config.election_timeout_us,
         };
         for at in 0..self.peers.len() {
-            let (to, connected) = (self.peers[at].id, self.peers[at].connected);
-            if connected && self.memberships.current().is_voter(to) {
+            let to = self.peers[at].id;
+            if self.peers[at].connected && self.memberships.current().is_voter(to) {
                 self.send(to, request);
             }
         }
@@ -136,9 +159,9 @@ impl Core {
             return;
         }
         let grants = &mut self.lease.asked.get_or_insert_default().grants;
-        match grants.iter_mut().find(|grant| grant.0 == from) {
-            Some(grant) => grant.1 = grant.1.max(number),
-            None => grants.push((from, number)),
+        match grants.iter_mut().find(|grant| grant.peer == from) {
+            Some(grant) => grant.number = grant.number.max(number),
+            None => grants.push(Grant { peer: from, number }),
         }
         self.extend_lease();
     }
@@ -148,17 +171,20 @@ impl Core {
         let (Some(lease_us), Some(asked)) = (self.config.lease_us, &self.lease.asked) else {
             return;
         };
-        let (own, last_request) = (self.id(), self.lease.last_request);
+        let own = self.id();
+        let last_request = self.lease.last_request;
         let granted = self.memberships.current().quorum_index(|id| {
             if id == own {
                 last_request
             } else {
-                let grant = asked.grants.iter().find(|grant| grant.0 == id);
-                grant.map_or(0, |grant| grant.1)
+                let grant = asked.grants.iter().find(|grant| grant.peer == id);
+                grant.map_or(0, |grant| grant.number)
             }
         });
         let mut requests = asked.requests.iter();
-        if let Some(&(_, sent_us)) = requests.find(|request| request.0 == granted) {
+        if let Some(&SentRequest { sent_us, .. }) =
+            requests.find(|request| request.number == granted)
+        {
             self.lease.until_us = self.lease.until_us.max(sent_us + lease_us);
         }
     }
@@ -190,16 +216,16 @@ impl Core {
             return;
         }
         let until_us = self.now_us.max(self.lease.observed_us) + duration_us;
-        self.lease.granted = self.lease.granted.max((term, number));
+        self.lease.granted = self.lease.granted.max(LeaseRequestId { term, number });
         self.lease.granted_until_us = self.lease.granted_until_us.max(until_us);
         let term = self.term;
         let grant = Message::LeaseGrant { term, number };
         self.send_when_durable(self.writes.vote(), from, grant);
     }
 
-    /// When this node may vote and campaign again, if a lease that it granted forbids it now. `ended`: the term and the last lease
+    /// When this node may vote and campaign again, if a lease that it granted forbids it now. `ended`: the last lease
     /// request of a leader that has ended its lease.
-    pub(super) fn vote_blocked_until(&self, ended: Option<(u64, u64)>) -> Option<u64> {
+    pub(super) fn vote_blocked_until(&self, ended: Option<LeaseRequestId>) -> Option<u64> {
         let lease = &self.lease;
         let until_us = match ended {
             Some(ended) if lease.granted <= ended => lease.forgotten_until_us,

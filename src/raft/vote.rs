@@ -8,6 +8,7 @@
 //!   `testdata/stickiness.txt`). So does a node that has granted its leader a lease (`lease.rs`). An election for which the leader
 //!   itself has asked is the exception (`leader_transfer.rs`).
 
+use crate::raft::lease::LeaseRequestId;
 use crate::raft::trace::Step;
 use crate::raft::{Core, Message, Role};
 
@@ -38,7 +39,7 @@ impl Core {
 
     /// Whether this node ignores the candidates of a later term. `ended`: the leader of the term before, with this last request for
     /// a lease, has asked for the election.
-    fn ignores_candidate(&self, from: u64, term: u64, ended: Option<(u64, u64)>) -> bool {
+    fn ignores_candidate(&self, from: u64, term: u64, ended: Option<LeaseRequestId>) -> bool {
         let has_live_leader = match (self.role, ended) {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
             (_, Some(_)) => false,
@@ -62,7 +63,10 @@ impl Core {
             self.inform_former_member(from);
         }
         let ended = transfer.filter(|_| !pre);
-        let ended = ended.map(|lease_request| (term.saturating_sub(1), lease_request));
+        let ended = ended.map(|number| LeaseRequestId {
+            term: term.saturating_sub(1),
+            number,
+        });
         if term > self.term && self.ignores_candidate(from, term, ended) {
             self.unrecord_received();
             return;
