@@ -210,11 +210,12 @@ pub(crate) fn names_stand_ins(others: usize, voters: usize) -> bool {
     2 * others <= voters
 }
 
-/// How one node has another. From `Listed` on, both the id and the address are the other node's.
+/// The role that a node's log or list gives another node. From `Listed` on, both the id and the address are the other node's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Has {
+pub(crate) enum Relation {
+    /// Neither the node's log nor its list has the other's id.
     #[default]
-    Not,
+    Unknown,
     /// The node's log or list has the other's id with another address.
     Elsewhere,
     /// Only the node's list has the other.
@@ -232,7 +233,7 @@ pub(crate) enum Has {
 pub(crate) struct Side {
     pub(crate) history: History,
     /// How the node's log or list names the other node.
-    pub(crate) has_other: Has,
+    pub(crate) relation: Relation,
     /// The node's cluster has a name.
     pub(crate) is_named: bool,
     /// The node's log is not empty. For the other node: the entries are a leader's or a backup's, and it is not stopped.
@@ -301,20 +302,21 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         return None;
     }
     if !own.has_entries {
-        let is_meant = match other.has_other {
+        let is_meant = match other.relation {
             // It has dialed the wrong machine, unless this node has dialed it.
-            Has::Elsewhere => meeting.was_dialed,
+            Relation::Elsewhere => meeting.was_dialed,
             // A host also dials former peers, such as a node whose list had a wrong line. Within a cluster the dialer is not known.
-            Has::Not => meeting.was_dialed || meeting.is_same_cluster,
+            Relation::Unknown => meeting.was_dialed || meeting.is_same_cluster,
             _ => true,
         };
-        let is_listed = own.has_other >= Has::Listed || own.has_other == Has::Elsewhere && is_meant;
-        return (is_listed || other.has_other >= Has::Member).then_some(Verdict::Wait);
+        let is_listed =
+            own.relation >= Relation::Listed || own.relation == Relation::Elsewhere && is_meant;
+        return (is_listed || other.relation >= Relation::Member).then_some(Verdict::Wait);
     }
     if meeting.kin == Kin::Heir
         && meeting.has_seat
         && meeting.is_holder
-        && own.has_other == Has::Seat
+        && own.relation == Relation::Seat
     {
         return Some(Verdict::Stop(Cause::Reset));
     }
@@ -323,12 +325,12 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     if !own.leads || are_strangers || matches!(meeting.kin, Kin::Same | Kin::Ancestor) {
         return None;
     }
-    let shares_seat = own.has_other >= Has::Seat || other.has_other >= Has::Member;
+    let shares_seat = own.relation >= Relation::Seat || other.relation >= Relation::Member;
     // A restore is no accident, so a leftover of the old group that cannot serve does not stop it.
     let is_founded_over =
-        own.has_other == Has::OpenSeat && (other.has_leader || !meeting.is_restored);
-    let is_rival = other.leads && other.has_other == Has::Seat
-        || meeting.kin == Kin::Sibling && own.has_other >= Has::Listed;
+        own.relation == Relation::OpenSeat && (other.has_leader || !meeting.is_restored);
+    let is_rival = other.leads && other.relation == Relation::Seat
+        || meeting.kin == Kin::Sibling && own.relation >= Relation::Listed;
     let cause = match (own.is_written, other.is_written) {
         (true, false) => return None,
         (false, true) if shares_seat => Cause::Unwritten,
@@ -344,15 +346,17 @@ fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
     let is_outranked = match (own.has_entries, own.is_seated) {
         (false, _) if meeting.replaces => return Some(Verdict::Wait),
-        (false, _) => own.has_other != Has::Not,
+        (false, _) => own.relation != Relation::Unknown,
         // Two clusters of an earlier release with one name and the same ids have the same number. A wrong address stops neither.
         (true, false) => {
-            let is_same_group = own.has_other.max(other.has_other) >= Has::Member
-                || own.has_other.min(other.has_other) >= Has::Listed;
+            let is_same_group = own.relation.max(other.relation) >= Relation::Member
+                || own.relation.min(other.relation) >= Relation::Listed;
             // A member that catches up expects the earlier directories of a member.
-            is_same_group && own.has_other != Has::Not && !(own.has_leader && meeting.is_holder)
+            is_same_group
+                && own.relation != Relation::Unknown
+                && !(own.has_leader && meeting.is_holder)
         }
-        (true, true) => meeting.is_only_voter && other.leads && other.has_other == Has::Seat,
+        (true, true) => meeting.is_only_voter && other.leads && other.relation == Relation::Seat,
     };
     is_outranked.then_some(Verdict::Stop(Cause::Replaced))
 }
@@ -362,13 +366,13 @@ mod tests {
     use super::*;
 
     /// The leader of a group with seats, to which a client has written.
-    fn serving(number: u64, has_other: Has) -> Side {
+    fn serving(number: u64, relation: Relation) -> Side {
         Side {
             history: History {
                 number,
                 is_tentative: false,
             },
-            has_other,
+            relation,
             is_named: false,
             has_entries: true,
             is_written: true,
@@ -379,7 +383,7 @@ mod tests {
     }
 
     /// Two such groups. Each argument says how one has the other's node.
-    fn meeting(own: Has, other: Has) -> Meeting {
+    fn meeting(own: Relation, other: Relation) -> Meeting {
         Meeting {
             own: serving(1 << 32, own),
             other: serving(2 << 32 | 7, other),
@@ -389,7 +393,7 @@ mod tests {
         }
     }
 
-    fn verdict(own: Has, other: Has, change: impl Fn(&mut Meeting)) -> Option<Verdict> {
+    fn verdict(own: Relation, other: Relation, change: impl Fn(&mut Meeting)) -> Option<Verdict> {
         let mut meeting = meeting(own, other);
         change(&mut meeting);
         judge(&meeting)
@@ -398,15 +402,21 @@ mod tests {
     #[test]
     fn an_empty_node_waits_for_a_history_that_it_lists_or_that_has_it() {
         let empty = |it: &mut Meeting| it.own.has_entries = false;
-        assert_eq!(verdict(Has::Listed, Has::Not, empty), Some(Verdict::Wait));
-        assert_eq!(verdict(Has::Not, Has::Seat, empty), Some(Verdict::Wait));
-        assert_eq!(verdict(Has::Not, Has::Listed, empty), None);
+        assert_eq!(
+            verdict(Relation::Listed, Relation::Unknown, empty),
+            Some(Verdict::Wait)
+        );
+        assert_eq!(
+            verdict(Relation::Unknown, Relation::Seat, empty),
+            Some(Verdict::Wait)
+        );
+        assert_eq!(verdict(Relation::Unknown, Relation::Listed, empty), None);
     }
 
     #[test]
     fn an_empty_node_with_a_corrected_list_ignores_the_cluster_that_still_dials_it() {
         let empty = |is_same_cluster, was_dialed| {
-            verdict(Has::Elsewhere, Has::Not, |it| {
+            verdict(Relation::Elsewhere, Relation::Unknown, |it| {
                 it.own.has_entries = false;
                 (it.is_same_cluster, it.was_dialed) = (is_same_cluster, was_dialed);
             })
@@ -420,11 +430,11 @@ mod tests {
     #[test]
     fn a_settled_group_stops_for_nothing_but_a_reset_at_a_seat() {
         let all = [
-            Has::Not,
-            Has::Elsewhere,
-            Has::Listed,
-            Has::Member,
-            Has::Seat,
+            Relation::Unknown,
+            Relation::Elsewhere,
+            Relation::Listed,
+            Relation::Member,
+            Relation::Seat,
         ];
         for (own, other) in all
             .into_iter()
@@ -433,7 +443,7 @@ mod tests {
             for kin in [Kin::None, Kin::Same, Kin::Heir, Kin::Ancestor, Kin::Sibling] {
                 for is_holder in [false, true] {
                     let found = verdict(own, other, |it| (it.kin, it.is_holder) = (kin, is_holder));
-                    let is_order = (kin, is_holder, own) == (Kin::Heir, true, Has::Seat);
+                    let is_order = (kin, is_holder, own) == (Kin::Heir, true, Relation::Seat);
                     assert_eq!(found, is_order.then_some(Verdict::Stop(Cause::Reset)));
                 }
             }
@@ -446,10 +456,18 @@ mod tests {
     #[test]
     fn only_a_leader_stops_because_its_group_is_not_settled() {
         type Change = fn(&mut Meeting);
-        let cases: [(Has, Change, Cause); 3] = [
-            (Has::Seat, |it| it.own.is_written = false, Cause::Unwritten),
-            (Has::OpenSeat, |_| (), Cause::FoundedOver),
-            (Has::Not, |it| it.is_only_voter = true, Cause::SeatTaken),
+        let cases: [(Relation, Change, Cause); 3] = [
+            (
+                Relation::Seat,
+                |it| it.own.is_written = false,
+                Cause::Unwritten,
+            ),
+            (Relation::OpenSeat, |_| (), Cause::FoundedOver),
+            (
+                Relation::Unknown,
+                |it| it.is_only_voter = true,
+                Cause::SeatTaken,
+            ),
         ];
         let harmless: [Change; 4] = [
             |it| it.own.leads = false,
@@ -459,12 +477,12 @@ mod tests {
         ];
         for (own, unsettle, cause) in cases {
             assert_eq!(
-                verdict(own, Has::Seat, unsettle),
+                verdict(own, Relation::Seat, unsettle),
                 Some(Verdict::Stop(cause))
             );
             for change in harmless {
                 let both = |it: &mut Meeting| [unsettle, change].iter().for_each(|one| one(it));
-                assert_eq!(verdict(own, Has::Seat, both), None, "{cause:?}");
+                assert_eq!(verdict(own, Relation::Seat, both), None, "{cause:?}");
             }
         }
     }
@@ -472,28 +490,31 @@ mod tests {
     #[test]
     fn a_written_group_yields_neither_to_an_unused_node_nor_after_a_restore_to_a_leftover() {
         let unused = |it: &mut Meeting| it.other.is_written = false;
-        assert_eq!(verdict(Has::OpenSeat, Has::Seat, unused), None);
+        assert_eq!(verdict(Relation::OpenSeat, Relation::Seat, unused), None);
         let is_unused = |it: &mut Meeting| it.own.is_written = false;
-        assert_eq!(verdict(Has::Not, Has::Listed, is_unused), None);
+        assert_eq!(
+            verdict(Relation::Unknown, Relation::Listed, is_unused),
+            None
+        );
         let is_alone = |it: &mut Meeting| it.is_only_voter = true;
-        assert_eq!(verdict(Has::Not, Has::Member, is_alone), None);
+        assert_eq!(verdict(Relation::Unknown, Relation::Member, is_alone), None);
         let leftover = |it: &mut Meeting| (it.is_restored, it.other.has_leader) = (true, false);
-        assert_eq!(verdict(Has::OpenSeat, Has::Seat, leftover), None);
+        assert_eq!(verdict(Relation::OpenSeat, Relation::Seat, leftover), None);
     }
 
     #[test]
     fn the_only_voter_yields_to_a_listed_sibling_but_not_to_a_follower() {
         let alone = |kin, own| {
-            verdict(own, Has::Seat, |it| {
+            verdict(own, Relation::Seat, |it| {
                 (it.is_only_voter, it.kin, it.other.leads) = (true, kin, false);
             })
         };
         assert_eq!(
-            alone(Kin::Sibling, Has::Listed),
+            alone(Kin::Sibling, Relation::Listed),
             Some(Verdict::Stop(Cause::SeatTaken))
         );
-        assert_eq!(alone(Kin::Sibling, Has::Not), None);
-        assert_eq!(alone(Kin::None, Has::Listed), None);
+        assert_eq!(alone(Kin::Sibling, Relation::Unknown), None);
+        assert_eq!(alone(Kin::None, Relation::Listed), None);
     }
 
     #[test]

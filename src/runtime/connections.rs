@@ -183,7 +183,7 @@ impl Link for Connections {
         self.announce();
     }
 
-    fn announce_anew(&mut self, announcement: Announcement) {
+    fn reannounce(&mut self, announcement: Announcement) {
         self.multiplexer.reopen(announcement);
         self.announce();
     }

@@ -418,7 +418,7 @@ impl EventLoop {
                         now_us: self.now_us,
                     },
                 ),
-                false => Err(ChannelError::malformed(kind)), // It has not waited for the status.
+                false => Err(ChannelError::malformed(kind)), // Sent before the status.
             })?;
         }
         // The socket of a lost client takes a short write too, but makes no room for a long one.

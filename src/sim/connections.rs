@@ -84,7 +84,7 @@ impl Link for SimConnections {
         self.announce();
     }
 
-    fn announce_anew(&mut self, announcement: Announcement) {
+    fn reannounce(&mut self, announcement: Announcement) {
         self.multiplexer.reopen(announcement);
         self.announce();
     }

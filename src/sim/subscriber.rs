@@ -42,7 +42,7 @@ impl MovingSubscriber {
     }
 
     /// Another history begins with the members of entry `index`.
-    pub(crate) fn begin_anew(&mut self, index: Index) {
+    pub(crate) fn begin_history(&mut self, index: Index) {
         match self.has_items {
             true => (self.subscription, self.outdated_by) = (None, Some(index)),
             false => *self = Self::at(1),

@@ -353,9 +353,9 @@ fn no_refusal_excludes_a_node_with_a_seat() {
             leads: true,
             is_seated: true,
             own_address: address_number(&address),
-            places: match by {
+            dialed_nodes: match by {
                 99 => Vec::new(),
-                _ => Dialed::new(members.clone(), &members).places(),
+                _ => Dialed::new(members.clone(), &members).dialed_nodes(),
             },
             address,
             ..MemberStatus::default()
@@ -443,7 +443,7 @@ impl Link for Nowhere {
         Err(SendError::Down)
     }
 
-    fn announce_anew(&mut self, _announcement: Announcement) {}
+    fn reannounce(&mut self, _announcement: Announcement) {}
 
     fn send_member_status(&mut self, _to: u64, _group: u32, _head: &[u8]) {}
 

@@ -7,18 +7,23 @@ use std::sync::Arc;
 
 use storage::{MAX_ANCESTORS, Membership};
 
-use crate::life_cycle::{Has, History};
+use crate::life_cycle::{History, Relation};
 use crate::wire::HeadError;
 
 /// A head without a body, on the small lane.
 pub(crate) const MEMBER_STATUS: u8 = 0xE4;
 /// Members and listed nodes, at most. With these a member status fits into a note.
-pub(crate) const MAX_PLACES: usize = 64;
+pub(crate) const MAX_DIALED_NODES: usize = 64;
 
 const FIXED: usize = 32;
-const PLACE: usize = 9;
-/// The codes of how the sender has a node. Earlier releases read all but the first as a member.
-const HAS: [Has; 4] = [Has::Listed, Has::Member, Has::Seat, Has::OpenSeat];
+const DIALED_NODE_BYTES: usize = 9;
+/// The relations, in the order of their codes. Earlier releases read all but the first as a member.
+const RELATIONS: [Relation; 4] = [
+    Relation::Listed,
+    Relation::Member,
+    Relation::Seat,
+    Relation::OpenSeat,
+];
 
 /// A node that the sender dials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +31,8 @@ pub(crate) struct DialedNode {
     pub(crate) id: u32,
     /// The node's [`address_number`].
     pub(crate) address: u32,
-    /// At least [`Has::Listed`].
-    pub(crate) has: Has,
+    /// At least [`Relation::Listed`].
+    pub(crate) relation: Relation,
 }
 
 /// A number that stands for an address, however its case or its IP address is written.
@@ -67,7 +72,7 @@ pub(crate) struct MemberStatus {
     pub(crate) refuses_address: bool,
     /// The [`address_number`] of its own address.
     pub(crate) own_address: u32,
-    pub(crate) places: Vec<DialedNode>,
+    pub(crate) dialed_nodes: Vec<DialedNode>,
     /// The node's own address. Empty in a note.
     pub(crate) address: String,
     /// The node's list, if the members follow that. `None` in a note.
@@ -78,18 +83,21 @@ pub(crate) struct MemberStatus {
 
 impl MemberStatus {
     /// The nodes with this id that the sender dials: a member, and a listed one at another address.
-    pub(crate) fn places_of(&self, id: u64) -> impl Iterator<Item = &DialedNode> {
-        let places = self.places.iter();
-        places.filter(move |place| u64::from(place.id) == id)
+    pub(crate) fn dialed_with_id(&self, id: u64) -> impl Iterator<Item = &DialedNode> {
+        let dialed_nodes = self.dialed_nodes.iter();
+        dialed_nodes.filter(move |node| u64::from(node.id) == id)
     }
 
-    /// How the sender has the node with this id and member status.
-    pub(crate) fn has(&self, id: u64, other: &Self) -> Has {
-        let has = |place: &DialedNode| match place.address == other.own_address {
-            true => place.has,
-            false => Has::Elsewhere,
+    /// The sender's relation to the node with this id and member status.
+    pub(crate) fn relation(&self, id: u64, other: &Self) -> Relation {
+        let relation = |node: &DialedNode| match node.address == other.own_address {
+            true => node.relation,
+            false => Relation::Elsewhere,
         };
-        self.places_of(id).map(has).max().unwrap_or(Has::Not)
+        self.dialed_with_id(id)
+            .map(relation)
+            .max()
+            .unwrap_or(Relation::Unknown)
     }
 
     /// The number of the node's history without skipped commands, and then those from which it was reset.
@@ -129,21 +137,26 @@ impl MemberStatus {
     }
 
     fn encode_fixed(&self) -> Vec<u8> {
-        let places = &self.places[..self.places.len().min(MAX_PLACES)];
+        let dialed_nodes = &self.dialed_nodes[..self.dialed_nodes.len().min(MAX_DIALED_NODES)];
         let bits = self.flags().into_iter().enumerate();
         let flags: u16 = bits.map(|(at, is_set)| u16::from(is_set) << at).sum();
-        let mut out = Vec::with_capacity(FIXED + PLACE * places.len());
+        let mut out = Vec::with_capacity(FIXED + DIALED_NODE_BYTES * dialed_nodes.len());
         // The release f7023cfe reads the third as a time of creation, and yields only to an older node.
         for value in [self.history.number, self.incarnation, u64::MAX] {
             out.extend_from_slice(&value.to_le_bytes());
         }
         out.extend_from_slice(&self.own_address.to_le_bytes());
         out.extend_from_slice(&flags.to_le_bytes());
-        out.extend_from_slice(&(places.len() as u16).to_le_bytes());
-        for place in places {
-            out.extend_from_slice(&place.id.to_le_bytes());
-            out.extend_from_slice(&place.address.to_le_bytes());
-            out.push(HAS.iter().position(|it| *it == place.has).unwrap_or(0) as u8);
+        out.extend_from_slice(&(dialed_nodes.len() as u16).to_le_bytes());
+        for node in dialed_nodes {
+            out.extend_from_slice(&node.id.to_le_bytes());
+            out.extend_from_slice(&node.address.to_le_bytes());
+            out.push(
+                RELATIONS
+                    .iter()
+                    .position(|it| *it == node.relation)
+                    .unwrap_or(0) as u8,
+            );
         }
         out
     }
@@ -178,17 +191,17 @@ impl MemberStatus {
         let own_address = u32::from_le_bytes(bytes.take()?);
         let flags = u16::from_le_bytes(bytes.take()?);
         let count = usize::from(u16::from_le_bytes(bytes.take()?));
-        let place = |_| {
+        let node = |_| {
             Some(DialedNode {
                 id: u32::from_le_bytes(bytes.take()?),
                 address: u32::from_le_bytes(bytes.take()?),
-                has: *HAS
+                relation: *RELATIONS
                     .get(usize::from(bytes.take::<1>()?[0]))
-                    .unwrap_or(&Has::Member),
+                    .unwrap_or(&Relation::Member),
             })
         };
-        let places =
-            (count <= MAX_PLACES).then(|| (0..count).map(place).collect::<Option<_>>())??;
+        let dialed_nodes =
+            (count <= MAX_DIALED_NODES).then(|| (0..count).map(node).collect::<Option<_>>())??;
         // Most notes have none of the parts, and an earlier release has only the first ones.
         let mut part = || match bytes.0 {
             [] => Some(&[][..]),
@@ -220,7 +233,7 @@ impl MemberStatus {
             leads: is_set(12),
             refuses_address: is_set(13),
             own_address,
-            places,
+            dialed_nodes,
             address: String::from_utf8(address.to_vec()).ok()?,
             list: list.map(Arc::new),
             since_us: 0,
@@ -260,12 +273,12 @@ mod tests {
 
     use super::*;
 
-    fn member_status(places: u32) -> MemberStatus {
+    fn member_status(dialed_nodes: u32) -> MemberStatus {
         let list = Membership::new(0, 0, vec![Member::voter(1, "n1:1")]);
-        let place = |id| DialedNode {
+        let node = |id| DialedNode {
             id,
             address: !id,
-            has: HAS[(id as usize + 1) % 4],
+            relation: RELATIONS[(id as usize + 1) % 4],
         };
         MemberStatus {
             history: History {
@@ -278,7 +291,7 @@ mod tests {
             replaces: true,
             is_pending: true,
             own_address: 10,
-            places: (0..places).map(place).collect(),
+            dialed_nodes: (0..dialed_nodes).map(node).collect(),
             address: "n1:1".into(),
             list: list.ok().map(Arc::new),
             ..MemberStatus::default()
@@ -327,7 +340,10 @@ mod tests {
         let note = longest.encode_note();
         assert!(note.len() <= 685, "{}", note.len());
         let read = MemberStatus::decode(&note).expect("it was just written");
-        assert_eq!((read.places.len(), read.list), (MAX_PLACES, None));
+        assert_eq!(
+            (read.dialed_nodes.len(), read.list),
+            (MAX_DIALED_NODES, None)
+        );
         assert_eq!(read.lineage, longest.lineage);
     }
 

@@ -30,7 +30,7 @@ mod rules;
 mod search;
 mod world;
 
-use life_cycle::{Cause, Has, History, Kin, Known, Meeting, Side, Verdict};
+use life_cycle::{Cause, History, Kin, Known, Meeting, Relation, Side, Verdict};
 use operator::Move;
 use rules::Rules;
 use search::{ADVICE, Model, Moves};
@@ -198,7 +198,7 @@ fn stopping_for_any_leader_with_a_seat_here_breaks_promise_2() {
             && own.is_written
             && other.is_written
             && other.has_leader
-            && other.has_other == Has::Seat
+            && other.relation == Relation::Seat
             && !meeting.is_holder
             && meeting.kin != Kin::Ancestor;
         life_cycle::judge(meeting).or(is_taken.then_some(Verdict::Stop(Cause::SeatTaken)))

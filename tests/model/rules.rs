@@ -1,7 +1,7 @@
 //! Gathers the inputs of the product's rules from the model's state, as `flow/network` does from a node's.
 
 use crate::life_cycle::{
-    self, Admission, Directory, Has, History, Kin, Known, Meeting, Place, Side, Verdict,
+    self, Admission, Directory, History, Kin, Known, Meeting, Place, Relation, Side, Verdict,
 };
 use crate::world::{
     Address, Disk, FOREIGN_LIST, Location, MAX_ANCESTORS, SKIP, Slot, World, incarnation,
@@ -106,7 +106,7 @@ pub fn are_in_reach(a: &Disk, b: &Disk) -> bool {
 }
 
 pub fn dials(node: &Disk, other: &Disk) -> bool {
-    other.place == Location::Mounted && has(node, other) >= Has::Listed
+    other.place == Location::Mounted && relation(node, other) >= Relation::Listed
 }
 
 pub fn place(node: &Disk) -> Place {
@@ -145,7 +145,7 @@ fn kin(node: &Disk, other: &Disk) -> Kin {
 fn side(node: &Disk, other: &Disk) -> Side {
     Side {
         history: node.history(),
-        has_other: has(node, other),
+        relation: relation(node, other),
         is_named: false,
         has_entries: node.log.version != 0,
         is_written: node.log.commands != 0,
@@ -155,19 +155,19 @@ fn side(node: &Disk, other: &Disk) -> Side {
     }
 }
 
-fn has(node: &Disk, other: &Disk) -> Has {
+fn relation(node: &Disk, other: &Disk) -> Relation {
     let logged = match node.slot_of(other) {
-        Slot::None => Has::Not,
-        _ if !node.log.locates(other) => Has::Elsewhere,
-        Slot::Held(_) => Has::Seat,
-        Slot::Open => Has::OpenSeat,
-        Slot::Founder | Slot::Learner if node.log.version != 0 => Has::Member,
-        Slot::Founder | Slot::Learner => Has::Listed,
+        Slot::None => Relation::Unknown,
+        _ if !node.log.locates(other) => Relation::Elsewhere,
+        Slot::Held(_) => Relation::Seat,
+        Slot::Open => Relation::OpenSeat,
+        Slot::Founder | Slot::Learner if node.log.version != 0 => Relation::Member,
+        Slot::Founder | Slot::Learner => Relation::Listed,
     };
     let listed = match node.list[other.id as usize] {
-        _ if node.is_alone => Has::Not,
-        address if address == other.address => Has::Listed,
-        _ => Has::Elsewhere,
+        _ if node.is_alone => Relation::Unknown,
+        address if address == other.address => Relation::Listed,
+        _ => Relation::Elsewhere,
     };
     logged.max(listed)
 }

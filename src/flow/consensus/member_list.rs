@@ -235,7 +235,7 @@ impl Engine {
             let list = desired.map_or(members, DesiredMembers::list);
             let own = MemberStatus {
                 is_pending: desired.is_some_and(DesiredMembers::is_pending),
-                places: Dialed::new(members.clone(), list).places(),
+                dialed_nodes: Dialed::new(members.clone(), list).dialed_nodes(),
                 ..requester.member_status.clone()
             };
             statuses.push((self.own.id, Arc::new(own)));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use storage::{Member, Membership};
 
 use crate::flow::members::seat_of;
-use crate::life_cycle::{Has, Seat};
+use crate::life_cycle::{Relation, Seat};
 use crate::wire::member_status::{DialedNode, address_number};
 
 #[derive(Clone, Debug)]
@@ -69,25 +69,25 @@ impl Dialed {
         all.map_or_else(|_| self.members.clone(), Arc::new)
     }
 
-    pub(crate) fn places(&self) -> Vec<DialedNode> {
+    pub(crate) fn dialed_nodes(&self) -> Vec<DialedNode> {
         let members = self.members.members().iter().map(|member| {
-            let has = match seat_of(&self.members, member.id) {
-                Seat::None | Seat::Founder => Has::Member,
-                Seat::Open => Has::OpenSeat,
-                Seat::Held(_) => Has::Seat,
+            let relation = match seat_of(&self.members, member.id) {
+                Seat::None | Seat::Founder => Relation::Member,
+                Seat::Open => Relation::OpenSeat,
+                Seat::Held(_) => Relation::Seat,
             };
-            (member.id, &member.address, has)
+            (member.id, &member.address, relation)
         });
         let listed = self
             .listed
             .iter()
-            .map(|(id, address)| (*id, address, Has::Listed));
-        let place = |(id, address, has): (u64, &String, Has)| DialedNode {
+            .map(|(id, address)| (*id, address, Relation::Listed));
+        let node = |(id, address, relation): (u64, &String, Relation)| DialedNode {
             id: id as u32,
             address: address_number(address),
-            has,
+            relation,
         };
-        members.chain(listed).map(place).collect()
+        members.chain(listed).map(node).collect()
     }
 }
 

@@ -115,8 +115,8 @@ impl Group<'_> {
         let is_in_place = theirs.own_address == address_number(&member.address)
             || theirs.replaces_anywhere
             || others.any(|(_, other)| {
-                let mut places = other.places_of(member.id);
-                places.any(|place| place.address == theirs.own_address)
+                let mut dialed_nodes = other.dialed_with_id(member.id);
+                dialed_nodes.any(|node| node.address == theirs.own_address)
             });
         // No leader has named the lost directory of this founder.
         let is_founder =

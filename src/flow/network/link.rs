@@ -108,7 +108,7 @@ pub(crate) trait Link {
     fn set_members(&mut self, _group: u32, _members: Arc<Membership>) {}
     /// The group appears to the peers as if it had been closed and opened. No `Down` is reported; each peer that still fits is up
     /// again later.
-    fn announce_anew(&mut self, announcement: Announcement);
+    fn reannounce(&mut self, announcement: Announcement);
     /// The group's tentative history has got another number, or is settled. The peers that still fit stay up.
     fn amend(&mut self, announcement: Announcement);
     /// The process that is connected as this peer is refused, so it keeps no earlier one with its id out. Nothing to do for a link with

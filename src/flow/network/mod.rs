@@ -176,7 +176,7 @@ impl Network {
                 .peers
                 .contradict(&self.shared.report.members.get())
             {
-                self.announce_anew(link);
+                self.reannounce(link);
             }
         }
         let refused = self.inbound.take_refused_forwards();
@@ -203,7 +203,7 @@ impl Network {
         // First, so that a node that has changed its cluster announces nothing to the former one.
         self.tell_member_status(link);
         if self.is_announcement_outdated() {
-            self.announce_anew(link);
+            self.reannounce(link);
         }
         sent
     }
@@ -214,10 +214,10 @@ impl Network {
     }
 
     /// Disconnects the group from all peers, and connects it again.
-    fn announce_anew(&mut self, link: &mut impl Link) {
+    fn reannounce(&mut self, link: &mut impl Link) {
         self.announced = Identity::of(&self.inbound);
         self.inbound.disconnect_all();
-        link.announce_anew(self.announcement());
+        link.reannounce(self.announcement());
     }
 
     /// Whether the directory has joined a group, belongs to a new one, or has been moved, since the peers were told.

@@ -67,7 +67,7 @@ impl Multiplexer {
         self.withdraw(group);
     }
 
-    /// See `Link::announce_anew`.
+    /// See `Link::reannounce`.
     pub(crate) fn reopen(&mut self, announcement: Announcement) {
         self.withdraw(announcement.group);
         self.presence.open(announcement);

@@ -356,7 +356,7 @@ mod tests {
             Ok(())
         }
         fn send_member_status(&mut self, _: u64, _: u32, _: &[u8]) {}
-        fn announce_anew(&mut self, _: Announcement) {}
+        fn reannounce(&mut self, _: Announcement) {}
         fn amend(&mut self, _: Announcement) {}
     }
 

@@ -577,7 +577,7 @@ impl Clients {
 
     /// The members were reset: a node goes on with the first `kept` entries, and then with others up to `entry`. The history so far must be
     /// linearizable, and so must be the one that begins now.
-    pub(crate) fn begin_anew(
+    pub(crate) fn begin_history(
         &mut self,
         (kept, entry): (Index, Index),
         counts: &mut Counts,

@@ -57,7 +57,7 @@ impl Leadership {
     }
 
     /// The members were reset in `term`: a node goes on with the first `kept` entries.
-    pub(crate) fn begin_anew(&mut self, kept: u64, term: u64) {
+    pub(crate) fn begin_history(&mut self, kept: u64, term: u64) {
         self.committed.truncate(kept as usize);
         self.by.truncate(kept as usize);
         self.leaders.split_off(&term);

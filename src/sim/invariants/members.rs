@@ -52,7 +52,7 @@ impl KnownMembers {
     }
 
     /// A node goes on alone by this entry. Of the earlier members, only those in its log count.
-    pub(crate) fn begin_anew(&mut self, entry: EntryId, is_in_log: impl Fn(EntryId) -> bool) {
+    pub(crate) fn begin_history(&mut self, entry: EntryId, is_in_log: impl Fn(EntryId) -> bool) {
         self.by_entry.retain(|at, _| is_in_log(*at));
         self.reset = Some(entry);
     }

@@ -107,7 +107,7 @@ pub(crate) struct KeptCommand {
 
 impl ReferenceHistory {
     /// A node goes on alone with the first `kept` entries and others of its log, up to the entry `last`, which begins `term`.
-    pub(crate) fn begin_anew(&mut self, kept: Index, (last, term): (Index, Term)) {
+    pub(crate) fn begin_history(&mut self, kept: Index, (last, term): (Index, Term)) {
         let lost = self
             .entries
             .split_off(self.entries.len().min(kept as usize));
@@ -126,7 +126,7 @@ impl ReferenceHistory {
         self.session_ends.retain(|_, at| *at <= kept);
         self.ended_at.split_off(&(kept + 1));
         self.timers.truncate(kept);
-        self.true_times.begin_anew(kept, term);
+        self.true_times.begin_history(kept, term);
         self.rescued = kept + 1..last;
     }
 

@@ -120,7 +120,7 @@ impl TrueTimes {
 
     /// A reset of the members keeps the first `kept` committed entries, and begins `term`. The new history uses that term and the later
     /// ones again, perhaps with the same leaders.
-    pub(crate) fn begin_anew(&mut self, kept: Index, term: Term) {
+    pub(crate) fn begin_history(&mut self, kept: Index, term: Term) {
         self.appends.split_off(&term);
         for uses in self.uses.values_mut() {
             uses.retain(|(index, _)| *index <= kept);
@@ -232,7 +232,7 @@ mod tests {
     fn a_term_that_is_used_again_after_a_reset_has_new_times() {
         let mut times = times(0);
         times.note_log(2, 12, 12_000);
-        times.begin_anew(5, 2);
+        times.begin_history(5, 2);
         times.note_log(2, 11, 50_000);
         let passes = |entry, at_us| times.check_stamp(entry, true_unix_us(at_us)).is_ok();
         assert!(passes((2, 11), 50_000) && !passes((2, 11), 12_000));

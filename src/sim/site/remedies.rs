@@ -64,7 +64,7 @@ impl Site<'_> {
                 || self.empty_outsiders()?
                 || self.correct_leaving_lists()?
                 || self.reset_outdated_members()?
-                || self.found_beside_anew()?
+                || self.refound_beside()?
                 || self.rejoin_beside()?;
             match self.check_calm_site()? {
                 None => return Ok(()),
@@ -177,7 +177,7 @@ impl Site<'_> {
         Ok(self.remedy("remedy: cluster beside resumed", &excluded))
     }
 
-    fn found_beside_anew(&mut self) -> Applied {
+    fn refound_beside(&mut self) -> Applied {
         let beside =
             Vec::from_iter((OWN..self.servers.len()).filter(|at| self.servers[*at].is_on()));
         let mut histories = beside.iter().filter_map(|at| self.servers[*at].dir.history);

@@ -68,7 +68,7 @@ impl World<'_> {
         self.groups[0].clients.check_history(&mut self.counts)?;
         let new = SimGroup::new(self.rng.fork(), &self.plan, 0);
         self.groups[0].subscriber = std::mem::replace(&mut self.groups[0], new).subscriber;
-        self.groups[0].subscriber.begin_anew(0);
+        self.groups[0].subscriber.begin_history(0);
         let missed = self.rng.pick(&replicas);
         for at in replicas.into_iter().filter(|at| *at != missed) {
             self.replace_replica(at);

@@ -165,7 +165,7 @@ impl World<'_> {
         trace!(self, at => "is reset while it is stopped: {members}");
         let entry = members.index;
         let term = term_in(&reader, entry).expect("it was just written");
-        self.begin_anew(at, (entry, term), &terms)?;
+        self.begin_history(at, (entry, term), &terms)?;
         let (node, group) = (&mut self.nodes[at], &mut self.groups[at.group]);
         let committed = |index| group.leadership.term(index);
         let registry = &mut group.registry;
@@ -200,12 +200,12 @@ impl World<'_> {
         let terms: Vec<Option<u64>> = (1..entry).map(|index| core.entry_term(index)).collect();
         let term = core.term();
         self.counts.add("path: running node reset");
-        self.begin_anew(at, (entry, term), &terms)
+        self.begin_history(at, (entry, term), &terms)
     }
 
     /// A node has made itself the only member, by an entry that follows entries of these terms; `None`: it is compacted. All checks go on
     /// with its log.
-    fn begin_anew(&mut self, at: Replica, entry: EntryId, terms: &[Option<u64>]) -> CheckResult {
+    fn begin_history(&mut self, at: Replica, entry: EntryId, terms: &[Option<u64>]) -> CheckResult {
         let group = &mut self.groups[at.group];
         let committed = group.leadership.committed();
         let mut kept = committed.min(terms.len() as u64);
@@ -235,18 +235,18 @@ impl World<'_> {
         }
         group
             .clients
-            .begin_anew((kept, entry.0), &mut self.counts)?;
-        group.subscriber.begin_anew(entry.0);
-        group.reference.lock().begin_anew(kept, entry);
+            .begin_history((kept, entry.0), &mut self.counts)?;
+        group.subscriber.begin_history(entry.0);
+        group.reference.lock().begin_history(kept, entry);
         group.service = Service::default();
-        group.leadership.begin_anew(kept, entry.1);
+        group.leadership.begin_history(kept, entry.1);
         group.registry.forget_from(entry.1);
         let is_in_log = |(index, term): EntryId| match terms.get(index as usize - 1) {
             Some(Some(of)) => *of == term,
             Some(None) => group.leadership.term(index) == Some(term),
             None => false,
         };
-        group.members.begin_anew(entry, is_in_log);
+        group.members.begin_history(entry, is_in_log);
         for host in (0..self.hosts.len()).filter(|host| *host != at.host) {
             let node = &mut self.nodes[Replica { host, ..at }];
             node.is_left_behind |= node.has_been_member();

@@ -244,7 +244,7 @@ impl FeedWriter {
     /// Checks that the first output has made a file durable.
     ///
     /// # Errors
-    /// It has not. The group has to stop, because a later start would not notice the gap.
+    /// The file could not be made durable. The group has to stop, because a later start would not notice the gap.
     pub fn check(&self) -> Result<(), StorageError> {
         let first = self.active.as_ref().and_then(|it| it.first_output.clone());
         first.unwrap_or(Ok(()))

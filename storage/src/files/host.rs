@@ -175,12 +175,12 @@ impl HostDirectory {
         Self::claim(disk, host, sync, false)
     }
 
-    /// `is_anew`: without groups, it does not matter what the directory records.
+    /// `may_reassign`: a directory without groups becomes `host`'s, whichever node it records.
     fn claim(
         disk: Disk,
         host: &HostIdentity,
         sync: bool,
-        is_anew: bool,
+        may_reassign: bool,
     ) -> Result<Self, StorageError> {
         let name = &host.cluster_name;
         if name.len() > MAX_NAME {
@@ -200,7 +200,7 @@ impl HostDirectory {
         if is_old {
             groups.clear();
         }
-        if (is_anew || is_old) && groups.is_empty() && Self::exists(&root) {
+        if (may_reassign || is_old) && groups.is_empty() && Self::exists(&root) {
             let path = root.join(HOST_NAME);
             std::fs::remove_file(&path).doing("remove", &path)?;
         }

@@ -64,7 +64,7 @@ impl<D: Dir> SettingsFile<D> {
     /// Reads the file. `None`: there is none, or it is damaged.
     ///
     /// # Errors
-    /// It could not be opened or read, for another reason than damage.
+    /// The file could not be opened or read, for another reason than damage.
     pub fn read(&self) -> Result<Option<Settings>, StorageError> {
         let path = self.dir.path(SETTINGS_NAME);
         let file = match self.dir.open(SETTINGS_NAME) {
@@ -89,7 +89,7 @@ impl<D: Dir> SettingsFile<D> {
     /// Replaces the file. Durable when it returns.
     ///
     /// # Errors
-    /// It could not be written, and is the old one or the new one.
+    /// The file could not be written. It has its old or its new content.
     ///
     /// # Panics
     /// If a part is longer than [`Settings::MAX_BYTES`].

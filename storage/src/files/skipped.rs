@@ -72,7 +72,7 @@ impl<D: Dir> SkippedFile<D> {
     /// Replaces the file. Durable when it returns.
     ///
     /// # Errors
-    /// It could not be written, and is the old one or the new one.
+    /// The file could not be written. It has its old or its new content.
     pub fn write(&self, skipped: &Skipped) -> Result<(), StorageError> {
         let bytes = skipped.encode();
         let len = bytes.len() as u64;

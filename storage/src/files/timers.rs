@@ -35,7 +35,7 @@ impl<D: Dir> TimersFile<D> {
     /// Creates the file. Durable when it returns, also if an earlier process has created it and then ended.
     ///
     /// # Errors
-    /// It could not be created or flushed.
+    /// The file could not be created or flushed.
     pub fn create(&self) -> Result<(), StorageError> {
         let path = self.path();
         let file = match self.dir.open(TIMERS_NAME) {

@@ -262,7 +262,7 @@ impl<F: File> Gathered<F> {
             self.forget(name, self.next);
             (self.round.forgotten.len() - 1, health)
         });
-        self.round.apart.push(Apart {
+        self.round.separate_flushes.push(SeparateFlush {
             file: file.clone(),
             ticket: self.round.tickets.len(),
             forgotten,
@@ -362,7 +362,7 @@ impl<F: File> Gathered<F> {
 }
 
 /// A file that is flushed beside the round.
-struct Apart<F> {
+struct SeparateFlush<F> {
     file: F,
     /// The log that asked for it, as an index.
     ticket: usize,
@@ -388,7 +388,7 @@ pub(super) struct Round<F> {
     /// The file that it was written to, as an index.
     pub(super) file: usize,
     tickets: Vec<(Arc<Ticket>, Option<FlushError>)>,
-    apart: Vec<Apart<F>>,
+    separate_flushes: Vec<SeparateFlush<F>>,
     forgotten: Vec<Forgotten>,
 }
 
@@ -410,14 +410,14 @@ impl<F> Round<F> {
             live_from: 0,
             file: 0,
             tickets: Vec::new(),
-            apart: Vec::new(),
+            separate_flushes: Vec::new(),
             forgotten: Vec::new(),
         }
     }
 
     /// Whether it has entries, and needs nothing but its own write.
     pub(super) fn has_only_writes(&self) -> bool {
-        self.count > 0 && self.apart.is_empty() && self.forgotten.is_empty()
+        self.count > 0 && self.separate_flushes.is_empty() && self.forgotten.is_empty()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -428,7 +428,7 @@ impl<F> Round<F> {
         self.bytes.resize(ROUND_LEN, 0);
         self.count = 0;
         self.tickets.clear();
-        self.apart.clear();
+        self.separate_flushes.clear();
         self.forgotten.clear();
     }
 
@@ -464,21 +464,21 @@ impl<F: File> Round<F> {
     }
 
     /// Flushes the files that are not part of the round.
-    pub(super) fn flush_apart(&mut self) {
-        for apart in self.apart.drain(..) {
-            let flushed = match &apart.forgotten {
-                Some((at, health)) => health.sync(&apart.file, self.forgotten[*at].below),
-                None => apart.file.sync(),
+    pub(super) fn flush_separately(&mut self) {
+        for flush in self.separate_flushes.drain(..) {
+            let flushed = match &flush.forgotten {
+                Some((at, health)) => health.sync(&flush.file, self.forgotten[*at].below),
+                None => flush.file.sync(),
             };
             let Err(source) = flushed else {
                 continue;
             };
-            if let Some((at, _)) = apart.forgotten {
+            if let Some((at, _)) = flush.forgotten {
                 self.forgotten[at].below = 0;
                 format::cancel(&mut self.bytes, self.forgotten[at].at);
             }
-            let path = apart.file.path().to_owned();
-            self.tickets[apart.ticket].1 = Some(FlushError { path, source });
+            let path = flush.file.path().to_owned();
+            self.tickets[flush.ticket].1 = Some(FlushError { path, source });
         }
     }
 

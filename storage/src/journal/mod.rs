@@ -172,7 +172,7 @@ impl<D: Dir> Journal<D> {
     /// Call [`replay`] before.
     ///
     /// # Errors
-    /// Its thread cannot be started.
+    /// The journal's thread cannot be started.
     pub fn start(root: D, options: JournalOptions) -> io::Result<Arc<Self>> {
         Self::start_with(root, options, false)
     }

@@ -50,7 +50,7 @@ impl DiskLock {
     /// Keeps nodes and repairs away, and writes nothing. `None` if there is no such file: then none of them has the directory.
     ///
     /// # Errors
-    /// One of them has it, or the file cannot be read or locked.
+    /// A node or a repair holds the lock, or the file cannot be read or locked.
     pub fn shared(path: &Path) -> Result<Option<Self>, LockError> {
         match fs::File::open(path) {
             Ok(file) => Self::share(file).map(Some),

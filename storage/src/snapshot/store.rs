@@ -93,7 +93,7 @@ impl<D: Dir> Snapshots<D> {
     /// Checks that the log's directory is still at its path.
     ///
     /// # Errors
-    /// It was removed, unmounted or replaced. Whatever the node acknowledges from now on would be lost when the process
+    /// The directory was removed, unmounted or replaced. Whatever the node acknowledges from now on would be lost when the process
     /// ends.
     pub fn check_directory(&self) -> Result<(), StorageError> {
         // A running node repeats this, so only an error allocates.

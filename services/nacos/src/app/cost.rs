@@ -1,4 +1,4 @@
-//! The cost of a request: its memory is charged to the budget before it is taken, and its slow work runs apart.
+//! The cost of a request: its memory is charged to the budget before it is taken, and its slow work is offloaded.
 //!
 //! Each request of HTTP and gRPC runs within [`meter`], where the other functions find it. Outside of a request they charge nothing.
 
@@ -66,7 +66,7 @@ impl From<Exhausted> for Refusal {
 struct Meter {
     budget: Budget,
     charge: RefCell<Charge>,
-    /// `None` until the request goes apart.
+    /// `None` until the request is offloaded.
     queue: Cell<Option<Queue>>,
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn meter<F: Future>(
 }
 
 /// Moves the rest of the request off the threads that serve connections (`turns.rs`).
-pub(crate) async fn go_apart() {
+pub(crate) async fn offload() {
     enter(Queue::Slow).await;
 }
 
@@ -110,14 +110,14 @@ async fn enter(queue: Queue) {
     }
 }
 
-/// Prepares for work that takes this much memory: charges it, and goes apart if it is much.
+/// Prepares for work that takes this much memory: charges it, and offloads the request if it is much.
 pub(crate) async fn prepare(bytes: usize) -> Result<(), Refusal> {
-    go_apart_for(bytes).await;
+    offload_if_large(bytes).await;
     charge(bytes)
 }
 
-/// Goes apart if work that takes this much memory is slow.
-pub(super) async fn go_apart_for(bytes: usize) {
+/// Offloads the request if work that takes this much memory is slow.
+pub(super) async fn offload_if_large(bytes: usize) {
     if bytes > SLOW_BYTES {
         enter(Queue::Large).await;
     }
@@ -239,7 +239,7 @@ mod tests {
             let (begin, begun) = tokio::sync::oneshot::channel();
             let endless = async move {
                 prepare(2 * SLOW_BYTES).await.expect("room for its body");
-                go_apart().await;
+                offload().await;
                 begin.send(()).expect("the test waits");
                 let deadline = turns::Deadline::after(120, "the wait");
                 while !IS_ANSWERED.load(Ordering::Relaxed) {

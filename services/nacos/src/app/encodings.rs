@@ -154,7 +154,7 @@ impl Encodings {
         if let Some(taken) = cached() {
             return Ok(taken);
         }
-        cost::go_apart_for(2 * wanted.expected_bytes).await;
+        cost::offload_if_large(2 * wanted.expected_bytes).await;
         *lock(&slot.latest) = None; // It is out of date, and its memory may be needed.
         let mut charge = self.charge(slot_bytes + wanted.expected_bytes)?;
         let begun = Instant::now();

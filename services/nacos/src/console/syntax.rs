@@ -36,7 +36,7 @@ pub(super) async fn read(
         let text = format!("a content of more than {MAX_CHECKED} bytes is not checked");
         return Err(Refusal::illegal(text));
     }
-    cost::go_apart().await;
+    cost::offload().await;
     let content = parameters.first("content").unwrap_or_default();
     cost::charge(64 * content.len())?; // The keys, names and open elements.
     let problem = check(kind, content, Deadline::after(2, "the check of the syntax"))?;

@@ -30,7 +30,7 @@ impl<'a> Charset<'a> {
     /// The text of a parameter. Valid UTF-8 is taken as such: Nacos ignores the header, so some clients state a wrong charset.
     ///
     /// # Errors
-    /// It is neither in UTF-8 nor in this encoding.
+    /// The parameter is neither in UTF-8 nor in this encoding.
     pub(crate) fn decode(self, name: &str, bytes: Vec<u8>) -> Result<String, Refusal> {
         String::from_utf8(bytes).or_else(|error| {
             let text = self.decode_stated(error.as_bytes());

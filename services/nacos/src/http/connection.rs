@@ -89,7 +89,7 @@ pub(crate) async fn serve(
                     let mut answer = pin!(answer);
                     let request = pin!(async {
                         if is_slow {
-                            cost::go_apart().await;
+                            cost::offload().await;
                         }
                         answer.as_mut().await
                     });

@@ -115,7 +115,7 @@ impl StatusExchange {
             has_leader: standing.has_leader,
             leads: standing.leads,
             replaces: self.own.replaces && !self.is_excluded,
-            places: self.dialed.places(),
+            dialed_nodes: self.dialed.dialed_nodes(),
             ..self.own.clone()
         }
     }

@@ -23,7 +23,7 @@ use crate::flow::members::seat_of;
 use crate::flow::network::admission::statuses::{Contact, ContactState};
 use crate::flow::network::receive::{Inbound, Joins, Reason};
 use crate::flow::rings::{Order, PeerEvent};
-use crate::life_cycle::{self, Cause, Has, Kin, Meeting, Seat, Side, Verdict};
+use crate::life_cycle::{self, Cause, Kin, Meeting, Relation, Seat, Side, Verdict};
 use crate::wire::member_status::MemberStatus;
 
 impl Inbound {
@@ -35,9 +35,10 @@ impl Inbound {
         let is_due = contact.is_earlier_version || !self.has_entries();
         if is_due && self.shared.life_cycle.member_status(by).is_none() {
             // Taken for a node of this group, at the address that this node has for it.
-            let (places, mut theirs) = (self.statuses.dialed.places(), MemberStatus::default());
-            let place = places.iter().find(|place| u64::from(place.id) == by);
-            theirs.own_address = place.map_or(0, |place| place.address);
+            let (dialed_nodes, mut theirs) =
+                (self.statuses.dialed.dialed_nodes(), MemberStatus::default());
+            let node = dialed_nodes.iter().find(|node| u64::from(node.id) == by);
+            theirs.own_address = node.map_or(0, |node| node.address);
             self.judge((by, self.shared.cluster(), false), &theirs);
         }
     }
@@ -86,8 +87,8 @@ impl Inbound {
             kin,
             has_seat: seat_of(&members, own.id) == Seat::Held(own.incarnation),
             is_only_voter: members.is_only_voter(own.id),
-            own: side(&ours, ours.has(id, theirs)),
-            other: side(theirs, theirs.has(own.id, &ours)),
+            own: side(&ours, ours.relation(id, theirs)),
+            other: side(theirs, theirs.relation(own.id, &ours)),
             is_same_cluster,
             was_dialed,
             is_holder: seat_of(&members, id) == Seat::Held(theirs.incarnation),
@@ -97,11 +98,11 @@ impl Inbound {
         };
         meeting.own.has_entries = self.has_entries();
         // One address may be written in two ways. Then only this node's own dial, by the log, shows that it is the same.
-        if let [place] = Vec::from_iter(ours.places_of(id))[..]
+        if let [node] = Vec::from_iter(ours.dialed_with_id(id))[..]
             && was_dialed
-            && place.has > Has::Listed
+            && node.relation > Relation::Listed
         {
-            meeting.own.has_other = place.has;
+            meeting.own.relation = node.relation;
         }
         let (cause, joins) = match life_cycle::judge(&meeting) {
             None => return,
@@ -112,7 +113,7 @@ impl Inbound {
             Some(Verdict::Wait) => {
                 // In a cluster that has this node's id on another machine, it would displace that machine's connections.
                 let is_welcome =
-                    meeting.other.has_other != Has::Elsewhere || ours.replaces_anywhere;
+                    meeting.other.relation != Relation::Elsewhere || ours.replaces_anywhere;
                 let turns = is_welcome && !ours.is_named && !is_same_cluster;
                 if own.has_joined && !self.may_leave(turns) {
                     return;
@@ -239,10 +240,10 @@ impl Inbound {
     }
 }
 
-fn side(member_status: &MemberStatus, has_other: Has) -> Side {
+fn side(member_status: &MemberStatus, relation: Relation) -> Side {
     Side {
         history: member_status.history,
-        has_other,
+        relation,
         is_named: member_status.is_named,
         has_entries: member_status.has_history,
         is_written: member_status.is_written,

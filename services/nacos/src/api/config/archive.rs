@@ -304,7 +304,7 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
     let Some(namespace) = namespace(app, &parameters, "namespace")? else {
         return Failed::NoNamespace.answer(parameters.style);
     };
-    cost::go_apart().await;
+    cost::offload().await;
     cost::reduce_to(parameters.bytes()); // The form around the file is gone.
     let charset = Charset(parameters.first("charset"));
     let mut unpacked = match unpack(&parameters.body, charset) {
@@ -355,7 +355,7 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
     parameters.required("tenant")?;
     parameters.authorize_some(Action::Read)?;
     parameters.authorize_some(Action::Write)?;
-    cost::go_apart().await;
+    cost::offload().await;
     cost::charge(cost::json_bytes(&parameters.body))?;
     let selected: Vec<Selected> = serde_json::from_slice(&parameters.body)
         .map_err(|error| Refusal::illegal(error.to_string()))?;

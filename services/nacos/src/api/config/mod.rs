@@ -153,7 +153,7 @@ async fn read(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Res
         .iter()
         .any(|it| parameters.first(it).is_some())
     {
-        cost::go_apart().await;
+        cost::offload().await;
     }
     match parameters.first("search") {
         Some("accurate") => return search::page(&app, &parameters, false),

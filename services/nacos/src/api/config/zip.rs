@@ -160,7 +160,7 @@ fn app_key(item: &Item) -> String {
 /// Reads an archive, also one that was unpacked and zipped again. `charset` is that of the files that are not in UTF-8.
 ///
 /// # Errors
-/// It is damaged, or larger than [`MAX_BYTES`] or [`MAX_FILES`].
+/// The archive is damaged, or larger than [`MAX_BYTES`] or [`MAX_FILES`].
 pub(crate) fn unpack(archive: &[u8], charset: Charset<'_>) -> Result<Unpacked, Damage> {
     let deadline = Deadline::after(MAX_SECONDS, "unpacking the archive");
     // One file describes the others.

@@ -66,7 +66,7 @@ impl Rejection {
 /// The full name of a service, `group@@name`.
 ///
 /// # Errors
-/// It is too long, or has a character that Nacos does not accept.
+/// The name is too long, or has a character that Nacos does not accept.
 pub(crate) fn full_name(service: &str, group: &str) -> Result<String, Rejection> {
     let group = if group.is_empty() {
         DEFAULT_GROUP
