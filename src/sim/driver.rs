@@ -54,17 +54,17 @@ thread_local! {
 
 /// Lets [`with_host`] reach `host` while `run` runs.
 pub(crate) fn lend<'a, T>(host: &mut (dyn DrivenHost + 'a), run: impl FnOnce() -> T) -> T {
-    struct TakeBack;
-    impl Drop for TakeBack {
+    struct EndLoan;
+    impl Drop for EndLoan {
         fn drop(&mut self) {
             LENT.set(None);
         }
     }
-    // SAFETY: only the lifetime changes. `TakeBack` removes the pointer before the borrow of `host` ends, also in a panic.
+    // SAFETY: only the lifetime changes. `EndLoan` removes the pointer before the borrow of `host` ends, also in a panic.
     let host = unsafe {
         std::mem::transmute::<NonNull<dyn DrivenHost + 'a>, NonNull<dyn DrivenHost>>(host.into())
     };
-    let _take_back = TakeBack;
+    let _end_loan = EndLoan;
     LENT.set(Some(host));
     run()
 }

@@ -113,7 +113,8 @@ enum Command {
         expected: Expected,
     },
     /// Takes back the change of the voters that the leader has begun
-    Abandon,
+    #[command(name = "abandon")]
+    TakeBack,
     /// Sets the priority of a voter: of those that are up, the one with the highest leads
     Priority {
         #[command(flatten)]
@@ -308,7 +309,7 @@ fn execute_for(
     }
     match &args.command {
         Command::Members => members::show(hosts, group, args, out),
-        Command::Abandon => {
+        Command::TakeBack => {
             let answer = hosts.ask_leader(group, &admin::Command::TakeBackChange)?;
             match args.json {
                 true => out.json(&json!(answer))?,

@@ -370,16 +370,14 @@ impl Multiplexer {
         true
     }
 
-    /// Tells the groups that wait for a full link, and takes back their frames that have waited too long.
+    /// Tells the groups that wait for a full link, and recalls their frames that have waited too long.
     fn review_outboxes(&mut self, now_us: u64, groups: &mut impl OpenGroups) {
         for (&peer, outbox) in &mut self.outboxes {
             for group in outbox.review(now_us) {
                 groups.with(group, |network| {
                     let before_us = now_us.saturating_sub(network.max_link_wait_us);
                     let term = network.shared.term();
-                    outbox.take_back(group, term, before_us, |body| {
-                        network.outbound.take_back(body)
-                    });
+                    outbox.recall(group, term, before_us, |body| network.outbound.recall(body));
                 });
                 deliver(groups, group, LinkEvent::Congested { peer });
             }

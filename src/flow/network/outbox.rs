@@ -239,7 +239,7 @@ impl Outbox {
 
     /// Drops a group's appends of terms before `term`. Passes its forwarded proposals that have waited
     /// since before `before_us` to `refuse`, which returns the part of a frame that is to stay.
-    pub(super) fn take_back(
+    pub(super) fn recall(
         &mut self,
         group: u32,
         term: u64,
@@ -367,7 +367,7 @@ mod tests {
             };
             outbox.push(append).expect("there is room");
         }
-        outbox.take_back(1, 5, 0, |_| None);
+        outbox.recall(1, 5, 0, |_| None);
         assert_eq!(marks(&mut outbox), [5]);
     }
 
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn only_proposals_that_have_waited_too_long_are_taken_back() {
+    fn only_proposals_that_have_waited_too_long_are_recalled() {
         let mut outbox = Outbox::default();
         push(&mut outbox, 1, DATA, 1, 1);
         push(&mut outbox, 1, wire::FORWARD, 2, 1);
@@ -391,7 +391,7 @@ mod tests {
         push(&mut outbox, 1, wire::FORWARD, 3, 1);
         assert_eq!(outbox.review(200), [1]);
         let mut refused = Vec::new();
-        outbox.take_back(1, 0, 150, |body| {
+        outbox.recall(1, 0, 150, |body| {
             refused.extend_from_slice(body);
             None
         });

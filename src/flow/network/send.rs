@@ -179,7 +179,7 @@ impl Outbound {
 
     /// Answers forwarded proposals with `Busy`: they have waited too long for the link. Returns the messages among them, if there are
     /// any. These carry the liveness of clients, which overload must not stop.
-    pub(super) fn take_back(&self, forwarded: &[u8]) -> Option<Body> {
+    pub(super) fn recall(&self, forwarded: &[u8]) -> Option<Body> {
         refuse(&self.shared, forwarded, SendError::Full);
         let mut kept = Vec::new();
         for message in forward::messages(forwarded) {

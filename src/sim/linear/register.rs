@@ -267,7 +267,7 @@ impl Search {
     fn take_next(&mut self) -> bool {
         while let Some(&(trail, candidates)) = self.levels.last() {
             while self.trail.len() > trail {
-                self.take_back();
+                self.backtrack();
             }
             if self.candidates.len() > candidates {
                 let op = self.candidates.pop().expect("checked above");
@@ -301,7 +301,7 @@ impl Search {
         }
     }
 
-    fn take_back(&mut self) {
+    fn backtrack(&mut self) {
         let Taken {
             op,
             value,
