@@ -215,9 +215,10 @@ impl Group {
         let sum = u64::from_le_bytes(sum.bytes.as_slice().try_into()?);
         let acknowledged = self.acknowledged.load(Relaxed);
         let possible = acknowledged..=acknowledged + self.unknown.load(Relaxed);
-        match possible.contains(&sum) {
-            true => Ok(()),
-            false => Err(format!("group {} counted {sum}, not {possible:?}", self.id).into()),
+        if possible.contains(&sum) {
+            Ok(())
+        } else {
+            Err(format!("group {} counted {sum}, not {possible:?}", self.id).into())
         }
     }
 }

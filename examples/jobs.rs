@@ -443,12 +443,13 @@ mod tests {
             .invariant(|sessions| {
                 let queue = sessions.machine();
                 let open = queue.waiting.len() + queue.taken.len();
-                match queue.submitted == queue.finished + open as u64 {
-                    true => Ok(()),
-                    false => Err(format!(
+                if queue.submitted == queue.finished + open as u64 {
+                    Ok(())
+                } else {
+                    Err(format!(
                         "{} of {} jobs are finished, and {open} are left",
                         queue.finished, queue.submitted
-                    )),
+                    ))
                 }
             })
             .check(0..4);

@@ -144,9 +144,13 @@ async fn propose(node: &Node, command: Command) -> Answer<Json<Option<String>>> 
         let text = "this command works once all nodes are upgraded; try again then";
         return Err((StatusCode::NOT_IMPLEMENTED, text.into()));
     }
-    let refuse = |error: ProposeError| match error.definitely_not_applied() {
-        true => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()), // The client may try again.
-        false => (StatusCode::GATEWAY_TIMEOUT, error.to_string()),
+    let refuse = |error: ProposeError| {
+        if error.definitely_not_applied() {
+            // The client may try again.
+            (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        } else {
+            (StatusCode::GATEWAY_TIMEOUT, error.to_string())
+        }
     };
     let command = serde_json::to_vec(&command).expect("text becomes JSON");
     let reply = node

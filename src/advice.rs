@@ -59,9 +59,10 @@ pub(crate) fn diverged(peer: &str, index: u64) -> String {
 
 /// A node has connected with another directory than before. `follows`: the members follow the list.
 pub(crate) fn other_directory(refusal: &dyn Display, follows: bool) -> String {
-    let start = match follows {
-        true => "",
-        false => " with --rejoin (rejoin_with_empty_dir)",
+    let start = if follows {
+        ""
+    } else {
+        " with --rejoin (rejoin_with_empty_dir)"
     };
     format!(
         "{refusal}. If its volume is not mounted, mount it. If that is lost or outdated, start that node empty{start}. See {EMPTY}"
@@ -110,9 +111,10 @@ pub(crate) fn open_seats(ids: &str) -> String {
 
 /// The list of a node differs from the members, and asks for no change. `set`: the command that would make it the members.
 pub(crate) fn list_ignored(follows: bool, set: &str) -> String {
-    let why = match follows {
-        true => ", and only a list that has changed asks for a change",
-        false => "",
+    let why = if follows {
+        ", and only a list that has changed asks for a change"
+    } else {
+        ""
     };
     format!("the group has others{why}. Correct the list. If it is right, run `{set}`. See {LIST}")
 }

@@ -617,14 +617,11 @@ impl fmt::Display for StartError {
                 first,
                 has_peers,
             } => {
-                let advice = match has_peers {
-                    false => {
-                        "restore both directories, log and state, from backups of the same time"
-                    }
-                    true => {
-                        "empty both directories, log and state, and start the node with \
+                let advice = if *has_peers {
+                    "empty both directories, log and state, and start the node with \
                          Builder::rejoin_with_empty_dir: it fetches everything from its peers"
-                    }
+                } else {
+                    "restore both directories, log and state, from backups of the same time"
                 };
                 write!(
                     f,

@@ -175,11 +175,14 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
         Seat::Founder | Seat::None => (is_as_met || peer.has_joined || peer.replaces, known.met),
     };
     let was_added = peer.has_joined && peer.history.number != 0;
-    match is_admitted {
-        false if !was_added && known.has_members => Admission::Refused { known: expected },
-        _ if !is_in_place(known, peer) => Admission::Elsewhere,
-        true => Admission::Admitted,
-        false => Admission::Heard,
+    if !is_admitted && !was_added && known.has_members {
+        Admission::Refused { known: expected }
+    } else if !is_in_place(known, peer) {
+        Admission::Elsewhere
+    } else if is_admitted {
+        Admission::Admitted
+    } else {
+        Admission::Heard
     }
 }
 

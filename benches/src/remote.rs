@@ -26,15 +26,14 @@ impl RemoteLoad {
     pub fn new(addresses: &[String], payload: usize, inflight: usize, single_calls: bool) -> Self {
         let options = Options::new().max_pending(inflight);
         Self {
-            way: match single_calls {
-                true => Way::Client(
+            way: if single_calls {
+                Way::Client(
                     Client::new(addresses, &options).expect("a client"),
                     VecDeque::new(),
                     inflight,
-                ),
-                false => {
-                    Way::Pipeline(Pipeline::new(addresses, &options).expect("a client").into())
-                }
+                )
+            } else {
+                Way::Pipeline(Pipeline::new(addresses, &options).expect("a client").into())
             },
             payload: vec![0x5a; payload],
             epoch: Instant::now(),

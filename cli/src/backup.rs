@@ -188,9 +188,10 @@ fn copy(args: &BackupArgs, to: &mut dyn Write) -> Result<(Option<u32>, u64), adm
 }
 
 fn not_written(args: &BackupArgs, error: &impl Display) -> CliError {
-    let place = match args.file.as_os_str() == STREAM {
-        true => "standard output".into(),
-        false => args.file.to_string_lossy(),
+    let place = if args.file.as_os_str() == STREAM {
+        "standard output".into()
+    } else {
+        args.file.to_string_lossy()
     };
     CliError::Message(format!("cannot write the backup to {place}: {error}"))
 }
@@ -288,12 +289,13 @@ fn restore_file(file: &Path, args: &RestoreArgs, out: &mut Output) -> Result<Exi
     };
     let index = restored.map_err(|error| CliError::Message(error.to_string()))?;
     let dir = path.display();
-    match args.json {
-        true => out.json(&json!({ "path": path, "node": args.id, "index": index }))?,
-        false => out.line(format_args!(
+    if args.json {
+        out.json(&json!({ "path": path, "node": args.id, "index": index }))?;
+    } else {
+        out.line(format_args!(
             "{dir}: node {} begins with everything up to entry {index}",
             args.id
-        ))?,
+        ))?;
     }
     Ok(ExitCode::SUCCESS)
 }

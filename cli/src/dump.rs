@@ -60,9 +60,10 @@ pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Verdict, CliError
 }
 
 fn line_of(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> String {
-    match args.common.json {
-        true => json_line(dir, dumped, args),
-        false => text_line(dumped, args),
+    if args.common.json {
+        json_line(dir, dumped, args)
+    } else {
+        text_line(dumped, args)
     }
 }
 

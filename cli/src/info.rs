@@ -84,9 +84,10 @@ fn text(
                 version,
                 service,
             } = identity.machine;
-            let service = match service.is_empty() {
-                true => String::new(),
-                false => format!(", service {:?}", service.as_str()),
+            let service = if service.is_empty() {
+                String::new()
+            } else {
+                format!(", service {:?}", service.as_str())
             };
             out.line(format_args!(
                 "  state machine of kind {kind}, version {version}{service}"
@@ -145,9 +146,10 @@ fn text(
 fn line(segment: &SegmentReport, decision: Option<&Decision>) -> String {
     let mut line = format!("{:<26} {:<10}", segment.file, state(segment.state));
     if segment.state == SegmentState::InUse {
-        let records = match segment.base > segment.last {
-            true => "none".to_owned(),
-            false => format!("{}..={}", segment.base, segment.last),
+        let records = if segment.base > segment.last {
+            "none".to_owned()
+        } else {
+            format!("{}..={}", segment.base, segment.last)
         };
         let terms = match (segment.term_runs.first(), segment.term_runs.last()) {
             (Some((first, _)), Some((last, _))) if first != last => {

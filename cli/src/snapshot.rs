@@ -14,12 +14,13 @@ pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Verd
             "`ringraft snapshot` does not read standard input. Save the backup to a file, and name that".into(),
         ));
     }
-    let (dirs, only) = match args.dir.is_file() {
-        true => match of_file(&args.dir)? {
+    let (dirs, only) = if args.dir.is_file() {
+        match of_file(&args.dir)? {
             None => return backup::show(&args.dir, args.json, out),
             Some((dir, only)) => (vec![dir], Some(only)),
-        },
-        false => (target::groups(&args.dir)?, None),
+        }
+    } else {
+        (target::groups(&args.dir)?, None)
     };
     let mut verdict = Verdict::Sound;
     let mut found = Vec::new();

@@ -34,9 +34,12 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
         let is_number = |text: &String| text.bytes().all(|byte| byte.is_ascii_digit());
         let numbers: [bool; COLUMNS] = std::array::from_fn(|at| column(at).skip(1).all(is_number));
         let line = |row: &[String; COLUMNS]| {
-            let cells = row.iter().enumerate().map(|(at, text)| match numbers[at] {
-                true => format!("{text:>0$}", widths[at]),
-                false => format!("{text:<0$}", widths[at]),
+            let cells = row.iter().enumerate().map(|(at, text)| {
+                if numbers[at] {
+                    format!("{text:>0$}", widths[at])
+                } else {
+                    format!("{text:<0$}", widths[at])
+                }
             });
             cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         };

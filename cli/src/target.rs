@@ -20,9 +20,10 @@ fn of_node(dir: &Path) -> PathBuf {
     let is_node = |dir: &Path| {
         HostDirectory::exists(dir) || groups_in(dir).is_ok_and(|groups| !groups.is_empty())
     };
-    match is_node(&nested) && !is_node(dir) {
-        true => nested,
-        false => dir.to_owned(),
+    if is_node(&nested) && !is_node(dir) {
+        nested
+    } else {
+        dir.to_owned()
     }
 }
 
@@ -35,9 +36,10 @@ pub(crate) fn for_service(dir: &Path, service: &str) -> PathBuf {
     };
     // The folder itself may be named. If that is a `dataDir` after all, the server finds its node there too.
     let is_of_node = HostDirectory::exists(dir) || dir.ends_with(OF_ZOOKEEPER) && !is_of_server();
-    match service == ZOOKEEPER && !is_of_node {
-        true => dir.join(OF_ZOOKEEPER),
-        false => dir.to_owned(),
+    if service == ZOOKEEPER && !is_of_node {
+        dir.join(OF_ZOOKEEPER)
+    } else {
+        dir.to_owned()
     }
 }
 

@@ -48,9 +48,10 @@ pub(crate) fn damage(inspection: &Inspection) -> Vec<String> {
 }
 
 pub(crate) fn verdict(inspection: &Inspection) -> Verdict {
-    match damage(inspection).is_empty() {
-        true => Verdict::Sound,
-        false => Verdict::Damaged,
+    if damage(inspection).is_empty() {
+        Verdict::Sound
+    } else {
+        Verdict::Damaged
     }
 }
 

@@ -235,11 +235,11 @@ impl<T> Engine<T> {
             if response.outcome == Outcome::NotLeader {
                 self.finder.wanted = Role::Leader;
             }
-            match response.is_call {
-                true => self
-                    .calls
-                    .on_response(&response, now_us, &mut self.keeper.filter(done)),
-                false => self.commands.on_response(&response, now_us, done),
+            if response.is_call {
+                self.calls
+                    .on_response(&response, now_us, &mut self.keeper.filter(done));
+            } else {
+                self.commands.on_response(&response, now_us, done);
             }
         })?;
         self.commands.release();
@@ -314,9 +314,10 @@ impl<T> Engine<T> {
     /// Ends the requests that have timed out; or all, if every node refuses the client.
     fn give_up(&mut self, now_us: u64, done: &mut impl Done<T>) {
         let (until_us, error): (_, fn(_) -> _) =
-            match self.finder.take_refusal() && self.link.is_none() {
-                true => (NEVER, Error::Refused),
-                false => (now_us, Error::Unavailable),
+            if self.finder.take_refusal() && self.link.is_none() {
+                (NEVER, Error::Refused)
+            } else {
+                (now_us, Error::Unavailable)
             };
         let in_flight = self.in_flight();
         let error = || error(self.finder.problems());

@@ -188,9 +188,10 @@ impl Client {
         if self.replies.read_line(&mut line)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        match line.starts_with(':') {
-            true => Ok(()),
-            false => Err(io::Error::other(line.trim_end().to_owned())),
+        if line.starts_with(':') {
+            Ok(())
+        } else {
+            Err(io::Error::other(line.trim_end().to_owned()))
         }
     }
 }

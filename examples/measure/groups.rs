@@ -72,11 +72,14 @@ fn throughput(args: &Args, hosts: &mut Cluster, figures: &mut Figures) -> Result
     figures.condition("in_flight", IN_FLIGHT);
     figures.condition("in_flight_in_each_of_many", args.in_flight);
     figures.condition("flush", !args.no_flush);
-    let tune = |group: Builder<Group>| match args.few_heartbeats {
-        true => group
-            .election_timeout(Duration::from_secs(10))
-            .heartbeat(Duration::from_secs(4)),
-        false => group,
+    let tune = |group: Builder<Group>| {
+        if args.few_heartbeats {
+            group
+                .election_timeout(Duration::from_secs(10))
+                .heartbeat(Duration::from_secs(4))
+        } else {
+            group
+        }
     };
     let one = hosts.open(0..1, tune, Count::default)?;
     let many = hosts.open(
@@ -104,9 +107,10 @@ fn throughput(args: &Args, hosts: &mut Cluster, figures: &mut Figures) -> Result
         let of_equal = measure(&mut load_of_one, &one, time, equal, figures);
         figures.note_ratio(format!("{many_groups} / {equal}"), of_many, of_equal);
         let ratio = format!("{MANY} groups / 1 group");
-        match args.in_flight == SHARE && !args.no_flush {
-            true => figures.ratio(ratio, of_many, of_one, Goal::AtLeast(0.8)),
-            false => figures.note_ratio(ratio, of_many, of_one),
+        if args.in_flight == SHARE && !args.no_flush {
+            figures.ratio(ratio, of_many, of_one, Goal::AtLeast(0.8));
+        } else {
+            figures.note_ratio(ratio, of_many, of_one);
         }
     }
     Ok(())
@@ -224,9 +228,10 @@ fn disk_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        bytes += match entry.file_type()?.is_dir() {
-            true => disk_bytes(&entry.path())?,
-            false => entry.metadata()?.blocks() * 512,
+        bytes += if entry.file_type()?.is_dir() {
+            disk_bytes(&entry.path())?
+        } else {
+            entry.metadata()?.blocks() * 512
         };
     }
     Ok(bytes)

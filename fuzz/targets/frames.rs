@@ -15,9 +15,10 @@ pub(super) fn check(data: &[u8]) {
     let limit = HEADER_BYTES.max(usize::from(input.u16()));
     let covers_body = input.flag();
     let pieces = input.bytes(4).to_vec();
-    let bytes = match input.flag() {
-        true => input.rest().to_vec(),
-        false => written(&mut input, limit, covers_body),
+    let bytes = if input.flag() {
+        input.rest().to_vec()
+    } else {
+        written(&mut input, limit, covers_body)
     };
 
     let (frames, end) = decode_all(&bytes, limit);

@@ -12,9 +12,10 @@ type Request = Vec<Vec<u8>>;
 pub(super) fn check(data: &[u8]) {
     let mut input = Input::new(data);
     let pieces = input.bytes(3).to_vec();
-    let bytes = match input.flag() {
-        true => input.rest().to_vec(),
-        false => written(&mut input),
+    let bytes = if input.flag() {
+        input.rest().to_vec()
+    } else {
+        written(&mut input)
     };
     let whole = read(&bytes, &[]);
     assert_eq!(read(&bytes, &pieces), whole, "split into {pieces:?}");

@@ -29,16 +29,13 @@ impl Writer {
 pub(super) fn check(data: &[u8]) {
     let mut input = Input::new(data);
     let slot = || Vec::with_capacity(256);
-    let (mut writer, mut reader, capacity) = match input.flag() {
-        true => {
-            let (sender, reader) = ring_many("fuzz", 64, slot, Waker::none());
-            (Writer::Many(sender), reader, 64)
-        }
-        false => {
-            let capacity = 1 << input.below(5);
-            let (sender, reader) = ring("fuzz", capacity, slot, Waker::none());
-            (Writer::One(sender), reader, capacity)
-        }
+    let (mut writer, mut reader, capacity) = if input.flag() {
+        let (sender, reader) = ring_many("fuzz", 64, slot, Waker::none());
+        (Writer::Many(sender), reader, 64)
+    } else {
+        let capacity = 1 << input.below(5);
+        let (sender, reader) = ring("fuzz", capacity, slot, Waker::none());
+        (Writer::One(sender), reader, capacity)
     };
     let (mut model, mut next) = (VecDeque::<Batch>::new(), 1);
     for _ in 0..512 {

@@ -139,12 +139,11 @@ impl Client {
                 .as_ref()
                 .is_some_and(KeyExchange::awaits_acceptance);
             let (label, head) = frame.ok_or_else(|| {
-                refused(match awaits {
-                    true => "the node does not accept this shared key: use that of its peers".into(),
-                    false => {
-                        "it closed the connection: this is no node's raft address, or it accepts no clients for administration"
+                refused(if awaits {
+                    "the node does not accept this shared key: use that of its peers".into()
+                } else {
+                    "it closed the connection: this is no node's raft address, or it accepts no clients for administration"
                             .into()
-                    }
                 })
             })?;
             let frame = Frame {

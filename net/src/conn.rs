@@ -173,9 +173,10 @@ impl Conn {
     /// Why the other side has closed the connection.
     fn closed(&self) -> Reason {
         let exchange = self.exchange.as_ref();
-        match exchange.is_some_and(|exchange| exchange.awaits_acceptance()) {
-            true => Reason::KeyRefused,
-            false => Reason::Closed,
+        if exchange.is_some_and(|exchange| exchange.awaits_acceptance()) {
+            Reason::KeyRefused
+        } else {
+            Reason::Closed
         }
     }
 

@@ -78,9 +78,10 @@ impl<B: AsRef<[u8]>> Net<B> {
     pub fn longest_wait(&mut self, now: Instant, timeout: Option<Duration>) -> Option<Duration> {
         self.now = self.now.max(now);
         self.flush();
-        match self.has_work() {
-            true => Some(Duration::ZERO),
-            false => self.until_timer(timeout),
+        if self.has_work() {
+            Some(Duration::ZERO)
+        } else {
+            self.until_timer(timeout)
         }
     }
 

@@ -361,22 +361,24 @@ pub(crate) struct Expect {
 
 /// Whether there is a protocol version that both sides support.
 fn check_version(hello: &Hello) -> Result<(), Refusal> {
-    match hello.version.min(PROTOCOL_VERSION) < hello.oldest.max(OLDEST_PROTOCOL_VERSION) {
-        false => Ok(()),
-        true => Err(Refusal::Version {
+    if hello.version.min(PROTOCOL_VERSION) < hello.oldest.max(OLDEST_PROTOCOL_VERSION) {
+        Err(Refusal::Version {
             ours: PROTOCOL_VERSION.into(),
             theirs: hello.version.into(),
-        }),
+        })
+    } else {
+        Ok(())
     }
 }
 
 fn check_guard(hello: &Hello, ours: u16) -> Result<(), Refusal> {
-    match hello.guard == ours {
-        true => Ok(()),
-        false => Err(Refusal::Guard {
+    if hello.guard == ours {
+        Ok(())
+    } else {
+        Err(Refusal::Guard {
             ours: ours.into(),
             theirs: hello.guard.into(),
-        }),
+        })
     }
 }
 

@@ -124,9 +124,10 @@ impl<B: AsRef<[u8]>> Net<B> {
         let hello = Hello::decode(frame, label).ok_or(Reason::Unexpected {
             kind: frame.label.kind,
         })?;
-        let checked = match is_client {
-            true => check_protocol(&hello, conn.guard.kind()),
-            false => check(&hello, &self.expect(conn, &hello)),
+        let checked = if is_client {
+            check_protocol(&hello, conn.guard.kind())
+        } else {
+            check(&hello, &self.expect(conn, &hello))
         };
         if let Err(refusal) = checked {
             if let Refusal::Cluster { ours, theirs } = refusal
@@ -146,9 +147,10 @@ impl<B: AsRef<[u8]>> Net<B> {
             self.refuse(key, conn, id, Refusal::Name { ours, theirs });
             return Ok(());
         }
-        match is_client {
-            true => conn.state = State::Client,
-            false => self.establish(key, conn, &hello, bytes),
+        if is_client {
+            conn.state = State::Client;
+        } else {
+            self.establish(key, conn, &hello, bytes);
         }
         Ok(())
     }

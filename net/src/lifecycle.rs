@@ -429,9 +429,9 @@ impl<B: AsRef<[u8]>> Net<B> {
                 | State::Draining => {
                     let due = conn.state_since + self.config.hello_timeout;
                     if due <= now {
-                        self.close(key, Reason::NoHello)
+                        self.close(key, Reason::NoHello);
                     } else {
-                        self.wake_by(due)
+                        self.wake_by(due);
                     }
                 }
             }
@@ -453,9 +453,10 @@ impl<B: AsRef<[u8]>> Net<B> {
         let mut next = None;
         for peer in self.peers.iter().filter(|peer| !peer.listed && !peer.up) {
             let due = peer.lost_at + FORGET_UNLISTED_AFTER;
-            match due <= self.now {
-                true => gone.push(peer.id),
-                false => next = Some(next.map_or(due, |next| due.min(next))),
+            if due <= self.now {
+                gone.push(peer.id);
+            } else {
+                next = Some(next.map_or(due, |next| due.min(next)));
             }
         }
         gone.into_iter().for_each(|id| self.remove_peer(id));

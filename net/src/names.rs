@@ -180,9 +180,10 @@ impl fmt::Display for PeerAddress {
         f.write_str(&self.name)?;
         if !self.is_literal {
             let addrs: Vec<String> = self.addrs.iter().map(ToString::to_string).collect();
-            match addrs.is_empty() {
-                true => f.write_str(" (no known address)")?,
-                false => write!(f, " ({})", addrs.join(", "))?,
+            if addrs.is_empty() {
+                f.write_str(" (no known address)")?;
+            } else {
+                write!(f, " ({})", addrs.join(", "))?;
             }
             if let Some(last_error) = &self.last_error {
                 write!(f, " (last lookup: {last_error})")?;

@@ -435,9 +435,10 @@ impl<B: AsRef<[u8]>> Net<B> {
     /// How long this node waits before it dials the peer, which gives a smaller id time to dial
     /// first.
     pub(crate) fn dial_delay(&self, id: u64) -> Duration {
-        match self.config.node_id < id {
-            true => Duration::ZERO,
-            false => 2 * self.config.backoff_max,
+        if self.config.node_id < id {
+            Duration::ZERO
+        } else {
+            2 * self.config.backoff_max
         }
     }
 

@@ -61,9 +61,10 @@ impl Stream {
     pub(crate) fn accepted(&mut self, guard: &Loaded, accepts_plain: bool) {
         if let Loaded::Tls(tls) = guard {
             self.tls = Some(Box::new(tls.accept()));
-            self.first = match accepts_plain {
-                true => First::Decide,
-                false => First::Checked,
+            self.first = if accepts_plain {
+                First::Decide
+            } else {
+                First::Checked
             };
         }
     }

@@ -232,9 +232,10 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, GuardError>
     let found =
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let found = found.map_err(|error| GuardError::new(path, error))?;
-    match found.is_empty() {
-        true => Err(GuardError::new(path, "it contains no certificate")),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(GuardError::new(path, "it contains no certificate"))
+    } else {
+        Ok(found)
     }
 }
 

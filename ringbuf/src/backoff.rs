@@ -97,9 +97,10 @@ impl Backoff {
     }
 
     fn record_sleep(&mut self, slept: Duration) {
-        self.short_sleeps = match slept < LONG_SLEEP {
-            true => BURST_SLEEPS.min(self.short_sleeps + 1),
-            false => 0,
+        self.short_sleeps = if slept < LONG_SLEEP {
+            BURST_SLEEPS.min(self.short_sleeps + 1)
+        } else {
+            0
         };
     }
 

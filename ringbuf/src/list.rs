@@ -88,9 +88,10 @@ impl List {
     /// Takes all items, and returns the oldest. [`Link::next`] leads to the others, in the order in which they were pushed.
     #[inline]
     pub fn take<'a>(&self, link_of: impl Fn(u32) -> &'a Link) -> Option<u32> {
-        match self.is_empty() {
-            true => None,
-            false => self.replace(NONE, link_of),
+        if self.is_empty() {
+            None
+        } else {
+            self.replace(NONE, link_of)
         }
     }
 

@@ -88,9 +88,10 @@ impl<T: Send + Sync + 'static> Receiver<T> {
                     let mut has_moved = false;
                     taken += progress.batch(&mut **poller, limit - taken, |slot| {
                         has_moved = slot.mark == Mark::Moved;
-                        match has_moved {
-                            true => Take::Stop,
-                            false => each(&slot.value),
+                        if has_moved {
+                            Take::Stop
+                        } else {
+                            each(&slot.value)
                         }
                     });
                     if !has_moved {

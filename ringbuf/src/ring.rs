@@ -248,9 +248,10 @@ impl<T: Send + Sync + 'static> Sender<T> {
             return false;
         };
         // One slot is kept for the mark that leads to a larger array.
-        let usable = match array.slots < capacity {
-            true => array.slots - 1,
-            false => capacity,
+        let usable = if array.slots < capacity {
+            array.slots - 1
+        } else {
+            capacity
         };
         let of_array = received.max(array.begin) + usable as u64;
         array.until = of_array.min(self.limit);

@@ -390,9 +390,10 @@ impl std::fmt::Display for RefusalReport {
             by_peer,
             reason,
         } = self;
-        match by_peer {
-            true => write!(f, "refused by node {peer}: {reason}"),
-            false => write!(f, "refuses node {peer}: {reason}"),
+        if *by_peer {
+            write!(f, "refused by node {peer}: {reason}")
+        } else {
+            write!(f, "refuses node {peer}: {reason}")
         }
     }
 }

@@ -234,9 +234,10 @@ impl Session {
             return self.not_open(group);
         };
         let node = node.with_timeout(request.limit().min(MAX_REQUEST_TIMEOUT));
-        let caught_up = match stale {
-            true => None,
-            false => Some(node.until_caught_up()),
+        let caught_up = if stale {
+            None
+        } else {
+            Some(node.until_caught_up())
         };
         let weak = node.downgrade();
         drop(node);
@@ -267,9 +268,10 @@ impl Session {
                 holds,
                 ..GroupReport::new(group, &status)
             };
-            Some(match detail {
-                true => report.with_details(&status, latest_events(&node)),
-                false => report,
+            Some(if detail {
+                report.with_details(&status, latest_events(&node))
+            } else {
+                report
             })
         });
         let report = HostReport {

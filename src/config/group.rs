@@ -221,9 +221,10 @@ impl GroupConfig {
 
     fn check_members(&self, own: NodeId) -> Result<(), StartError> {
         if self.members.is_empty() {
-            return match self.rejoin_with_empty_dir {
-                true => refuse("rejoin_with_empty_dir", "it needs the list of members"),
-                false => Ok(()),
+            return if self.rejoin_with_empty_dir {
+                refuse("rejoin_with_empty_dir", "it needs the list of members")
+            } else {
+                Ok(())
             };
         }
         if let Some(problem) = problem_of_members(&self.members) {

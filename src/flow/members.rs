@@ -67,9 +67,10 @@ impl Own {
     /// The ids and roles for this node's core. A member of the same id with another directory gets another name.
     pub(crate) fn ids_of(&self, membership: &Membership) -> raft::Membership {
         let ids = ids_of(membership);
-        match seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
-            true => ids,
-            false => ids.with_namesake(self.id),
+        if seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
+            ids
+        } else {
+            ids.with_namesake(self.id)
         }
     }
 }

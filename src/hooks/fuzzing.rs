@@ -341,9 +341,10 @@ impl Lone {
 
     /// Reports a connection as up or down.
     pub fn connection(&mut self, peer: u64, up: bool) {
-        match up {
-            true => self.core.peer_up(self.now_us, peer, &Fixed),
-            false => self.core.peer_down(self.now_us, peer),
+        if up {
+            self.core.peer_up(self.now_us, peer, &Fixed);
+        } else {
+            self.core.peer_down(self.now_us, peer);
         }
     }
 

@@ -357,9 +357,10 @@ impl Host {
         errors.extend(self.inner.wait_for_driver().err());
         let is_running =
             |error: &ShutdownError| matches!(error, ShutdownError::StillRunning { .. });
-        match errors.iter().any(is_running) {
-            true => self.inner.threads.end_with_last_group(),
-            false => self.inner.threads.end(),
+        if errors.iter().any(is_running) {
+            self.inner.threads.end_with_last_group();
+        } else {
+            self.inner.threads.end();
         }
         errors.into_iter().next().map_or(Ok(()), Err)
     }
@@ -398,12 +399,13 @@ pub(crate) fn serve_clients(config: &HostConfig, nodes: &Arc<Nodes>) -> Option<O
 
 /// The checked configuration of a host, which has no member list to derive a cluster id from.
 fn checked(config: HostConfig) -> Result<HostConfig, StartError> {
-    match config.cluster.is_empty() {
-        false => config.checked(),
-        true => Err(StartError::Config {
+    if config.cluster.is_empty() {
+        Err(StartError::Config {
             option: "cluster",
             problem: "the hosts of a cluster need a name in common".into(),
-        }),
+        })
+    } else {
+        config.checked()
     }
 }
 
@@ -455,9 +457,10 @@ impl Inner {
         };
         self.threads.end_with_last_group();
         let (stages, limit) = (vec![driver::NAME], ShutdownError::limit(Duration::ZERO));
-        match driving.wait_for_end(limit) {
-            true => Ok(()),
-            false => Err(ShutdownError::StillRunning { stages, limit }),
+        if driving.wait_for_end(limit) {
+            Ok(())
+        } else {
+            Err(ShutdownError::StillRunning { stages, limit })
         }
     }
 

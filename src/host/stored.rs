@@ -72,9 +72,10 @@ impl Inner {
     pub(super) fn delete_group(&self, group: u32) -> Result<(), DeleteError> {
         let directory = self.threads.directory().map_err(|_| DeleteError::Stopped)?;
         let Ok(_reserved) = self.reserve(group, SHUTDOWN_WAITS) else {
-            return Err(match self.groups().is_closing {
-                true => DeleteError::Stopped,
-                false => DeleteError::Open { group },
+            return Err(if self.groups().is_closing {
+                DeleteError::Stopped
+            } else {
+                DeleteError::Open { group }
             });
         };
         if !directory.group_path(group).exists() {

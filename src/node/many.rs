@@ -175,9 +175,10 @@ impl Node {
         (slot.token, slot.is_large) = (token.0, bytes > self.inner.inline_bytes);
         slot.inline.clear();
         let large = slot.large.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let run = match slot.is_large {
-            true => large.insert(shared.large_commands.buffer(bytes)),
-            false => &mut slot.inline,
+        let run = if slot.is_large {
+            large.insert(shared.large_commands.buffer(bytes))
+        } else {
+            &mut slot.inline
         };
         commands
             .iter()

@@ -479,9 +479,10 @@ impl Node {
         if self.inner.shared.stop() != Stop::No {
             return Err(ProposeError::Stopped);
         }
-        match self.send(ProposalKind::Message, Token(0), message) {
-            true => Ok(()),
-            false => Err(ProposeError::Busy),
+        if self.send(ProposalKind::Message, Token(0), message) {
+            Ok(())
+        } else {
+            Err(ProposeError::Busy)
         }
     }
 

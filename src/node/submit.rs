@@ -166,9 +166,10 @@ impl Node {
 
     /// Refuses a request for which there is no room, unless it has its answer already.
     pub(super) fn busy(&self, token: Token) -> Result<Token, Failure> {
-        match self.inner.shared.table.untake(token) {
-            true => Err(Failure::Busy),
-            false => Ok(token),
+        if self.inner.shared.table.untake(token) {
+            Err(Failure::Busy)
+        } else {
+            Ok(token)
         }
     }
 

@@ -254,9 +254,10 @@ impl Core {
         {
             let peer = &mut self.peers[at];
             // While it is probed, its acknowledgements are from before the loss.
-            match peer.matched > 0 && matches!(peer.mode, Mode::Probe { .. }) {
-                true => self.note_follower_loss(at),
-                false => peer.forget_acknowledged(),
+            if peer.matched > 0 && matches!(peer.mode, Mode::Probe { .. }) {
+                self.note_follower_loss(at);
+            } else {
+                peer.forget_acknowledged();
             }
         }
         if membership < self.memberships.index() {

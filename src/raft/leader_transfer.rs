@@ -291,9 +291,10 @@ impl Core {
         self.transfer.as_ref().map_or(u64::MAX, |transfer| {
             let waits =
                 !transfer.forwarding.is_empty() && transfer.forwarding_until_us > self.now_us;
-            match waits {
-                true => transfer.forwarding_until_us,
-                false => transfer.until_us,
+            if waits {
+                transfer.forwarding_until_us
+            } else {
+                transfer.until_us
             }
         })
     }

@@ -37,9 +37,10 @@ impl Core {
         if was_removed || !self.memberships.current().has(self.id()) {
             return Err(ResetRefused::NotMember);
         }
-        match self.excluded || self.is_healing() || self.log.last() < self.known_committed {
-            true => Err(ResetRefused::DataLoss),
-            false => Ok(()),
+        if self.excluded || self.is_healing() || self.log.last() < self.known_committed {
+            Err(ResetRefused::DataLoss)
+        } else {
+            Ok(())
         }
     }
 

@@ -234,9 +234,10 @@ impl From<Failure> for TransferError {
 impl Failure {
     /// For a queue, which mixes operations.
     pub(crate) fn of_request(self, is_read: bool) -> RequestError {
-        match is_read {
-            true => RequestError::Read(self.into()),
-            false => RequestError::Propose(self.into()),
+        if is_read {
+            RequestError::Read(self.into())
+        } else {
+            RequestError::Propose(self.into())
         }
     }
 }

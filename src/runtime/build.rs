@@ -99,9 +99,10 @@ pub(crate) fn start_driven(
 /// Checks the descriptor limit and, if asked to, renumbers the node, before its own host opens.
 fn prepare(config: &Config, options: &StartOptions) -> Result<(), StartError> {
     config.check_descriptors(storage::descriptor_limit())?;
-    match options.renumber {
-        true => stored::renumber(config, options),
-        false => Ok(()),
+    if options.renumber {
+        stored::renumber(config, options)
+    } else {
+        Ok(())
     }
 }
 

@@ -216,9 +216,10 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
 
     fn deadline_us(&self) -> u64 {
         // A group that announces itself anew causes events in its turn.
-        match self.multiplexer.has_events() {
-            true => 0,
-            false => self.multiplexer.deadline_us(),
+        if self.multiplexer.has_events() {
+            0
+        } else {
+            self.multiplexer.deadline_us()
         }
     }
 

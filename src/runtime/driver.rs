@@ -84,9 +84,10 @@ impl Driven for Handles {
 
 impl std::fmt::Debug for Driver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let state = match self.is_running() {
-            true => "running",
-            false => "ended",
+        let state = if self.is_running() {
+            "running"
+        } else {
+            "ended"
         };
         write!(f, "Driver, {state}")
     }

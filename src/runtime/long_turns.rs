@@ -58,9 +58,10 @@ impl<A: Agent> LongTurns<A> {
     /// Starts the turns that may begin.
     pub(super) fn start_due(&mut self) {
         for (number, part) in std::mem::take(&mut self.waiting) {
-            match self.running < MAX_RUNNING || part.shared.is_stopping() {
-                true => self.start(number, part),
-                false => self.waiting.push_back((number, part)),
+            if self.running < MAX_RUNNING || part.shared.is_stopping() {
+                self.start(number, part);
+            } else {
+                self.waiting.push_back((number, part));
             }
         }
     }

@@ -137,9 +137,10 @@ impl Config {
             bytes,
             at_start: false,
         };
-        let forwards = match self.group.forward && peers > 0 {
-            true => of(rings.bulk + 3, grown).saturating_add(POOLED_BYTES as u64),
-            false => 0,
+        let forwards = if self.group.forward && peers > 0 {
+            of(rings.bulk + 3, grown).saturating_add(POOLED_BYTES as u64)
+        } else {
+            0
         };
         let first = first_buffer(&self.group) as u64;
         let inbound = if peers > 0 { rings.inbound_bulk } else { 0 };

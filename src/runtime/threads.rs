@@ -207,9 +207,10 @@ impl HostThreads {
         config: &Config,
     ) -> Result<GroupThreads<'_>, StartError> {
         let is_shared = matches!(self.inboxes.stages, StageInboxes::Shared(_));
-        let own_apply = match config.group.own_apply_thread && !is_shared {
-            true => Some(self.start_apply_thread(config)?),
-            false => None,
+        let own_apply = if config.group.own_apply_thread && !is_shared {
+            Some(self.start_apply_thread(config)?)
+        } else {
+            None
         };
         Ok(GroupThreads {
             number,

@@ -95,9 +95,10 @@ impl Answers {
     /// Sends what the state machine has written.
     #[inline]
     pub(super) fn reply(self, to: &mut Outbox, tag: Tag, index: u64, reply: &[u8]) {
-        let answer = match self.has_sessions {
-            true => Answer::decode(reply),
-            false => Answer::Applied(reply),
+        let answer = if self.has_sessions {
+            Answer::decode(reply)
+        } else {
+            Answer::Applied(reply)
         };
         let outcome = match answer {
             Answer::Applied(reply) => return self.send(to, tag, Outcome::Done, index, reply),

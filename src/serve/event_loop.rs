@@ -406,19 +406,23 @@ impl EventLoop {
         let has_sent = channel.flush()?;
         let mut has_received = false;
         if may_read(channel) {
-            has_received = channel.receive(|kind, body, outbox| match *is_client {
-                true => self.requests.take(
-                    kind,
-                    body,
-                    Sender {
-                        connection: number,
-                        in_flight,
-                        outbox,
-                        owner,
-                        now_us: self.now_us,
-                    },
-                ),
-                false => Err(ChannelError::malformed(kind)), // Sent before the status.
+            has_received = channel.receive(|kind, body, outbox| {
+                if *is_client {
+                    self.requests.take(
+                        kind,
+                        body,
+                        Sender {
+                            connection: number,
+                            in_flight,
+                            outbox,
+                            owner,
+                            now_us: self.now_us,
+                        },
+                    )
+                } else {
+                    // Sent before the status.
+                    Err(ChannelError::malformed(kind))
+                }
             })?;
         }
         // The socket of a lost client takes a short write too, but makes no room for a long one.

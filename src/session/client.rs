@@ -454,9 +454,10 @@ impl<W: Wait> Client<W> {
                 ProposeError::TooLarge { .. } | ProposeError::ElectionOnly
             );
             if is_late || is_final || stopped > self.nodes.len() {
-                return Err(match in_doubt {
-                    true => SessionError::Unknown,
-                    false => SessionError::Refused(refused),
+                return Err(if in_doubt {
+                    SessionError::Unknown
+                } else {
+                    SessionError::Refused(refused)
                 });
             }
             self.at = next;

@@ -402,9 +402,12 @@ mod tests {
         };
         let command = |random: &mut Rng| vec![7; random.below(20) as usize];
         let cluster = Cluster::new(machine, command).queries(|_| b"sum".to_vec());
-        cluster.invariant(|sum| match sum.total <= 19 * sum.commands {
-            true => Ok(()),
-            false => Err(format!("{} commands, total {}", sum.commands, sum.total)),
+        cluster.invariant(|sum| {
+            if sum.total <= 19 * sum.commands {
+                Ok(())
+            } else {
+                Err(format!("{} commands, total {}", sum.commands, sum.total))
+            }
         })
     }
 

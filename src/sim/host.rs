@@ -165,9 +165,10 @@ impl SimHost {
 
     /// The tasks whose threads may run now.
     pub(crate) fn schedulable(&self) -> u16 {
-        match self.runs() {
-            true => !self.stalled.map_or(0, |(task, _)| task),
-            false => 0,
+        if self.runs() {
+            !self.stalled.map_or(0, |(task, _)| task)
+        } else {
+            0
         }
     }
 }

@@ -61,9 +61,10 @@ pub(crate) struct SimJournal {
 impl SimJournal {
     /// Draws the file system and the limits. `disk` has no journal any more.
     pub(crate) fn start(disk: &Memory, groups: usize, is_driven: bool, mut rng: Rng) -> Self {
-        match rng.chance(700_000) {
-            true => disk.allow_direct_writes(),
-            false => disk.refuse_direct_writes(),
+        if rng.chance(700_000) {
+            disk.allow_direct_writes();
+        } else {
+            disk.refuse_direct_writes();
         }
         // The files are soon full, so that they take turns.
         let options = JournalOptions {
@@ -241,12 +242,13 @@ impl SimJournal {
             return Ok(());
         }
         let writes = self.disk.counts().writes;
-        match *self.final_writes.get_or_insert(writes) == writes {
-            true => Ok(()),
-            false => violation(
+        if *self.final_writes.get_or_insert(writes) == writes {
+            Ok(())
+        } else {
+            violation(
                 "a disk error of the journal is final",
                 "the journal is written after its flush has failed",
-            ),
+            )
         }
     }
 }

@@ -43,9 +43,10 @@ impl MovingSubscriber {
 
     /// Another history begins with the members of entry `index`.
     pub(crate) fn begin_history(&mut self, index: Index) {
-        match self.has_items {
-            true => (self.subscription, self.outdated_by) = (None, Some(index)),
-            false => *self = Self::at(1),
+        if self.has_items {
+            (self.subscription, self.outdated_by) = (None, Some(index));
+        } else {
+            *self = Self::at(1);
         }
     }
 

@@ -71,12 +71,13 @@ impl<'a> Trace<'a> {
 
     /// A line about a node.
     pub(crate) fn node_line(&mut self, now_us: u64, at: Replica, what: fmt::Arguments<'_>) {
-        match self.names_groups {
-            true => self.line(
+        if self.names_groups {
+            self.line(
                 now_us,
                 format_args!("n{} g{} {what}", at.id(), at.group + 1),
-            ),
-            false => self.line(now_us, format_args!("n{} {what}", at.id())),
+            );
+        } else {
+            self.line(now_us, format_args!("n{} {what}", at.id()));
         }
     }
 

@@ -94,9 +94,10 @@ impl Event {
             Some(format!(r#"{{"nid":"{id}","action":"{action}"}}"#))
         });
         let changes: Vec<String> = changes.collect();
-        let details = match changes.is_empty() {
-            true => r#","prop":{"cc":{}}"#.to_owned(),
-            false => format!(r#","prop":{{"cc":{{"changes":[{}]}}}}"#, changes.join(",")),
+        let details = if changes.is_empty() {
+            r#","prop":{"cc":{}}"#.to_owned()
+        } else {
+            format!(r#","prop":{{"cc":{{"changes":[{}]}}}}"#, changes.join(","))
         };
         let name = "ChangeConf";
         Self { name, details }

@@ -212,9 +212,10 @@ impl ChangeStatus {
         let voters = members.list.iter().filter(|member| member.votes);
         let awaited = voters.map(|member| member.id).filter(|id| is_awaited(*id));
         Some(Self {
-            phase: match members.changing {
-                true => ChangePhase::Joint,
-                false => ChangePhase::Final,
+            phase: if members.changing {
+                ChangePhase::Joint
+            } else {
+                ChangePhase::Final
             },
             awaited: awaited.collect(),
         })

@@ -65,9 +65,10 @@ pub(crate) fn well_formed(body: &[u8], max: usize) -> bool {
 pub(crate) fn split_by_length(body: &[u8], max: usize) -> (Vec<u8>, Vec<u8>) {
     let (mut short, mut long) = (Vec::new(), Vec::new());
     for (token, what, command) in commands(body) {
-        match command.len() <= max {
-            true => push(&mut short, token, what, command),
-            false => push(&mut long, token, what, command),
+        if command.len() <= max {
+            push(&mut short, token, what, command);
+        } else {
+            push(&mut long, token, what, command);
         }
     }
     (short, long)

@@ -90,9 +90,12 @@ impl MemberStatus {
 
     /// The sender's relation to the node with this id and member status.
     pub(crate) fn relation(&self, id: u64, other: &Self) -> Relation {
-        let relation = |node: &DialedNode| match node.address == other.own_address {
-            true => node.relation,
-            false => Relation::Elsewhere,
+        let relation = |node: &DialedNode| {
+            if node.address == other.own_address {
+                node.relation
+            } else {
+                Relation::Elsewhere
+            }
         };
         self.dialed_with_id(id)
             .map(relation)

@@ -293,9 +293,10 @@ fn rows(head: &[u8]) -> Result<Rows<'_>, HeadError> {
         return Err(HeadError::Value { kind });
     }
     let rows = Rows { row_bytes, bytes };
-    match bytes.len().is_multiple_of(row_bytes) && rows.len() <= MAX_ROWS {
-        true => Ok(rows),
-        false => Err(wrong),
+    if bytes.len().is_multiple_of(row_bytes) && rows.len() <= MAX_ROWS {
+        Ok(rows)
+    } else {
+        Err(wrong)
     }
 }
 

@@ -31,14 +31,15 @@ pub(crate) fn encode(message: ReadyMessage) -> Head {
 
 pub(super) fn decode(head: &[u8]) -> Result<ReadyMessage, HeadError> {
     let [token, is_answer, value] = exactly(READY, head)?;
-    Ok(match flag(READY, is_answer)? {
-        false => ReadyMessage::Question {
-            token,
-            index: value,
-        },
-        true => ReadyMessage::Answer {
+    Ok(if flag(READY, is_answer)? {
+        ReadyMessage::Answer {
             token,
             is_ready: flag(READY, value)?,
-        },
+        }
+    } else {
+        ReadyMessage::Question {
+            token,
+            index: value,
+        }
     })
 }

@@ -226,9 +226,10 @@ impl fmt::Display for Found {
                 "full segment, seal damaged at offset {offset}, records intact"
             ),
             Found::SegmentDamaged { offset, in_use } => {
-                let held = match in_use {
-                    true => "it held records",
-                    false => "it was a spare",
+                let held = if *in_use {
+                    "it held records"
+                } else {
+                    "it was a spare"
                 };
                 write!(f, "segment header damaged at offset {offset}, {held}")
             }

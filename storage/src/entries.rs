@@ -255,9 +255,10 @@ impl<'a> EntryReader<'a> {
         if self.header.index >= self.last {
             return false;
         }
-        match self.commands.is_empty() {
-            true => self.next_record(),
-            false => self.next_command(self.header.index + 1),
+        if self.commands.is_empty() {
+            self.next_record()
+        } else {
+            self.next_command(self.header.index + 1)
         }
     }
 

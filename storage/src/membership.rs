@@ -438,9 +438,10 @@ impl Membership {
         membership.joint = flags & JOINT != 0;
         membership.forced = flags & FORCED != 0;
         // Nodes compare the bytes, so there is only one way to write a membership.
-        match membership.encode() == bytes {
-            true => Ok(membership),
-            false => Err(Malformed("it is not in the order in which it is written")),
+        if membership.encode() == bytes {
+            Ok(membership)
+        } else {
+            Err(Malformed("it is not in the order in which it is written"))
         }
     }
 
@@ -456,9 +457,10 @@ impl Membership {
     #[doc(hidden)]
     pub fn of_entry(index: u64, payload: &[u8]) -> Result<Self, MembershipError> {
         let membership = Self::decode(payload)?;
-        match membership.index == index {
-            true => Ok(membership),
-            false => Err(MembershipError::Malformed("it names another record")),
+        if membership.index == index {
+            Ok(membership)
+        } else {
+            Err(MembershipError::Malformed("it names another record"))
         }
     }
 

@@ -166,15 +166,13 @@ impl Cluster {
     /// The arguments that tell a node who it is, and which cluster it belongs to.
     fn identity_args(&self, id: usize) -> Vec<String> {
         let (node, raft) = self.member(id);
-        let cluster = match node == id.to_string() {
-            true => vec!["--members".into(), self.members.clone()],
-            false => {
-                let contacts = self.ids().into_iter().filter(|&other| other != id);
-                let contacts: Vec<String> =
-                    contacts.map(|id| self.member(id).1.to_string()).collect();
-                let addrs = format!("{raft}/{}", client_addr(id));
-                vec!["--join".into(), contacts.join(","), "--addr".into(), addrs]
-            }
+        let cluster = if node == id.to_string() {
+            vec!["--members".into(), self.members.clone()]
+        } else {
+            let contacts = self.ids().into_iter().filter(|&other| other != id);
+            let contacts: Vec<String> = contacts.map(|id| self.member(id).1.to_string()).collect();
+            let addrs = format!("{raft}/{}", client_addr(id));
+            vec!["--join".into(), contacts.join(","), "--addr".into(), addrs]
         };
         let id = ["--id".into(), node];
         id.into_iter().chain(cluster).collect()

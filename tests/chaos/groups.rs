@@ -214,9 +214,10 @@ impl Group {
             _ => match write(&node, words) {
                 Ok(reply) => reply,
                 Err(error) => {
-                    let outcome = match error.definitely_not_applied() {
-                        true => "TRYAGAIN",
-                        false => "UNKNOWN",
+                    let outcome = if error.definitely_not_applied() {
+                        "TRYAGAIN"
+                    } else {
+                        "UNKNOWN"
                     };
                     format!("-{outcome} {}\r\n", name_of_error(&error))
                 }

@@ -69,9 +69,10 @@ impl Filter {
         {
             let names = line.trim_start_matches('~').split_whitespace();
             let calls = names.flat_map(expand).collect();
-            allowed = match line.starts_with('~') {
-                true => &allowed - &calls,
-                false => &allowed | &calls,
+            allowed = if line.starts_with('~') {
+                &allowed - &calls
+            } else {
+                &allowed | &calls
             };
         }
         Some(Self(allowed))

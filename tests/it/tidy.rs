@@ -145,9 +145,10 @@ fn no_test_is_in_a_target_that_is_never_tested() {
         let main = PathBuf::from(target["src_path"].as_str().expect("a path"));
         let folder = main.parent().expect("a file is in a directory");
         // Examples of a single file share their folder with other targets.
-        let sources = match folder.ends_with("examples") {
-            true => vec![main.clone()],
-            false => files(folder, "rs"),
+        let sources = if folder.ends_with("examples") {
+            vec![main.clone()]
+        } else {
+            files(folder, "rs")
         };
         for file in sources {
             let name = file.strip_prefix(root()).expect("below the root").display();

@@ -97,9 +97,10 @@ fn first_holders(world: &World, leader: usize) -> [Option<u8>; MAX_NODES] {
     let others = met.map(|holder| holder.filter(|at| !stands_in(at)));
     let voters = || (0..MAX_NODES).filter(|id| node.log.slots[*id].votes());
     let count = voters().filter(|id| others[*id].is_some()).count();
-    match names_stand_ins(count, voters().count()) {
-        true => met,
-        false => others,
+    if names_stand_ins(count, voters().count()) {
+        met
+    } else {
+        others
     }
 }
 

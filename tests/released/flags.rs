@@ -80,9 +80,10 @@ fn help(build: &Build, line: &str) -> Result<String, String> {
     let mut words = line.split(' ');
     let mut command = build.command(words.next().expect("a program"));
     let output = command.args(words).arg("--help").output().expect("it runs");
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into()),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into())
     }
 }
 

@@ -161,9 +161,10 @@ impl Nacos {
     fn write_by_grpc(&mut self, round: u32) -> Outcome<()> {
         let change = |grpc: &mut Grpc, line: &str| -> Outcome<()> {
             let answer = grpc.call(line)?;
-            match answer["success"] == true && answer["result"] != false {
-                true => Ok(()),
-                false => Err(format!("{line}: {answer}").into()),
+            if answer["success"] == true && answer["result"] != false {
+                Ok(())
+            } else {
+                Err(format!("{line}: {answer}").into())
             }
         };
         let (waiting, mut closed) = (Processes::new(), Grpc::connect(self.port)?);
@@ -249,9 +250,10 @@ impl Server for Nacos {
         if has_overrides {
             requests(OVERRIDES, round).try_for_each(|line| self.change(&line))?;
         }
-        match release.includes("f7023cfe") {
-            true => self.write_by_grpc(round),
-            false => Ok(()),
+        if release.includes("f7023cfe") {
+            self.write_by_grpc(round)
+        } else {
+            Ok(())
         }
     }
 

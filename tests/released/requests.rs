@@ -103,9 +103,10 @@ fn record() {
     // The first releases have the server among the examples.
     let source = from_script("RELEASED_SOURCE");
     let is_example = Path::new(&source).join("examples/counter").is_dir();
-    let folder = match is_example {
-        true => "examples/counter",
-        false => "services/counter/src",
+    let folder = if is_example {
+        "examples/counter"
+    } else {
+        "services/counter/src"
     };
     let words = quoted(folder).into_iter();
     let words: BTreeSet<String> = words.map(|word| word.to_lowercase()).collect();
@@ -244,9 +245,10 @@ impl Servers {
         };
         let text = error.to_string();
         let is_miscounted = text.contains("usage:") || text.contains("wrong number");
-        match self.counter.is_none() || is_miscounted {
-            true => Err(error),
-            false => Ok(text),
+        if self.counter.is_none() || is_miscounted {
+            Err(error)
+        } else {
+            Ok(text)
         }
     }
 }

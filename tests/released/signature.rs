@@ -33,9 +33,10 @@ fn join(list: &Value, separator: &str, print: impl Fn(&Value) -> String) -> Stri
 
 /// `inner` between two texts, or nothing if it is empty.
 fn around(before: &str, inner: String, after: &str) -> String {
-    match inner.is_empty() {
-        true => inner,
-        false => format!("{before}{inner}{after}"),
+    if inner.is_empty() {
+        inner
+    } else {
+        format!("{before}{inner}{after}")
     }
 }
 
@@ -173,9 +174,10 @@ impl Printer<'_> {
     }
 
     fn output(self, output: &Value) -> String {
-        match output.is_null() {
-            true => String::new(),
-            false => format!(" -> {}", self.of_type(output)),
+        if output.is_null() {
+            String::new()
+        } else {
+            format!(" -> {}", self.of_type(output))
         }
     }
 }

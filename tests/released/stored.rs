@@ -80,9 +80,12 @@ pub(crate) fn read_back<S: Server>(nodes: Nodes, dir: &Path, expected: &Path) {
     cluster.start_all::<S>(Build::current());
     until_all_show::<S>(&cluster, &expected);
     cluster.until(1, |mut client: S| client.put("later"));
-    cluster.until(nodes.count, |mut client: S| match client.has("later")? {
-        true => Ok(()),
-        false => Err("the new key is missing".into()),
+    cluster.until(nodes.count, |mut client: S| {
+        if client.has("later")? {
+            Ok(())
+        } else {
+            Err("the new key is missing".into())
+        }
     });
 }
 

@@ -83,9 +83,10 @@ impl ZooKeeper {
     fn read_tree(&mut self, path: &str, state: &mut Map<String, Value>) -> Outcome<()> {
         let named = || Packet::default().text(path);
         let mut node = self.ask(GET, named().bool(false))?;
-        let data = match node.0.starts_with(&[0xff; 4]) {
-            true => String::new(),
-            false => node.next_text(),
+        let data = if node.0.starts_with(&[0xff; 4]) {
+            String::new()
+        } else {
+            node.next_text()
         };
         let rules = self.ask(GET_ACL, named())?;
         let (stat, rules) = (node.0.escape_ascii(), rules.0.escape_ascii());

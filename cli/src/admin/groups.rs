@@ -179,11 +179,12 @@ fn replicas(
             replicas.extend(stored.contains(&group).then_some(node));
         }
     }
-    match replicas.is_empty() {
-        true => Err(AdminError::Refused(format!(
+    if replicas.is_empty() {
+        Err(AdminError::Refused(format!(
             "none of the nodes {nodes:?} has a directory of group {group}"
-        ))),
-        false => Ok(replicas),
+        )))
+    } else {
+        Ok(replicas)
     }
 }
 

@@ -311,9 +311,10 @@ fn execute_for(
         Command::Members => members::show(hosts, group, args, out),
         Command::TakeBack => {
             let answer = hosts.ask_leader(group, &admin::Command::TakeBackChange)?;
-            match args.json {
-                true => out.json(&json!(answer))?,
-                false => out.line("the change was taken back")?,
+            if args.json {
+                out.json(&json!(answer))?;
+            } else {
+                out.line("the change was taken back")?;
             }
             Ok(())
         }

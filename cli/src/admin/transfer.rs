@@ -22,9 +22,10 @@ pub(super) fn run(
             other => unreachable!("{other:?} is no answer to a transfer"),
         },
     };
-    match args.json {
-        true => out.json(&json!({ "group": group, "leader": leader }))?,
-        false => out.line(format_args!("node {leader} leads group {group}"))?,
+    if args.json {
+        out.json(&json!({ "group": group, "leader": leader }))?;
+    } else {
+        out.line(format_args!("node {leader} leads group {group}"))?;
     }
     Ok(())
 }

@@ -65,9 +65,10 @@ fn check(
         };
         let members = report.members.list.iter().map(|member| member.id);
         let late: Vec<u32> = members.filter(|id| !applied(*id)).collect();
-        return match late.is_empty() {
-            true => Ok(format!("all members have applied entry {index}")),
-            false => Err(format!("nodes {late:?} have not applied entry {index}")),
+        return if late.is_empty() {
+            Ok(format!("all members have applied entry {index}"))
+        } else {
+            Err(format!("nodes {late:?} have not applied entry {index}"))
         };
     }
     if let Some(id) = what.member {

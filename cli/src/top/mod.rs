@@ -66,9 +66,10 @@ pub(crate) fn run(args: &TopArgs, out: &mut Output) -> Result<ExitCode, CliError
         }
     });
     watching.map_err(|error| CliError::Message(format!("cannot start a thread: {error}")))?;
-    match args.once {
-        true => print_once(&looks, out),
-        false => watch(&looks),
+    if args.once {
+        print_once(&looks, out)
+    } else {
+        watch(&looks)
     }
 }
 

@@ -115,9 +115,10 @@ fn draw_pipeline(frame: &mut Frame<'_>, area: Rect, row: &model::Row) {
     let ring = |name: &str| row.report.rings.iter().find(|ring| ring.name == name);
     let piece = |(name, stage): &(&'static str, &'static str)| {
         let ring = ring(name)?;
-        let style = match ring.depth * 2 > ring.capacity {
-            true => Style::new().fg(Color::Red),
-            false => Style::new().fg(Color::Cyan),
+        let style = if ring.depth * 2 > ring.capacity {
+            Style::new().fg(Color::Red)
+        } else {
+            Style::new().fg(Color::Cyan)
         };
         let text = format!("{name} {} {} ", bar(ring), count(ring.depth));
         Some([

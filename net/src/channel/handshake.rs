@@ -136,13 +136,15 @@ impl Handshake {
         }
         let is_of_exchange = frame.label == PROOF || frame.label == CHALLENGE && self.is_client;
         if !is_of_exchange || self.exchange.is_none() {
-            let theirs =
-                Hello::decode(frame, CHANNEL_HELLO).ok_or_else(|| match self.is_client {
-                    true => ChannelError::Refused(
+            let theirs = Hello::decode(frame, CHANNEL_HELLO).ok_or_else(|| {
+                if self.is_client {
+                    ChannelError::Refused(
                         "unexpected greeting: is this a node's port for clients?".into(),
-                    ),
-                    false => ChannelError::malformed(frame.label.kind),
-                })?;
+                    )
+                } else {
+                    ChannelError::malformed(frame.label.kind)
+                }
+            })?;
             self.check(&theirs, stream)
                 .map_err(|refusal| self.refuse(refusal, outbox))?;
             self.version = theirs.version.min(self.ours.version);

@@ -210,9 +210,10 @@ fn a_slot_for_a_marked_reader_is_seen() {
             while taken < 2 {
                 let mut is_marked = false;
                 ready.take(|_| is_marked = true);
-                match is_marked {
-                    true => taken = published.get(),
-                    false => drop(sleeper.park(|| !ready.is_empty(), None)),
+                if is_marked {
+                    taken = published.get();
+                } else {
+                    drop(sleeper.park(|| !ready.is_empty(), None));
                 }
             }
         };
@@ -242,12 +243,13 @@ fn a_slot_in_a_ring_whose_bit_is_set_is_seen() {
             while taken < 2 {
                 let mut is_marked = false;
                 ready.take(|_| is_marked = true);
-                match is_marked {
-                    true => rings.visit_with(3, || {
+                if is_marked {
+                    rings.visit_with(3, || {
                         taken = published.get();
                         false
-                    }),
-                    false => drop(sleeper.park(|| !ready.is_empty(), None)),
+                    })
+                } else {
+                    drop(sleeper.park(|| !ready.is_empty(), None))
                 }
             }
         };

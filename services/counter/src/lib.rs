@@ -230,9 +230,10 @@ impl ServeArgs {
         let id = NodeId(self.id);
         let members = self.members.iter().map(|member| {
             let (id, raft) = (NodeId(member.id), &member.addrs.raft);
-            match self.learners.contains(&member.id) {
-                true => Member::learner(id, raft),
-                false => Member::voter(id, raft),
+            if self.learners.contains(&member.id) {
+                Member::learner(id, raft)
+            } else {
+                Member::voter(id, raft)
             }
         });
         let mut node = if self.join.is_empty() {

@@ -146,9 +146,10 @@ fn client_command(args: &[&[u8]], client: &mut Client, reply: &mut Writer<'_>) {
             }
         },
         (b"no-evict" | b"no-touch", [switch]) => {
-            match switch.eq_ignore_ascii_case(b"on") || switch.eq_ignore_ascii_case(b"off") {
-                true => reply.simple("OK"),
-                false => reply.error("ERR syntax error"),
+            if switch.eq_ignore_ascii_case(b"on") || switch.eq_ignore_ascii_case(b"off") {
+                reply.simple("OK");
+            } else {
+                reply.error("ERR syntax error");
             }
         }
         (b"info", []) => {

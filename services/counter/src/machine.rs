@@ -303,9 +303,10 @@ impl StateMachine for Counters {
         from.read_exact(&mut front)?;
         let mut from = io::Read::chain(&front[..], from);
         // The snapshots of c85b340 begin with the counters. No list of servers is so long that it begins with these bytes.
-        let servers = match front == *MAGIC {
-            true => Servers::default(),
-            false => Servers::read(&mut from)?,
+        let servers = if front == *MAGIC {
+            Servers::default()
+        } else {
+            Servers::read(&mut from)?
         };
         self.values = Store::read(&mut from)?;
         self.servers = servers;

@@ -70,9 +70,10 @@ pub(crate) fn at_start(options: &Options, own: &Server) -> Assigned {
         && directory.listed.len() == options.servers.len()
         && let Some(servers) = as_known(&options.servers, &directory.listed)
     {
-        return match directory.has_entries {
-            true => Assigned::Final(servers),
-            false => Assigned::Guessed(servers),
+        return if directory.has_entries {
+            Assigned::Final(servers)
+        } else {
+            Assigned::Guessed(servers)
         };
     }
     let witnesses = survey(options, own, directory.as_ref());
@@ -128,9 +129,10 @@ fn compare(
     }
     let revised = assign(listed, Some(directory), others);
     let mut lines = revised.iter().map(|server| line_of(&server.member()));
-    match lines.any(|line| certain.contains(&&line) && !directory.listed.contains(&line)) {
-        true => Assigned::Guessed(revised),
-        false => Assigned::Guessed(running.to_vec()),
+    if lines.any(|line| certain.contains(&&line) && !directory.listed.contains(&line)) {
+        Assigned::Guessed(revised)
+    } else {
+        Assigned::Guessed(running.to_vec())
     }
 }
 

@@ -76,13 +76,16 @@ pub(crate) fn settle(
         options.listen = own.clients.clone();
     }
     // A named address may be one that this machine does not have, as behind NAT.
-    let peers = named_line.map(|_| match is_wildcard {
-        true => net::all_addresses(own.raft_port).to_string(),
-        false => Address {
-            port: own.raft_port,
-            ..listen.clone()
+    let peers = named_line.map(|_| {
+        if is_wildcard {
+            net::all_addresses(own.raft_port).to_string()
+        } else {
+            Address {
+                port: own.raft_port,
+                ..listen.clone()
+            }
+            .to_string()
         }
-        .to_string(),
     });
     let clients = listen.to_string();
     let addrs = [&clients, peers.as_ref().unwrap_or(&own.member().addr)].map(String::clone);

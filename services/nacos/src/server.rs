@@ -270,9 +270,10 @@ fn run(
     if let Some(endpoint) = metrics {
         let running = Arc::downgrade(&app);
         app.monitor.report_if(endpoint, move || {
-            match running.upgrade().is_some_and(|app| app.serves_grpc()) {
-                true => Ok(()),
-                false => Err("the port for gRPC is not open".into()),
+            if running.upgrade().is_some_and(|app| app.serves_grpc()) {
+                Ok(())
+            } else {
+                Err("the port for gRPC is not open".into())
             }
         });
     }
@@ -355,9 +356,10 @@ fn routes(app: Arc<App>) -> Router {
         .merge(monitoring::routes())
         .merge(console::routes())
         .merge(access::routes());
-    let v1 = match app.operators_log_in {
-        true => v1.layer(middleware::from_fn_with_state(app.clone(), access::guard)),
-        false => v1,
+    let v1 = if app.operators_log_in {
+        v1.layer(middleware::from_fn_with_state(app.clone(), access::guard))
+    } else {
+        v1
     };
     let context_path = &app.options.context_path;
     console::pages(context_path)

@@ -116,9 +116,10 @@ fn learn(setup: &Setup, port: u16, stop: &AtomicBool) -> Result<Option<String>, 
 
 /// Nobody has dialed the address of a server that was alone.
 fn stored_address(directory: StoredNode) -> Option<String> {
-    let list = match directory.last_list.is_empty() {
-        true => directory.members,
-        false => directory.last_list,
+    let list = if directory.last_list.is_empty() {
+        directory.members
+    } else {
+        directory.last_list
     };
     let own = list.iter().find(|member| member.id == directory.id);
     own.filter(|_| list.len() > 1).map(|own| own.addr.clone())

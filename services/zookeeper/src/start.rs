@@ -33,18 +33,17 @@ pub(crate) fn start_guarded(
         // A server that was alone has had the id 1, whatever `myid` says.
         None => node.renumber(true).follow_list(setup.follows_list),
     };
-    let node = match setup.config.servers.is_empty() {
+    let node = if setup.config.servers.is_empty() {
         // Only `ringraft` connects to a server that is alone, and there may be several on a machine.
-        true => {
-            let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| error.to_string())?;
-            let addr = listener.local_addr().map_err(|error| error.to_string())?;
-            tracing::info!(
-                "raft address for `ringraft admin` and `backup`: {addr}. It changes with each start, unless the configuration has a \
+        let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| error.to_string())?;
+        let addr = listener.local_addr().map_err(|error| error.to_string())?;
+        tracing::info!(
+            "raft address for `ringraft admin` and `backup`: {addr}. It changes with each start, unless the configuration has a \
                  line server.1 and dataDir a file myid"
-            );
-            node.listener(listener).start(machine)
-        }
-        false => node.start(machine),
+        );
+        node.listener(listener).start(machine)
+    } else {
+        node.start(machine)
     };
     node.map_err(|error| error.to_string())
 }

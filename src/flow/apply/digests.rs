@@ -107,9 +107,10 @@ impl Apply {
     #[cold]
     pub(super) fn reach_digest_index(&mut self) -> Result<(), Fault> {
         let second = self.time_us / SECOND_US;
-        match std::mem::replace(&mut self.digests.second, second) == second {
-            true => Ok(()),
-            false => self.take_digest(),
+        if std::mem::replace(&mut self.digests.second, second) == second {
+            Ok(())
+        } else {
+            self.take_digest()
         }
     }
 

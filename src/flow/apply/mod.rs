@@ -424,9 +424,12 @@ impl Apply {
             return Ok(());
         }
         let outcome = apply_batch(here(&mut self.machine), &mut Batch::lent(&mut settings));
-        let outcome = outcome.and_then(|()| match settings.is_empty() {
-            true => Ok(()),
-            false => Err(StateMachineFailure::CommandsLeft),
+        let outcome = outcome.and_then(|()| {
+            if settings.is_empty() {
+                Ok(())
+            } else {
+                Err(StateMachineFailure::CommandsLeft)
+            }
         });
         outcome.map_err(|failure| machine_fault("apply", header.index, failure))
     }
@@ -447,9 +450,10 @@ impl Apply {
         let membership = in_force.unwrap_or_else(|| Arc::new(membership));
         let before = std::mem::replace(&mut self.membership, membership);
         if origin == self.shared.origin && token != 0 {
-            let outcome = match is_taken_back(&before, &self.membership) {
-                true => Err(Failure::NotChanged(ChangeError::TakenBack)),
-                false => Ok(index),
+            let outcome = if is_taken_back(&before, &self.membership) {
+                Err(Failure::NotChanged(ChangeError::TakenBack))
+            } else {
+                Ok(index)
             };
             self.shared.table.complete(Token(token), outcome, &[]);
         }
@@ -627,9 +631,10 @@ impl Apply {
 
     /// Whether everything committed is applied. A node that stops does not finish a restore, or wait for its notes.
     pub(crate) fn caught_up(&self) -> bool {
-        match self.machine.is_none() || self.next_restore().is_some() || self.notes_wait.is_some() {
-            true => self.shared.stop() != Stop::No,
-            false => self.applied >= self.shared.watermarks.committed.get(),
+        if self.machine.is_none() || self.next_restore().is_some() || self.notes_wait.is_some() {
+            self.shared.stop() != Stop::No
+        } else {
+            self.applied >= self.shared.watermarks.committed.get()
         }
     }
 }

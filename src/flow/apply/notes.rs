@@ -76,9 +76,12 @@ impl Apply {
     /// Covers the applied entries with blocks of notes.
     pub(super) fn write_notes(&mut self) -> Result<(), StorageError> {
         let (term, time_us) = (self.term, self.time_us);
-        let stamp_of = |index| match index == self.applied {
-            true => EntryStamp { term, time_us }.hash(),
-            false => stamp_in(&self.reader, index).unwrap_or_default().hash(),
+        let stamp_of = |index| {
+            if index == self.applied {
+                EntryStamp { term, time_us }.hash()
+            } else {
+                stamp_in(&self.reader, index).unwrap_or_default().hash()
+            }
         };
         self.effects.feed.check()?;
         self.effects.feed.write(self.applied, stamp_of)

@@ -108,9 +108,10 @@ impl OwnSettings {
         };
         let Settings { first, known } = stored.unwrap_or_else(|| {
             let ran_without = is_missing && shared.life_cycle.standing().has_history;
-            let known = match ran_without {
-                true => before_the_file(shared),
-                false => configured,
+            let known = if ran_without {
+                before_the_file(shared)
+            } else {
+                configured
             };
             record(configured, known);
             let (first, known) = (configured.into(), known.into());

@@ -113,9 +113,10 @@ impl<D: Dir> BackgroundWorker<D> {
     /// Does one job, or some maintenance.
     #[cfg(feature = "sim")]
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
-        match self.has_job(now_us) {
-            true => self.run_job(now_us),
-            false => self.maintain(now_us),
+        if self.has_job(now_us) {
+            self.run_job(now_us)
+        } else {
+            self.maintain(now_us)
         }
     }
 
@@ -171,9 +172,10 @@ impl<D: Dir> BackgroundWorker<D> {
         self.check_directory(now_us);
         self.remove_old_notes();
         let work = usize::from(is_first) + self.reclaim(now_us);
-        match self.scrubber.reads_snapshot(now_us) {
-            true => work,
-            false => work + self.scrub(now_us),
+        if self.scrubber.reads_snapshot(now_us) {
+            work
+        } else {
+            work + self.scrub(now_us)
         }
     }
 
@@ -256,9 +258,10 @@ impl<D: Dir> BackgroundWorker<D> {
     }
 
     pub(crate) fn deadline_us(&self) -> u64 {
-        let reclaim_us = match self.pruned.is_empty() {
-            true => u64::MAX,
-            false => self.reclaim_due_us,
+        let reclaim_us = if self.pruned.is_empty() {
+            u64::MAX
+        } else {
+            self.reclaim_due_us
         };
         let scrub_us = self.scrubber.due_us();
         scrub_us.min(reclaim_us).min(self.check_due_us)

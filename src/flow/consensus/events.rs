@@ -171,13 +171,11 @@ impl Engine {
         if public_index(&membership) > 0 {
             self.events.record(Record::MembersCommitted(membership));
         }
-        match is_member {
-            false => self.record_removal(),
-            true if !self.events.is_member => {
-                self.events.is_member = true;
-                self.publisher.set_removed(false);
-            }
-            true => {}
+        if !is_member {
+            self.record_removal();
+        } else if !self.events.is_member {
+            self.events.is_member = true;
+            self.publisher.set_removed(false);
         }
     }
 

@@ -130,9 +130,10 @@ impl Engine {
     /// vote.
     pub(super) fn is_leaving(&self) -> bool {
         let attempts = self.leadership.attempts;
-        match self.core.is_leader() {
-            true => self.core.is_transferring() || attempts < ATTEMPTS,
-            false => attempts > 0 && self.core.is_paused(),
+        if self.core.is_leader() {
+            self.core.is_transferring() || attempts < ATTEMPTS
+        } else {
+            attempts > 0 && self.core.is_paused()
         }
     }
 }

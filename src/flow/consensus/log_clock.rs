@@ -179,9 +179,10 @@ impl Engine {
                 self.try_send_bulk(peer, answer, |_| {});
             }
             (TimeMessage::Question { token }, Some(reference)) => {
-                let log_us = match self.core.is_leader() {
-                    true => self.steer(wall_us),
-                    false => reference.at(now_us),
+                let log_us = if self.core.is_leader() {
+                    self.steer(wall_us)
+                } else {
+                    reference.at(now_us)
                 };
                 let answer = BulkMessage::Time(TimeMessage::Answer { token, log_us });
                 self.try_send_bulk(peer, answer, |_| {});

@@ -152,9 +152,10 @@ impl raft::EntrySizes for LogSizes {
     }
 
     fn continues_record(&self, index: u64) -> bool {
-        match index <= self.low.index {
-            true => self.reader.continues_run(index),
-            false => self.end_of(self.count_before(index)).index + 1 < index,
+        if index <= self.low.index {
+            self.reader.continues_run(index)
+        } else {
+            self.end_of(self.count_before(index)).index + 1 < index
         }
     }
 }

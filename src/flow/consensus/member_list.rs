@@ -199,9 +199,10 @@ impl Engine {
             || acts && (next_leader.is_some() || matches!(step, Step::CatchUp | Step::Change(..)));
         let awaits_successor = acts && group.has_successor();
         (self.list.is_due, self.list.awaits_successor) = (false, awaits_successor);
-        self.list.due_us = match is_under_way || awaits_entry || awaits_commit {
-            true => now_us + self.limits.heartbeat_us,
-            false => problem_due_us,
+        self.list.due_us = if is_under_way || awaits_entry || awaits_commit {
+            now_us + self.limits.heartbeat_us
+        } else {
+            problem_due_us
         };
         if awaits_successor {
             self.wake(now_us);
@@ -329,10 +330,12 @@ impl Engine {
             .report
             .refusals
             .shown(self.shared.clock.now_us());
-        let why = match refusals.iter().any(|one| u64::from(one.peer.0) == line.id) {
-            true => "is refused",
-            false if self.events.is_up(line.id) => "runs with another list or address",
-            false => "does not answer",
+        let why = if refusals.iter().any(|one| u64::from(one.peer.0) == line.id) {
+            "is refused"
+        } else if self.events.is_up(line.id) {
+            "runs with another list or address"
+        } else {
+            "does not answer"
         };
         deployment.absent(line.id, &line.address, why)
     }

@@ -139,9 +139,10 @@ impl Engine {
         author: Author,
     ) -> Result<(), ChangeError> {
         let before = self.membership();
-        let expected = match target.index == public_index(&before) {
-            true => before.index,
-            false => u64::MAX,
+        let expected = if target.index == public_index(&before) {
+            before.index
+        } else {
+            u64::MAX
         };
         let planned = self.core.plan_change(now_us, &ids_of(target), expected);
         let next = planned.map_err(|refused| self.refusal(refused))?;

@@ -182,9 +182,10 @@ impl Pacer {
         let is_close = now_us <= self.begun_us + 2 * u64::from(interval_us);
         let is_load = self.uncommitted > 0 || batch.commands > 1 && is_close;
         // Between long batches the disk is busy with bytes, and a wait would only leave it idle.
-        self.streak = match is_load && !batch.is_long {
-            true => LOAD_BATCHES.min(self.streak + 1),
-            false => 0,
+        self.streak = if is_load && !batch.is_long {
+            LOAD_BATCHES.min(self.streak + 1)
+        } else {
+            0
         };
         (self.begun_us, self.last, self.uncommitted) = (now_us, last, batch.commands);
         self.was_alone = false;

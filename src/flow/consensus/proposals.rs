@@ -126,9 +126,10 @@ impl Engine {
             leads,
             is_overloaded: room.is_none() || !leads && self.overload.is_leader_busy(now_us),
             forward_to: self.core.leader().filter(|_| !leads && !self.is_out()),
-            max_bytes: match leads {
-                true => room.unwrap_or(u64::MAX).min(self.limits.batch_bytes as u64) as usize,
-                false => self.limits.batch_bytes.min(MAX_FRAME_BATCH),
+            max_bytes: if leads {
+                room.unwrap_or(u64::MAX).min(self.limits.batch_bytes as u64) as usize
+            } else {
+                self.limits.batch_bytes.min(MAX_FRAME_BATCH)
             },
             is_over: false,
         };
@@ -376,9 +377,10 @@ impl Engine {
     fn not_leading(&self) -> Failure {
         let leader = self.core.leader().filter(|_| !self.core.is_paused());
         let leader = leader.map(|leader| NodeId(leader as u32));
-        match self.is_out() {
-            true => Failure::Removed,
-            false => Failure::NotLeader { leader },
+        if self.is_out() {
+            Failure::Removed
+        } else {
+            Failure::NotLeader { leader }
         }
     }
 }

@@ -176,9 +176,10 @@ impl Engine {
             if self.refuses_to_wait(token, index, read.max_wait) {
                 continue;
             }
-            let event = match read.has_query {
-                true => ApplyEvent::Read { index, token },
-                false => ApplyEvent::Applied { index, token },
+            let event = if read.has_query {
+                ApplyEvent::Read { index, token }
+            } else {
+                ApplyEvent::Applied { index, token }
             };
             self.send_to_apply(event, token);
         }

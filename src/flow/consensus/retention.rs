@@ -63,9 +63,10 @@ impl Engine {
 
     /// The log of a quiescent group does not grow, so it can wait.
     pub(super) fn retention_due_us(&self) -> u64 {
-        match self.core.is_quiescent() {
-            true => u64::MAX,
-            false => self.retention.due_us,
+        if self.core.is_quiescent() {
+            u64::MAX
+        } else {
+            self.retention.due_us
         }
     }
 
@@ -78,9 +79,10 @@ impl Engine {
         let needed = self.needed_by_followers(now_us, allowed);
         let upto = needed.min(self.needed_by_subscribers(allowed)).max(forced);
         self.retention.allowed = allowed;
-        self.retention.due_us = match upto < allowed {
-            true => now_us + REVIEW_US,
-            false => u64::MAX,
+        self.retention.due_us = if upto < allowed {
+            now_us + REVIEW_US
+        } else {
+            u64::MAX
         };
         if upto > self.retention.compacted {
             self.retention.compacted = upto;

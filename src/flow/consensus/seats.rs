@@ -159,9 +159,10 @@ impl Engine {
         };
         let may_be_old =
             self.seats.has_met_earlier_release && members.members().iter().any(is_unheard);
-        let level = match self.is_new(members) && !may_be_old {
-            true => levels.lowest(members),
-            false => levels.common(members, self.own.id),
+        let level = if self.is_new(members) && !may_be_old {
+            levels.lowest(members)
+        } else {
+            levels.common(members, self.own.id)
         };
         level >= Level::SEATS && self.seated(members).is_some()
     }
@@ -176,11 +177,11 @@ impl Engine {
         let (ids, mut met) = (ids_of(members), self.met.clone());
         self.core.stand_ins().for_each(|id| met.remove(id));
         let is_other = |id: &&u64| **id == self.own.id || met.get(**id).is_some();
-        let met =
-            match names_stand_ins(ids.voters.iter().filter(is_other).count(), ids.voters.len()) {
-                true => &self.met,
-                false => &met,
-            };
+        let met = if names_stand_ins(ids.voters.iter().filter(is_other).count(), ids.voters.len()) {
+            &self.met
+        } else {
+            &met
+        };
         with_roles(&ids, index, (members, members), met, author).ok()
     }
 

@@ -85,9 +85,10 @@ impl Backlog {
 
     /// Whether a bulk message with a payload of this length can be passed on, now or later.
     pub(super) fn has_room(&mut self, len: usize) -> bool {
-        match self.waiting_bulk.is_empty() {
-            true => true,
-            false => self.bytes + len + MESSAGE_BYTES <= self.max_bytes,
+        if self.waiting_bulk.is_empty() {
+            true
+        } else {
+            self.bytes + len + MESSAGE_BYTES <= self.max_bytes
         }
     }
 

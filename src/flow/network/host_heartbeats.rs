@@ -76,9 +76,10 @@ impl HostHeartbeats {
 
     /// When [`HostHeartbeats::next`] has something to do.
     pub(crate) fn deadline_us(&self) -> u64 {
-        match self.interval_us == 0 || self.peers.is_empty() {
-            true => u64::MAX,
-            false => self.due_us,
+        if self.interval_us == 0 || self.peers.is_empty() {
+            u64::MAX
+        } else {
+            self.due_us
         }
     }
 

@@ -490,11 +490,12 @@ fn undecodable(index: u64, error: record::RecordError) -> String {
 
 #[cold]
 fn out_of_order((found, term): (u64, u64), (index, before): (u64, u64), leader: u64) -> String {
-    match found == index {
-        true => format!(
+    if found == index {
+        format!(
             "entry {index} has term {term}, after term {before}, from a leader of term {leader}"
-        ),
-        false => format!("entry {found} in place of {index}"),
+        )
+    } else {
+        format!("entry {found} in place of {index}")
     }
 }
 

@@ -430,9 +430,10 @@ impl Shared {
     }
 
     pub(crate) fn role(&self) -> Role {
-        match self.is_out() {
-            true => Role::Follower,
-            false => self.role.role(),
+        if self.is_out() {
+            Role::Follower
+        } else {
+            self.role.role()
         }
     }
 
@@ -444,9 +445,10 @@ impl Shared {
     /// Term, role and leader of one moment.
     pub(crate) fn leadership(&self) -> (Term, Role, Option<NodeId>) {
         let (term, role, leader) = self.role.read();
-        match self.is_out() {
-            true => (term, Role::Follower, None),
-            false => (term, role, (leader != 0).then_some(NodeId(leader))),
+        if self.is_out() {
+            (term, Role::Follower, None)
+        } else {
+            (term, role, (leader != 0).then_some(NodeId(leader)))
         }
     }
 

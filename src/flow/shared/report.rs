@@ -88,12 +88,11 @@ impl Report {
 
     /// Returns advice for the operator about damage on disk that no snapshot has superseded.
     pub(crate) fn advice_on_damage(&self) -> &'static str {
-        match self.has_peers() {
-            false => {
-                "keep the node running until a snapshot is taken: without peers it cannot start again from a damaged log, \
+        if self.has_peers() {
+            "restart the node to refetch the data from its peers"
+        } else {
+            "keep the node running until a snapshot is taken: without peers it cannot start again from a damaged log, \
                  and needs a backup (docs/operating.md)"
-            }
-            true => "restart the node to refetch the data from its peers",
         }
     }
 }

@@ -64,11 +64,14 @@ impl Shared {
             _ => Vec::new(),
         };
         let (committed, durable) = (watermarks.committed.get(), watermarks.durable.get());
-        let has_members = |id| match id == self.id {
-            true => durable >= members.index,
-            false => peers
-                .iter()
-                .any(|peer| peer.id == id && peer.matched >= members.index),
+        let has_members = |id| {
+            if id == self.id {
+                durable >= members.index
+            } else {
+                peers
+                    .iter()
+                    .any(|peer| peer.id == id && peer.matched >= members.index)
+            }
         };
         // Only a leader knows which entries the others have.
         let is_awaited = |id| role == Role::Leader && !has_members(id);

@@ -230,9 +230,10 @@ impl Numbers {
     pub(crate) fn certain(&self) -> u64 {
         let applied = self.applied.get();
         let restore = self.restore.get();
-        match restore > 0 && self.first.get() <= restore {
-            true => 0,
-            false => applied.min(self.committed.get()),
+        if restore > 0 && self.first.get() <= restore {
+            0
+        } else {
+            applied.min(self.committed.get())
         }
     }
 }

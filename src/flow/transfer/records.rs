@@ -168,9 +168,10 @@ impl<D: Dir> Records<D> {
             }
         };
         let Some(peer) = next else {
-            let why = match fetch.failures.is_empty() {
-                true => "there is no peer to ask".to_owned(),
-                false => fetch.failures.join("; "),
+            let why = if fetch.failures.is_empty() {
+                "there is no peer to ask".to_owned()
+            } else {
+                fetch.failures.join("; ")
             };
             self.fetch = None;
             self.repair_request.answer(Err(why));

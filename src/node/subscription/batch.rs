@@ -152,9 +152,10 @@ impl AppliedBatch {
     /// The number of an entry's items that the subscriber had before this batch.
     #[inline]
     fn delivered(&self, index: Index) -> usize {
-        match index == self.begin.entry {
-            true => self.begin.items as usize,
-            false => 0,
+        if index == self.begin.entry {
+            self.begin.items as usize
+        } else {
+            0
         }
     }
 

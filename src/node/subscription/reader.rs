@@ -151,9 +151,10 @@ impl FeedReader {
         };
         let saved = self.skipped.iter().map(|skipped| skipped.first);
         let next = saved.filter(|it| *it > first).fold(next, Index::min);
-        match self.is_commands_only && !self.has_sessions() {
-            true => Ok(NoteBatch::empty(last.min(next - 1))),
-            false => Err(NotesError::Gap { next }),
+        if self.is_commands_only && !self.has_sessions() {
+            Ok(NoteBatch::empty(last.min(next - 1)))
+        } else {
+            Err(NotesError::Gap { next })
         }
     }
 

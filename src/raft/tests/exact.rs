@@ -252,9 +252,10 @@ impl Case<'_> {
         assert_eq!(after.truncated, must_truncate, "{self:?}");
         let must_commit = commit.max(last.min(leader_commit as usize));
         assert_eq!(after.committed, must_commit, "{self:?}");
-        match after.truncated {
-            true => Effect::Truncated,
-            false => Effect::Taken,
+        if after.truncated {
+            Effect::Truncated
+        } else {
+            Effect::Taken
         }
     }
 }

@@ -282,15 +282,16 @@ impl Table {
         }));
         self.hops.answered(first.0);
         let (consumed, own) = (before ^ unread.positions, 1 << (count - 1));
-        match found
+        if found
             .slot
             .run
             .unconsumed
             .fetch_sub(consumed, Ordering::AcqRel)
             == consumed
         {
-            true => release(&found, first, count, consumed | own),
-            false => found.free_in_span(count, consumed & !own),
+            release(&found, first, count, consumed | own);
+        } else {
+            found.free_in_span(count, consumed & !own);
         }
         if let Err(panic) = seen {
             resume_unwind(panic);

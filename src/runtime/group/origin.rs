@@ -53,9 +53,10 @@ pub(crate) fn open_log<D: Dir>(
     if !has_other_list {
         return Ok((log, recovered));
     }
-    let cluster_id = match cluster.is_named {
-        true => cluster.id,
-        false => config.unnamed_cluster_id(),
+    let cluster_id = if cluster.is_named {
+        cluster.id
+    } else {
+        config.unnamed_cluster_id()
     };
     peers.reset(0)?;
     files.found_anew(cluster_id, founding)?;

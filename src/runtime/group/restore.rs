@@ -138,9 +138,10 @@ pub(crate) fn restore_state<D: Dir>(
     }
     let newest = recovered.snapshot.as_ref().map(|(id, _)| *id);
     let needs_snapshot = own == 0 || !reaches_log(own);
-    let with_state = match opened.is_durable || needs_snapshot {
-        true => log.snapshots().newest_with_state(),
-        false => None,
+    let with_state = if opened.is_durable || needs_snapshot {
+        log.snapshots().newest_with_state()
+    } else {
+        None
     };
     let owes_checkpoint = opened.is_durable && newest.is_some() && newest == with_state;
     let holds = read_holds(log, config)?;

@@ -50,9 +50,12 @@ pub(crate) fn check_format(
         Some(kind) => kind.to_string(),
         None => format!("a kind of state machine that this version does not know, {number}"),
     };
-    let service = |name: ServiceName| match name.is_empty() {
-        true => "a service without a name (StateMachine::service)".to_owned(),
-        false => format!("the service {:?}", name.as_str()),
+    let service = |name: ServiceName| {
+        if name.is_empty() {
+            "a service without a name (StateMachine::service)".to_owned()
+        } else {
+            format!("the service {:?}", name.as_str())
+        }
     };
     let data_dir = config.host.data_dir.clone();
     let differ = |found, given| {

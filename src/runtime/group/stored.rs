@@ -73,9 +73,10 @@ pub(crate) fn renumber(config: &Config, options: &StartOptions) -> Result<(), St
     }
     let is_set_aside = former.exists() || removed.exists();
     if is_set_aside && !path.exists() {
-        let identity = match former.exists() {
-            true => cluster_of(config, &inspect::inspect(&former)?),
-            false => without_entries(config),
+        let identity = if former.exists() {
+            cluster_of(config, &inspect::inspect(&former)?)
+        } else {
+            without_entries(config)
         };
         let host = HostDirectory::open_to_found(Disk::new(&config.host.data_dir), &identity)?;
         if former.exists() {

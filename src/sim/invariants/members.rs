@@ -150,9 +150,10 @@ impl KnownMembers {
     /// The public index of the members that a finished change has replaced.
     pub(crate) fn replaced_by(&self, leadership: &Leadership, index: u64) -> u64 {
         let (before, members) = self.committed_at(leadership, index - 1);
-        let replaced = match members.is_joint() {
-            true => self.committed_at(leadership, before - 1).0,
-            false => before,
+        let replaced = if members.is_joint() {
+            self.committed_at(leadership, before - 1).0
+        } else {
+            before
         };
         self.of_committed(leadership, replaced)
             .map_or(replaced, public_index)
@@ -185,9 +186,10 @@ impl KnownMembers {
             return fail("no entry of this term was committed before");
         }
         if before.is_joint() && !now.is_joint() && now.voters == before.outgoing {
-            return match before_term == Some(term) {
-                true => Ok(ChangeKind::TakenBack),
-                false => fail("an earlier leader may have finished that change"),
+            return if before_term == Some(term) {
+                Ok(ChangeKind::TakenBack)
+            } else {
+                fail("an earlier leader may have finished that change")
             };
         }
         if !is_committed {

@@ -180,12 +180,12 @@ impl TrueTimes {
                 request == SessionUse::Close(session) || matches!(request, SessionUse::MakeRoom(_));
             let is_expired = end == index && !has_reason;
             self.sessions_expired += u64::from(is_expired);
-            let check = match is_expired {
-                true if idle_us + allowed_us <= expire_after_us => "no session expires early",
-                false if index < end && idle_us > expire_after_us + allowed_us => {
-                    "no session expires late"
-                }
-                _ => continue,
+            let check = if is_expired && idle_us + allowed_us <= expire_after_us {
+                "no session expires early"
+            } else if !is_expired && index < end && idle_us > expire_after_us + allowed_us {
+                "no session expires late"
+            } else {
+                continue;
             };
             let errors = self.errors;
             return violation(

@@ -261,9 +261,10 @@ impl Process {
 
     /// The true time at which a stage wants to be polled even without input.
     pub(crate) fn deadline_us(&self) -> u64 {
-        let of_stages = match self.is_driven {
-            true => u64::MAX,
-            false => self.stages.deadline_us(),
+        let of_stages = if self.is_driven {
+            u64::MAX
+        } else {
+            self.stages.deadline_us()
         };
         let own = of_stages
             .min(self.background.transfer.deadline_us())

@@ -90,12 +90,13 @@ impl Site<'_> {
         }
         let history = &mut self.histories[number];
         let first = *history.hashes.entry(state.count).or_insert(state.hash);
-        match first == state.hash || history.safe_count < state.count {
-            true => Ok(()),
-            false => violation(
+        if first == state.hash || history.safe_count < state.count {
+            Ok(())
+        } else {
+            violation(
                 "nodes agree",
                 format!("s{at} has {state:x?} in history {number}, another node had {first:x}"),
-            ),
+            )
         }
     }
 
@@ -193,12 +194,13 @@ impl Site<'_> {
         };
         self.counts.add(name);
         self.check_stop(at, cause)?;
-        match has_cause {
-            true => Ok(()),
-            false => violation(
+        if has_cause {
+            Ok(())
+        } else {
+            violation(
                 "no healthy node is excluded",
                 format!("s{at} of history {own:?}: {cause:?}"),
-            ),
+            )
         }
     }
 
@@ -407,9 +409,10 @@ impl Site<'_> {
         let running = self.wanted.iter().filter(|at| self.servers[**at].is_on());
         let states = running.map(|at| (at, self.servers[*at].state));
         let states: Vec<_> = states.collect();
-        match states.windows(2).all(|pair| pair[0].1 == pair[1].1) {
-            true => Ok(()),
-            false => violation("nodes that serve agree", format!("{states:x?}")),
+        if states.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+            Ok(())
+        } else {
+            violation("nodes that serve agree", format!("{states:x?}"))
         }
     }
 

@@ -382,9 +382,10 @@ impl<'a> Site<'a> {
         }
         running.wake_us = deadline_us;
         running.spins += u32::from(running.runnable != 0 || deadline_us <= self.now_us);
-        match running.spins > MAX_SPINS {
-            true => violation("no spinning", format!("s{at} makes no progress")),
-            false => Ok(()),
+        if running.spins > MAX_SPINS {
+            violation("no spinning", format!("s{at} makes no progress"))
+        } else {
+            Ok(())
         }
     }
 

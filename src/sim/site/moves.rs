@@ -91,9 +91,10 @@ impl Site<'_> {
         if !is_proper {
             self.counts.add("operator: a founder has another list");
             let at = founders.pop().expect("there is one");
-            let other = match self.rng.chance(500_000) {
-                true => vec![self.servers[at].line()],
-                false => self.mistyped(list.clone()),
+            let other = if self.rng.chance(500_000) {
+                vec![self.servers[at].line()]
+            } else {
+                self.mistyped(list.clone())
             };
             self.restart_all(&[at], &other)?;
         }
@@ -198,17 +199,19 @@ impl Site<'_> {
             }
             Move::RestoreBeside | Move::RestoreInPlace => {
                 let is_beside = drawn == Move::RestoreBeside;
-                let (servers, list) = match is_beside {
-                    true => self.prepare_beside(),
+                let (servers, list) = if is_beside {
+                    self.prepare_beside()
+                } else {
                     // The operator may miss one of the old nodes.
-                    false => (
+                    (
                         next.split_off(self.rng.below(count.min(2) as u64) as usize),
                         self.wanted_list(),
-                    ),
+                    )
                 };
-                let restored = match !is_beside && self.rng.chance(400_000) {
-                    true => self.rng.between(1, servers.len() as u64) as usize,
-                    false => servers.len(),
+                let restored = if !is_beside && self.rng.chance(400_000) {
+                    self.rng.between(1, servers.len() as u64) as usize
+                } else {
+                    servers.len()
                 };
                 for &at in &servers[restored..] {
                     self.counts.add("operator: only some members are restored");

@@ -388,9 +388,10 @@ impl Site<'_> {
         let Some((history, at)) = self.kept().filter(|_| self.leader().is_none()) else {
             return Ok(false);
         };
-        match self.servers[at].dir.members.index < self.histories[history].members_index {
-            true => self.reset_on(at, history),
-            false => Ok(false),
+        if self.servers[at].dir.members.index < self.histories[history].members_index {
+            self.reset_on(at, history)
+        } else {
+            Ok(false)
         }
     }
 

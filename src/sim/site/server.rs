@@ -109,9 +109,10 @@ impl Running {
     /// The number of its history. The network stage is the last to learn the one that was drawn.
     pub(super) fn founding(&self) -> u64 {
         let history = self.process.stages.network.announcement().history;
-        match history.is_tentative {
-            true => self.process.shared.report.members.get().founding,
-            false => history.number,
+        if history.is_tentative {
+            self.process.shared.report.members.get().founding
+        } else {
+            history.number
         }
     }
 }
@@ -302,9 +303,10 @@ impl Site<'_> {
         dir.disk.hold_flushes(true);
         let ledger = Ledger::new(states.clone());
         let limits = SessionLimits::DEFAULT.with_sessions(self.rng.pick(&[1, 3, 100]));
-        let machine: Box<dyn StateMachine> = match self.plan.has_sessions {
-            true => Box::new(Sessions::new(ledger, limits)),
-            false => Box::new(ledger),
+        let machine: Box<dyn StateMachine> = if self.plan.has_sessions {
+            Box::new(Sessions::new(ledger, limits))
+        } else {
+            Box::new(ledger)
         };
         // The wall clock of each server is off by another amount.
         let offset_us = (at as i64 * 7 % 5 - 2) * self.plan.skew_us + at as i64;
@@ -368,9 +370,10 @@ impl Site<'_> {
 
     /// Ends the process of a server, which stays down. Its disk keeps what was written, unless its power was about to fail.
     pub(super) fn stop(&mut self, at: usize) -> CheckResult {
-        match self.servers[at].is_armed {
-            true => self.cut_power(at)?,
-            false => self.end(at, false)?,
+        if self.servers[at].is_armed {
+            self.cut_power(at)?;
+        } else {
+            self.end(at, false)?;
         }
         self.servers[at].start_us = u64::MAX;
         Ok(())

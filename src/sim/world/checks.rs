@@ -195,10 +195,11 @@ impl World<'_> {
     ) -> CheckResult {
         let process = self.nodes[at].process.as_mut().expect("it runs");
         let (role, term) = (process.shared.role(), process.shared.term());
-        let committed = match process.shared.life_cycle.standing().is_tentative {
+        let committed = if process.shared.life_cycle.standing().is_tentative {
             // The other stages learn of no commit before that of the seats.
-            true => process.stages.consensus.core().commit(),
-            false => process.shared.watermarks.committed.get(),
+            process.stages.consensus.core().commit()
+        } else {
+            process.shared.watermarks.committed.get()
         };
         let moved = committed > process.committed;
         let start = process.stages.consensus.core().term_start();

@@ -32,9 +32,10 @@ impl World<'_> {
         let polls_again = work > 0 && self.order.chance(200_000);
         let driver = self.driver(host);
         driver.spins *= u32::from(work == 0);
-        driver.embedder = match polls_again {
-            true => Embedder::Polls,
-            false => Embedder::PreparesSleep,
+        driver.embedder = if polls_again {
+            Embedder::Polls
+        } else {
+            Embedder::PreparesSleep
         };
         Ok(true)
     }
@@ -203,9 +204,12 @@ impl DrivenHost for Lent<'_, '_> {
 
     fn deadline_us(&mut self) -> u64 {
         let process = self.world.hosts[self.host].process.as_ref();
-        process.map_or(u64::MAX, |it| match it.connections.has_events() {
-            true => 0,
-            false => it.connections.deadline_us(),
+        process.map_or(u64::MAX, |it| {
+            if it.connections.has_events() {
+                0
+            } else {
+                it.connections.deadline_us()
+            }
         })
     }
 

@@ -132,11 +132,12 @@ fn check_delivery(
         )
     });
     let (got, expected): (Vec<_>, Vec<_>) = (got.collect(), expected.collect());
-    match got == expected {
-        true => Ok(()),
-        false => violation(
+    if got == expected {
+        Ok(())
+    } else {
+        violation(
             "subscribers see each applied command once",
             format!("of {entries:?}: {got:?} in place of {expected:?}"),
-        ),
+        )
     }
 }

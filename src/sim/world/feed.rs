@@ -120,16 +120,17 @@ impl World<'_> {
             SubscribeError::Stopped => process.shared.is_stopping(),
             SubscribeError::WouldDeadlock => false,
         };
-        match is_justified {
-            true => Ok(()),
-            false => violation(
+        if is_justified {
+            Ok(())
+        } else {
+            violation(
                 "a node that has the log serves the feed",
                 format!(
                     "node {}, whose log begins with {}, refuses entry {next}: {error}",
                     at.id(),
                     status.first
                 ),
-            ),
+            )
         }
     }
 

@@ -27,9 +27,10 @@ impl World<'_> {
     /// The directory of a group, as a folder of its host's.
     fn mount(&self, at: Replica) -> Memory {
         let (name, own) = (format!("group-{}", at.number()), &self.nodes[at].disk);
-        match self.shares_journal() {
-            true => self.hosts[at.host].disk.memory.mount(&name, own),
-            false => own.clone(),
+        if self.shares_journal() {
+            self.hosts[at.host].disk.memory.mount(&name, own)
+        } else {
+            own.clone()
         }
     }
 
@@ -97,9 +98,10 @@ impl World<'_> {
         }
         let replays = self.shares_journal() && self.hosts[at.host].journal().is_none();
         let (node, own) = (&mut self.nodes[at], &mut self.hosts[at.host].disk);
-        let (disk, armed) = match replays && self.rng.chance(500_000) {
-            true => (&own.memory, &mut own.armed),
-            false => (&node.disk, &mut node.armed),
+        let (disk, armed) = if replays && self.rng.chance(500_000) {
+            (&own.memory, &mut own.armed)
+        } else {
+            (&node.disk, &mut node.armed)
         };
         disk.fail_at(disk.steps() + self.rng.below(24), Fault::PowerOff);
         armed.power = true;

@@ -387,9 +387,10 @@ impl<'a> World<'a> {
         trace!(self, at => "has received something");
         self.check_after_poll(at, Task::Receive, 1, (false, 0))?;
         self.nodes[at].spins = 0;
-        let woken = match self.plan.polls_all {
-            true => ALL_TASKS,
-            false => Task::Receive.wakes(),
+        let woken = if self.plan.polls_all {
+            ALL_TASKS
+        } else {
+            Task::Receive.wakes()
         };
         self.schedule(at, woken);
         Ok(())
@@ -620,9 +621,11 @@ fn draw_nodes(plan: &RunPlan, rng: &mut Rng) -> (Vec<SimHost>, Nodes) {
         let mut here: Vec<SimNode> = here.collect();
         let host = SimHost::new(host, plan, rng);
         for node in &mut here {
-            node.start_us = match host_is_outside {
-                true => u64::MAX, // Until an operator needs it.
-                false => host.first_start_us,
+            node.start_us = if host_is_outside {
+                // Until an operator needs it.
+                u64::MAX
+            } else {
+                host.first_start_us
             };
         }
         nodes.append(&mut here);

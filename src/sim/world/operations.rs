@@ -27,9 +27,10 @@ impl World<'_> {
         }
         let is_busy =
             operator.edit.is_some() || operator.request.is_some() || operator.survivor.is_some();
-        let pause_us = match is_busy {
-            true => election_us / 2,
-            false => operator.interval_us,
+        let pause_us = if is_busy {
+            election_us / 2
+        } else {
+            operator.interval_us
         };
         operator.next_us = now_us + operator.rng.around(pause_us);
         if operator.request.is_some() {
@@ -154,9 +155,11 @@ impl World<'_> {
             return Ok(()); // The node is no member yet, or a change is in progress.
         }
         let Some(next) = edit.next_list(&members.list) else {
-            return match leader == Some(at) {
-                true => self.finish_edit(group, &edit),
-                false => Ok(()), // It may not know the latest members.
+            return if leader == Some(at) {
+                self.finish_edit(group, &edit)
+            } else {
+                // It may not know the latest members.
+                Ok(())
             };
         };
         if edit.attempts == 0 || !self.may_become(group, &next) {
@@ -408,9 +411,10 @@ impl World<'_> {
         let found = stored.map(|stored| {
             let stored = stored.members().iter();
             let of = |one: &storage::Member| {
-                let member = match one.voter {
-                    true => Member::voter,
-                    false => Member::learner,
+                let member = if one.voter {
+                    Member::voter
+                } else {
+                    Member::learner
                 };
                 let mut member = member(NodeId(one.id as u32), one.address.as_str());
                 member.priority = one.priority;

@@ -115,9 +115,11 @@ impl World<'_> {
         let (node, group) = (&mut self.nodes[at], &self.groups[at.group]);
         node.disk.hold_flushes(true);
         node.panics = Arc::default();
-        let reference = match node.is_left_behind {
-            true => SharedReference::default(), // Its history is another one.
-            false => group.reference.clone(),
+        let reference = if node.is_left_behind {
+            // Its history is another one.
+            SharedReference::default()
+        } else {
+            group.reference.clone()
         };
         let machine: Box<dyn StateMachine> = match &group.workload.embedded {
             Some(source) => (source.0)(),
@@ -559,9 +561,10 @@ impl World<'_> {
         if matches!(how, ProcessEnd::PowerCut(_)) && journal.stepped().is_writing_back() {
             self.counts.add("journal: power cut during a write-back");
         }
-        match closes {
-            true => self.close_journal(host, journal),
-            false => Ok(()),
+        if closes {
+            self.close_journal(host, journal)
+        } else {
+            Ok(())
         }
     }
 

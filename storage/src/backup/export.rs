@@ -53,9 +53,10 @@ impl SnapshotExport {
     /// # Errors
     /// The file is damaged, or the disk failed.
     pub fn next_piece(&mut self) -> Result<Option<&[u8]>, StorageError> {
-        match std::mem::replace(&mut self.has_begun, true) {
-            false => Ok(Some(self.part.first_piece())),
-            true => self.part.next_piece(),
+        if std::mem::replace(&mut self.has_begun, true) {
+            self.part.next_piece()
+        } else {
+            Ok(Some(self.part.first_piece()))
         }
     }
 }

@@ -103,11 +103,12 @@ impl Backup {
             last = record.last();
             self.longest_record = self.longest_record.max(record.payload.len());
         }
-        match last == end {
-            true => Ok(()),
-            false => Err(records
+        if last == end {
+            Ok(())
+        } else {
+            Err(records
                 .part
-                .bad(format!("it ends with record {last}, and not {end}"))),
+                .bad(format!("it ends with record {last}, and not {end}")))
         }
     }
 }

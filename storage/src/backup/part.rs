@@ -184,9 +184,10 @@ impl<R: Read> PartReader<R> {
         let have = self.piece.len();
         self.piece.resize(len, 0);
         let taken = read_fully(&mut self.from, &mut self.piece[have..]);
-        match taken.doing_at("read", &self.path, self.at)? == len - have {
-            true => Ok(()),
-            false => Err(self.bad("the file is truncated")),
+        if taken.doing_at("read", &self.path, self.at)? == len - have {
+            Ok(())
+        } else {
+            Err(self.bad("the file is truncated"))
         }
     }
 

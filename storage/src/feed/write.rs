@@ -145,11 +145,12 @@ impl FeedWriter {
         if start.is_inherited {
             mark_begin(&*folder, next)?;
         }
-        let unwritten = match needs_blocks || start.is_inherited {
-            true => next,
-            false => indexes(&names, BEGIN)
+        let unwritten = if needs_blocks || start.is_inherited {
+            next
+        } else {
+            indexes(&names, BEGIN)
                 .filter(|mark| *mark <= next)
-                .fold(1, u64::max),
+                .fold(1, u64::max)
         };
         Ok(Self {
             files: Arc::new(FeedFiles::new(folder, files, unwritten)),

@@ -316,9 +316,10 @@ fn remove_folder(path: &Path) -> Result<(), StorageError> {
     let remove = || {
         for entry in std::fs::read_dir(path)? {
             let entry = entry?;
-            match entry.file_type()?.is_dir() {
-                true => std::fs::remove_dir_all(entry.path())?,
-                false => std::fs::remove_file(entry.path())?,
+            if entry.file_type()?.is_dir() {
+                std::fs::remove_dir_all(entry.path())?;
+            } else {
+                std::fs::remove_file(entry.path())?;
             }
         }
         std::fs::remove_dir_all(path)

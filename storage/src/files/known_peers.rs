@@ -205,9 +205,10 @@ impl<D: Dir> KnownPeers<D> {
         {
             return Ok(());
         }
-        let level = match self.known.peers.is_empty() {
-            true => level,
-            false => level.min(self.known.level),
+        let level = if self.known.peers.is_empty() {
+            level
+        } else {
+            level.min(self.known.level)
         };
         let all = self.known.peers.iter().chain(incarnations);
         let mut peers = BTreeMap::new();

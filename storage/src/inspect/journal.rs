@@ -46,9 +46,10 @@ impl JournalView {
     /// The operating system refuses to read it. Damage is part of the result.
     pub fn of_host(host: &Path) -> Result<Self, StorageError> {
         let dir = ReadOnly::new(host);
-        let read = match Pending::is_possible(&dir) && !is_locked(host) {
-            true => Pending::read(&dir),
-            false => Pending::read_set_aside(&dir),
+        let read = if Pending::is_possible(&dir) && !is_locked(host) {
+            Pending::read(&dir)
+        } else {
+            Pending::read_set_aside(&dir)
         };
         let (pending, refusal) = match read {
             Ok(pending) => (pending, None),
@@ -83,9 +84,10 @@ impl JournalView {
         let dir = ReadOnly::new(group);
         // Another host may run it, through a link.
         let is_flagged = || !matches!(needs_journal::read(&dir, ""), Ok(None));
-        let overlay = match (self.has_entries() || is_flagged()) && !is_locked(group) {
-            true => self.pending.overlay(dir.clone()),
-            false => Ok(Overlay::unchanged(dir.clone()).without_flag()),
+        let overlay = if (self.has_entries() || is_flagged()) && !is_locked(group) {
+            self.pending.overlay(dir.clone())
+        } else {
+            Ok(Overlay::unchanged(dir.clone()).without_flag())
         };
         match overlay {
             Ok(overlay) => (overlay, self.refusal.clone()),

@@ -291,9 +291,10 @@ pub fn inspect_host(path: &Path) -> Result<HostInspection, StorageError> {
             // A damaged identity is reported with its group.
             let (file, _) = IdentityFile::read(&dir).ok()?;
             let (path, ids) = (dir.path("identity"), file.identity);
-            let cluster_id = match has_changed_cluster(&dir, "") {
-                true => ids.cluster_id,
-                false => host.cluster_id,
+            let cluster_id = if has_changed_cluster(&dir, "") {
+                ids.cluster_id
+            } else {
+                host.cluster_id
             };
             let checked = ids.check(&path, cluster_id, *group, host.node_id);
             checked.err().map(|error| error.to_string())

@@ -106,9 +106,10 @@ impl MetaReport {
 }
 
 pub(super) fn host<D: Dir>(dir: &D, there: bool) -> Result<SmallFile<HostIdentity>, StorageError> {
-    match there {
-        true => SmallFile::of(HostIdentity::read(dir)),
-        false => Ok(SmallFile::Missing),
+    if there {
+        SmallFile::of(HostIdentity::read(dir))
+    } else {
+        Ok(SmallFile::Missing)
     }
 }
 
@@ -116,16 +117,18 @@ pub(super) fn identity<D: Dir>(
     dir: &D,
     there: bool,
 ) -> Result<SmallFile<IdentityFile>, StorageError> {
-    match there {
-        true => SmallFile::of(IdentityFile::read(dir)),
-        false => Ok(SmallFile::Missing),
+    if there {
+        SmallFile::of(IdentityFile::read(dir))
+    } else {
+        Ok(SmallFile::Missing)
     }
 }
 
 pub(super) fn peers<D: Dir>(dir: &D, there: bool) -> Result<SmallFile<Membership>, StorageError> {
-    match there {
-        true => SmallFile::of(known_peers::read(dir)),
-        false => Ok(SmallFile::Missing),
+    if there {
+        SmallFile::of(known_peers::read(dir))
+    } else {
+        Ok(SmallFile::Missing)
     }
 }
 

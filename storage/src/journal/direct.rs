@@ -90,9 +90,10 @@ impl<D: Dir> Core<D> {
     /// Whether the gathered round takes nothing but one write. `Core::write` has the steps that others take.
     fn fits(&self, writer: &Writer<D>, gathered: &Gathered<D::File>) -> bool {
         let (len, in_other) = (gathered.round.bytes.len(), writer.end_of_other());
-        let has_place = match writer.has_room(len) {
-            true => in_other <= gathered.written_back || writer.has_room(len + self.most_bytes()),
-            false => in_other <= gathered.void_below,
+        let has_place = if writer.has_room(len) {
+            in_other <= gathered.written_back || writer.has_room(len + self.most_bytes())
+        } else {
+            in_other <= gathered.void_below
         };
         gathered.round.has_only_writes() && len <= writer.most_direct_bytes() && has_place
     }

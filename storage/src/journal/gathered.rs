@@ -168,9 +168,10 @@ impl<F: File> Gathered<F> {
 
     /// Counts a flush, which is one of many at the same time or not.
     pub(super) fn count_flush(&mut self, is_many: bool) {
-        self.shared_for = match is_many {
-            true => SHARED_FOR,
-            false => self.shared_for.saturating_sub(1),
+        self.shared_for = if is_many {
+            SHARED_FOR
+        } else {
+            self.shared_for.saturating_sub(1)
         };
     }
 

@@ -23,11 +23,12 @@ pub(super) struct Health {
 impl Health {
     /// Fails if a flush has failed. Never waits.
     pub(super) fn check(&self) -> io::Result<()> {
-        match self.has_failed.load(Ordering::Acquire) {
-            true => Err(io::Error::other(
+        if self.has_failed.load(Ordering::Acquire) {
+            Err(io::Error::other(
                 "an earlier flush failed; restart the host, which restores the file from its journal",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -272,9 +272,10 @@ impl<D: Dir> Core<D> {
 
     /// Wakes the thread, and those that wait for the end of a round.
     fn wake_all(&self) {
-        match D::BACKGROUND {
-            true => self.changed.notify_all(),
-            false => _ = self.stand_in.wakes.fetch_add(1, Ordering::Relaxed),
+        if D::BACKGROUND {
+            self.changed.notify_all();
+        } else {
+            _ = self.stand_in.wakes.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -374,9 +375,10 @@ impl<D: Dir> Core<D> {
         let is_wanted = |gathered: GatheredLock<'_, D>| {
             gathered.is_shared() && gathered.has(self.name_of(path))
         };
-        match begins_piece && is_wanted(self.gathered()) {
-            true => write.end.next_multiple_of(piece),
-            false => write.end,
+        if begins_piece && is_wanted(self.gathered()) {
+            write.end.next_multiple_of(piece)
+        } else {
+            write.end
         }
     }
 
@@ -394,9 +396,10 @@ impl<D: Dir> Core<D> {
 
     /// Begins the round that is due, or has the thread do that, unless one is being written. With `wakes`, wakes all threads anyway.
     fn begin_due(&self, gathered: GatheredLock<'_, D>, mut wakes: bool) {
-        match gathered.is_due && gathered.writing == Writing::Nothing {
-            true => wakes |= self.start_direct(gathered).is_some(),
-            false => drop(gathered),
+        if gathered.is_due && gathered.writing == Writing::Nothing {
+            wakes |= self.start_direct(gathered).is_some();
+        } else {
+            drop(gathered);
         }
         if wakes {
             self.wake_all();
@@ -421,9 +424,10 @@ impl<D: Dir> Core<D> {
                 gathered = self.gathered();
             } else {
                 gathered.waiting += 1;
-                gathered = match D::BACKGROUND {
-                    true => (self.changed.wait(gathered)).unwrap_or_else(PoisonError::into_inner),
-                    false => self.run_until_woken(gathered),
+                gathered = if D::BACKGROUND {
+                    (self.changed.wait(gathered)).unwrap_or_else(PoisonError::into_inner)
+                } else {
+                    self.run_until_woken(gathered)
                 };
                 gathered.waiting -= 1;
             }

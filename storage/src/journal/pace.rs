@@ -44,9 +44,10 @@ impl Pace {
     /// Counts a flush. Returns whether the log's flushes are short on the whole.
     pub(super) fn count(&mut self, bytes: u64, options: &JournalOptions) -> bool {
         let full = scaled(options, FULL_CREDIT);
-        self.credit = match bytes <= SHORT_BYTES.min(options.most_of_log() / 4) {
-            true => full.min(self.credit + 1),
-            false => self.credit.saturating_sub((full / 16).max(1)),
+        self.credit = if bytes <= SHORT_BYTES.min(options.most_of_log() / 4) {
+            full.min(self.credit + 1)
+        } else {
+            self.credit.saturating_sub((full / 16).max(1))
         };
         self.is_short = self.credit == full || self.is_short && self.credit > 0;
         self.is_short

@@ -64,9 +64,10 @@ pub fn replay<D: Dir>(root: &D) -> Result<(), StorageError> {
             set_aside(root, log.incarnation, &log.patches)?;
         }
     }
-    match has_files {
-        true => writer::remove(root).doing("remove", &root.path(NAMES[0])),
-        false => Ok(()),
+    if has_files {
+        writer::remove(root).doing("remove", &root.path(NAMES[0]))
+    } else {
+        Ok(())
     }
 }
 
@@ -158,9 +159,10 @@ impl Pending {
         let flag = needs_journal::read(&log, "")?;
         let overlay = self.patched(log, incarnation)?;
         Ok(
-            match is_set_aside || flag.is_none_or(|epoch| self.covered.contains(epoch)) {
-                true => overlay.without_flag(),
-                false => overlay,
+            if is_set_aside || flag.is_none_or(|epoch| self.covered.contains(epoch)) {
+                overlay.without_flag()
+            } else {
+                overlay
             },
         )
     }
@@ -458,9 +460,10 @@ fn valid_rounds(files: &[Vec<u8>; 2], salt: u64) -> Result<Vec<Round<'_>>, (usiz
         _ => [first, second],
     };
     let Some(last) = new.last().copied() else {
-        return match has_later_round(files, salt, (0, 0)) {
-            true => Err((newest, STEP)),
-            false => Ok(Vec::new()),
+        return if has_later_round(files, salt, (0, 0)) {
+            Err((newest, STEP))
+        } else {
+            Ok(Vec::new())
         };
     };
     // A valid round that is newer than the last of the chain: the one between them was durable, too.

@@ -91,9 +91,10 @@ impl<D: Dir> SteppedJournal<D> {
     /// # Errors
     /// The medium has threads of its own.
     pub fn start(root: D, options: JournalOptions) -> io::Result<Self> {
-        match D::BACKGROUND {
-            true => Err(io::Error::other("this medium runs a journal on a thread")),
-            false => Journal::start_with(root, options, true).map(Self),
+        if D::BACKGROUND {
+            Err(io::Error::other("this medium runs a journal on a thread"))
+        } else {
+            Journal::start_with(root, options, true).map(Self)
         }
     }
 

@@ -204,9 +204,10 @@ impl<D: Dir> Log<D> {
             let meta = self.meta.file.clone();
             self.to_flush.push(meta);
         }
-        let written = match is_marker_old {
-            true => self.write_tail(false, &[], self.last, MarkerKind::Tail),
-            false => Ok(()),
+        let written = if is_marker_old {
+            self.write_tail(false, &[], self.last, MarkerKind::Tail)
+        } else {
+            Ok(())
         };
         let started = written.and_then(|()| self.submit_flush());
         self.poison_on_error(started)?;

@@ -393,11 +393,11 @@ impl Reader {
         }
         let list = self.list();
         // Nearly all reads are in the last segment. A search would load other views into the processor's cache.
-        let at = match list.last()?.base <= first {
-            true => list.len() - 1,
-            false => list
-                .partition_point(|view| view.base <= first)
-                .checked_sub(1)?,
+        let at = if list.last()?.base <= first {
+            list.len() - 1
+        } else {
+            list.partition_point(|view| view.base <= first)
+                .checked_sub(1)?
         };
         let view = &list[at];
         let end_of_view = list.get(at + 1).map_or(u64::MAX, |next| next.base - 1);

@@ -986,9 +986,10 @@ impl DirectWriter<MemoryFile> for MemoryWriter {
         let Some((file, mut outcome)) = locked(&self.running).take_if(is_over) else {
             return;
         };
-        match world.power_off {
-            true => outcome = WriteOutcome::Failed(io::Error::other("the power is off")),
-            false => locked(&file.inode).finish_flush(),
+        if world.power_off {
+            outcome = WriteOutcome::Failed(io::Error::other("the power is off"));
+        } else {
+            locked(&file.inode).finish_flush();
         }
         drop(world);
         (self.on_written)(outcome);

@@ -102,9 +102,10 @@ pub trait Dir: Clone + Send + Sync + 'static {
         len: u64,
         is_hurried: &AtomicBool,
     ) -> io::Result<Self::File> {
-        match is_hurried.load(Ordering::Relaxed) {
-            true => self.allocate(name, len),
-            false => self.create(name, len),
+        if is_hurried.load(Ordering::Relaxed) {
+            self.allocate(name, len)
+        } else {
+            self.create(name, len)
         }
     }
 

@@ -348,14 +348,16 @@ fn refuse_or_heal<F: File>(
         offset,
         flushed,
     };
-    let decision = match rules.heal {
-        true => Decision::healing(&*candidate.name, found),
-        false => Decision::new(&*candidate.name, found),
+    let decision = if rules.heal {
+        Decision::healing(&*candidate.name, found)
+    } else {
+        Decision::new(&*candidate.name, found)
     };
     if decision.action == Action::Refuse {
-        let durable = match index > flushed {
-            true => "the log may have been durable beyond this point".to_owned(),
-            false => format!("the log was durable up to {flushed}"),
+        let durable = if index > flushed {
+            "the log may have been durable beyond this point".to_owned()
+        } else {
+            format!("the log was durable up to {flushed}")
         };
         let path = candidate.file.path().into();
         return Err(StorageError::Corrupt {

@@ -160,9 +160,10 @@ pub(crate) fn scan_segments<D: Dir>(
         let next_seq = header.seq.saturating_add(1).max(seq + 1);
         found.next_seq = found.next_seq.max(next_seq);
         let is_former = header.cluster_id != identity.cluster_id && has_changed_cluster(dir, "");
-        let cluster_id = match is_former {
-            true => identity.cluster_id,
-            false => header.cluster_id,
+        let cluster_id = if is_former {
+            identity.cluster_id
+        } else {
+            header.cluster_id
         };
         let ids = [
             ("cluster", cluster_id, identity.cluster_id),

@@ -33,9 +33,10 @@ impl TailScan {
     /// intact: otherwise there may have been more records.
     pub(crate) fn upto(&self) -> u64 {
         let furthest = self.written.max(self.markers.end).max(self.markers.flushed);
-        match furthest > 0 && self.markers.tail == furthest {
-            true => furthest,
-            false => u64::MAX,
+        if furthest > 0 && self.markers.tail == furthest {
+            furthest
+        } else {
+            u64::MAX
         }
     }
 

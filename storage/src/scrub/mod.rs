@@ -286,9 +286,10 @@ impl<D: Dir> Scrub<D> {
         let len = view.map.len() as u64;
         while index < next {
             let mut head = [0; HEADER_LEN];
-            let read = match offset + HEADER_LEN as u64 <= len {
-                true => file.read_with_retry(offset, &mut head),
-                false => Err(io::ErrorKind::UnexpectedEof.into()),
+            let read = if offset + HEADER_LEN as u64 <= len {
+                file.read_with_retry(offset, &mut head)
+            } else {
+                Err(io::ErrorKind::UnexpectedEof.into())
             };
             let detail = match read {
                 Ok(()) if record::u64_at(&head, 8) == index => {

@@ -169,9 +169,10 @@ impl<D: Dir> RecordRepair<D> {
             first: self.next,
             last: self.last,
             // An unreadable page makes all records in it unreadable. The last of them may end after it.
-            bytes: match self.fetched.is_empty() {
-                true => (offset + 1).next_multiple_of(PAGE) - offset + PAGE,
-                false => NEXT_FETCH_BYTES,
+            bytes: if self.fetched.is_empty() {
+                (offset + 1).next_multiple_of(PAGE) - offset + PAGE
+            } else {
+                NEXT_FETCH_BYTES
             },
         })
     }
@@ -188,14 +189,15 @@ impl<D: Dir> RecordRepair<D> {
         self.next = self.verify(records)?;
         self.fetched.extend_from_slice(records);
         let Some((count, len, seal)) = self.replaceable_range(offset)? else {
-            return match self.fetched.len() > MAX_RANGE_BYTES || self.next > self.last {
-                true => Err(RepairError::DoesNotFit(format!(
+            return if self.fetched.len() > MAX_RANGE_BYTES || self.next > self.last {
+                Err(RepairError::DoesNotFit(format!(
                     "records {}..{} do not fit between the intact records of {}",
                     self.place.index,
                     self.next,
                     self.file()
-                ))),
-                false => Ok(RepairedRecords::More),
+                )))
+            } else {
+                Ok(RepairedRecords::More)
             };
         };
         if !self.is_in_log() {
@@ -238,9 +240,10 @@ impl<D: Dir> RecordRepair<D> {
                 Err(error) => return wrong(format!("received record {next} damaged: {error}")),
             }
         }
-        match next == self.next {
-            true => wrong(format!("record {next} was not received")),
-            false => Ok(next),
+        if next == self.next {
+            wrong(format!("record {next} was not received"))
+        } else {
+            Ok(next)
         }
     }
 
@@ -412,9 +415,10 @@ impl<D: Dir> RecordSource<D> {
                 _ => break,
             }
         }
-        match index > first {
-            true => Ok(index - 1),
-            false => Err(NotFetched::Bad),
+        if index > first {
+            Ok(index - 1)
+        } else {
+            Err(NotFetched::Bad)
         }
     }
 }

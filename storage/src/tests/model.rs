@@ -239,9 +239,10 @@ impl<D: Medium> Session<'_, D> {
     }
 
     fn finish_flush(&mut self, wait: bool) {
-        let state = match wait {
-            false => self.log().poll_flush(),
-            true => self.log().wait_flush(),
+        let state = if wait {
+            self.log().wait_flush()
+        } else {
+            self.log().poll_flush()
         };
         let model = &mut self.model;
         match state.expect("no error") {
@@ -283,9 +284,10 @@ impl<D: Medium> Session<'_, D> {
     fn reset(&mut self, ahead: u64, behind: bool, dies: bool) {
         // The snapshot comes from a leader of a later term, which has replaced entries that differ.
         self.model.term += 1;
-        let from = match behind {
-            true => self.log().last(),
-            false => self.model.snapshot,
+        let from = if behind {
+            self.log().last()
+        } else {
+            self.model.snapshot
         };
         let (index, term) = (from.max(self.model.first - 1) + ahead, self.model.term);
         take(&self.log().snapshots(), index, term, 700).expect("taken");

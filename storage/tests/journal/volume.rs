@@ -38,9 +38,10 @@ pub(crate) fn run(words: &[&str], paths: &[&dyn AsRef<OsStr>]) -> Result<String,
     let done = command.args(&words[1..]).args(paths).output();
     let done = done.map_err(|error| format!("{}: {error}", words[0]))?;
     let text = |bytes| String::from_utf8_lossy(bytes).trim().replace('\n', " ");
-    match done.status.success() {
-        true => Ok(text(&done.stdout)),
-        false => Err(format!("{}: {}", words[0], text(&done.stderr))),
+    if done.status.success() {
+        Ok(text(&done.stdout))
+    } else {
+        Err(format!("{}: {}", words[0], text(&done.stderr)))
     }
 }
 

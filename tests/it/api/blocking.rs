@@ -14,9 +14,10 @@ const ROUNDS: u64 = 50;
 /// The default thread plan of this machine, and that of others.
 fn plans() -> [Threads; 2] {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let other = match cores >= 8 {
-        true => Threads::SeparateApply,
-        false => Threads::PerStage { cores: Vec::new() },
+    let other = if cores >= 8 {
+        Threads::SeparateApply
+    } else {
+        Threads::PerStage { cores: Vec::new() }
     };
     [Threads::Auto, other]
 }
@@ -234,9 +235,12 @@ fn a_blocking_callback_delays_no_heartbeat() {
                     let (its, (ran_here, here)) = (its.clone(), mpsc::channel());
                     let test = std::thread::current().id();
                     let pending = group.follower().propose(b"x").expect("it is taken");
-                    pending.on_complete(move |_| match std::thread::current().id() == test {
-                        true => ran_here.send(()).expect("the test receives"),
-                        false => its.pass(what),
+                    pending.on_complete(move |_| {
+                        if std::thread::current().id() == test {
+                            ran_here.send(()).expect("the test receives");
+                        } else {
+                            its.pass(what);
+                        }
                     });
                     here.try_recv().is_err()
                 }),
@@ -466,9 +470,12 @@ fn user_code_that_would_wait_for_its_own_node_is_refused_at_once() {
             let (sender, its) = (sender.clone(), node.clone());
             let (ran_here, here) = mpsc::channel();
             let pending = node.propose(b"x").expect("it is taken");
-            pending.on_complete(move |_| match std::thread::current().id() == test {
-                true => ran_here.send(()).expect("the test receives"),
-                false => sender.send(every_wait(&its)).expect("the test receives"),
+            pending.on_complete(move |_| {
+                if std::thread::current().id() == test {
+                    ran_here.send(()).expect("the test receives");
+                } else {
+                    sender.send(every_wait(&its)).expect("the test receives");
+                }
             });
             here.try_recv().is_err()
         });

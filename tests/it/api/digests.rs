@@ -173,9 +173,10 @@ fn a_busy_node_takes_a_digest_unless_its_machine_has_none() {
         }
         node.shutdown().expect("an orderly end");
         let digested = machine.digested();
-        match has_none {
-            true => assert_eq!(digested.len(), 1, "it is asked once"),
-            false => assert!(digested.contains(&1024), "{digested:?}"),
+        if has_none {
+            assert_eq!(digested.len(), 1, "it is asked once");
+        } else {
+            assert!(digested.contains(&1024), "{digested:?}");
         }
     }
 }

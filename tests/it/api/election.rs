@@ -30,9 +30,10 @@ fn disk_usage(path: &Path) -> u64 {
         .map(|entry| {
             let entry = entry.expect("a folder that nobody changes");
             let metadata = entry.metadata().expect("a file that nobody removes");
-            match metadata.is_dir() {
-                true => disk_usage(&entry.path()),
-                false => metadata.len(),
+            if metadata.is_dir() {
+                disk_usage(&entry.path())
+            } else {
+                metadata.len()
             }
         })
         .sum()

@@ -308,15 +308,16 @@ fn wrapping_or_unwrapping_an_existing_state_machine_is_refused() {
             let error = start(&dir, !is_wrapped)
                 .expect_err("it is refused")
                 .to_string();
-            let (had, has) = match is_wrapped {
-                true => (
+            let (had, has) = if is_wrapped {
+                (
                     "made with a state machine wrapped in Sessions",
                     "started with a state machine that is not wrapped",
-                ),
-                false => (
+                )
+            } else {
+                (
                     "made with a state machine that is not wrapped",
                     "started with a state machine wrapped in Sessions",
-                ),
+                )
             };
             assert!(error.contains(had) && error.contains(has), "{error}");
         }

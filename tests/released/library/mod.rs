@@ -112,9 +112,10 @@ impl Case {
     fn config(&self, dir: &Path, id: u32, group: u32) -> Config {
         let (own, data) = (self.member(id), dir.join(id.to_string()));
         let founders = self.founders.iter().map(|id| self.member(*id)).collect();
-        let mut config = match self.founders.contains(&id) {
-            true => Config::new(own.id, data, founders),
-            false => Config::joining(own.id, data, own.addr, ""),
+        let mut config = if self.founders.contains(&id) {
+            Config::new(own.id, data, founders)
+        } else {
+            Config::joining(own.id, data, own.addr, "")
         };
         config.host.cluster.clone_from(&self.cluster);
         config.group = GroupConfig::new(group, config.group.members);
@@ -137,9 +138,12 @@ impl Case {
                     ..Notes::default()
                 };
                 let sessions = || Sessions::new(notes.clone(), SessionLimits::default());
-                let node = when_free(|| match self.sessions {
-                    true => options.clone().start(config.clone(), sessions()),
-                    false => options.clone().start(config.clone(), notes.clone()),
+                let node = when_free(|| {
+                    if self.sessions {
+                        options.clone().start(config.clone(), sessions())
+                    } else {
+                        options.clone().start(config.clone(), notes.clone())
+                    }
                 });
                 groups[0].push(node.expect("the node starts"));
                 continue;

@@ -164,9 +164,10 @@ impl EventLoop {
         if stays_awake || slots.ready_count() > 0 || self.acceptor.has_work(slots.len()) {
             polled = self.poll.poll(&mut self.events, Some(Duration::ZERO));
         } else {
-            let timeout = match slots.has_retries() {
-                true => RETRY_INTERVAL,
-                false => S::CHECK_INTERVAL,
+            let timeout = if slots.has_retries() {
+                RETRY_INTERVAL
+            } else {
+                S::CHECK_INTERVAL
             };
             service.sleep(timeout, |timeout| {
                 polled = self.poll.poll(&mut self.events, Some(timeout));

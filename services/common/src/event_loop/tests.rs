@@ -109,9 +109,10 @@ impl<const CHECK_MS: u64> Service for Echo<CHECK_MS> {
     }
 
     fn check(&mut self) -> Result<(), String> {
-        match self.shared.has_fault.load(SeqCst) {
-            true => Err("the disk is full".into()),
-            false => Ok(()),
+        if self.shared.has_fault.load(SeqCst) {
+            Err("the disk is full".into())
+        } else {
+            Ok(())
         }
     }
 }

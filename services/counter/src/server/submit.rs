@@ -32,9 +32,10 @@ impl Server {
             self.slots.retry_later(index);
             return false;
         }
-        let submitted = self.check_leader(consistency).and_then(|()| match is_read {
-            true => self.propose_or_read(tag, consistency, &self.encoded),
-            false => {
+        let submitted = self.check_leader(consistency).and_then(|()| {
+            if is_read {
+                self.propose_or_read(tag, consistency, &self.encoded)
+            } else {
                 self.gathered
                     .push(tag, |out| out.extend_from_slice(&self.encoded));
                 Ok(())

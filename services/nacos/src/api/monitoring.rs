@@ -132,9 +132,10 @@ async fn targets(
             .map(|(name, value)| (label_name(name), value.as_str()))
             .collect();
         labels.insert("__meta_clusterName".into(), &*key.cluster);
-        let targets = match key.ip.contains(':') && !key.ip.starts_with('[') {
-            true => [format!("[{}]:{}", key.ip, key.port)],
-            false => [format!("{}:{}", key.ip, key.port)],
+        let targets = if key.ip.contains(':') && !key.ip.starts_with('[') {
+            [format!("[{}]:{}", key.ip, key.port)]
+        } else {
+            [format!("{}:{}", key.ip, key.port)]
         };
         Group { targets, labels }
     });
@@ -144,8 +145,9 @@ async fn targets(
 /// Prometheus refuses the whole list if one name has other characters, or begins with a digit.
 fn label_name(key: &str) -> String {
     let name = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    match name.starts_with(|c: char| !c.is_ascii_digit()) {
-        true => name,
-        false => format!("_{name}"),
+    if name.starts_with(|c: char| !c.is_ascii_digit()) {
+        name
+    } else {
+        format!("_{name}")
     }
 }

@@ -147,14 +147,17 @@ impl App {
                 ip: self.addresses(member).clients,
                 vote_for: leader.clone(),
                 term: status.term,
-                state: match Some(member.id) == status.leader {
-                    true => "LEADER",
-                    false if is_self && status.role == Role::Candidate => "CANDIDATE",
-                    false => "FOLLOWER",
+                state: if Some(member.id) == status.leader {
+                    "LEADER"
+                } else if is_self && status.role == Role::Candidate {
+                    "CANDIDATE"
+                } else {
+                    "FOLLOWER"
                 },
-                last_index: match is_self {
-                    true => Some(status.last),
-                    false => follower.map(|peer| peer.matched),
+                last_index: if is_self {
+                    Some(status.last)
+                } else {
+                    follower.map(|peer| peer.matched)
                 },
             }
         });

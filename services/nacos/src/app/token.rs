@@ -69,12 +69,13 @@ pub(crate) fn verify(key: &[u8], token: &str, now_s: u64) -> Result<Login, Inval
     verified.map_err(|_| Invalid::Wrong)?;
     let (_, claims) = signed.split_once('.').ok_or(Invalid::Wrong)?;
     let claims: Claims = serde_json::from_slice(&decode(claims)?).map_err(|_| Invalid::Wrong)?;
-    match claims.exp > now_s {
-        true => Ok(Login {
+    if claims.exp > now_s {
+        Ok(Login {
             name: claims.sub,
             generation: claims.generation.unwrap_or(0),
-        }),
-        false => Err(Invalid::Expired),
+        })
+    } else {
+        Err(Invalid::Expired)
     }
 }
 

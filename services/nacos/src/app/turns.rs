@@ -79,9 +79,12 @@ pub(super) async fn run<F: Future>(
         drop(thread);
         // The request has the waker of this task.
         let mut is_woken = false;
-        let woken = poll_fn(|_| match mem::replace(&mut is_woken, true) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        let woken = poll_fn(|_| {
+            if mem::replace(&mut is_woken, true) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         });
         woken.await;
     }

@@ -110,11 +110,12 @@ impl Fields {
 }
 
 fn limit(name: &str, length: usize, max: usize) -> Result<(), Failure> {
-    match length <= max {
-        true => Ok(()),
-        false => Err(Failure::invalid(format_args!(
+    if length <= max {
+        Ok(())
+    } else {
+        Err(Failure::invalid(format_args!(
             "Param '{name}' is illegal, the param length should not exceed {max}."
-        ))),
+        )))
     }
 }
 

@@ -244,9 +244,10 @@ impl Detection {
             self.asked = Some((now, RunningClock::new(now, MAX_CHECK_GAP)));
             return Ok(true);
         };
-        match clock.read(now) < *asked + DETECTION_TIMEOUT {
-            true => Ok(false),
-            false => Err("it does not answer"),
+        if clock.read(now) < *asked + DETECTION_TIMEOUT {
+            Ok(false)
+        } else {
+            Err("it does not answer")
         }
     }
 

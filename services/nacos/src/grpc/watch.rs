@@ -82,12 +82,13 @@ impl Request {
         let has_too_many = found.len() > MAX_MATCHES;
         connection.interests().sync(pattern, found, Instant::now());
         connection.wake.notify_one();
-        match has_too_many {
-            true => Err(Failure::new(
+        if has_too_many {
+            Err(Failure::new(
                 TOO_MANY_MATCHES,
                 "fuzzy watch pattern matched group key over limit",
-            )),
-            false => Ok(Object::success()),
+            ))
+        } else {
+            Ok(Object::success())
         }
     }
 }

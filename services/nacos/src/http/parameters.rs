@@ -192,9 +192,12 @@ impl Parameters {
                 self.values.truncate(count);
                 let label = Charset::of(&self.headers).0.map(str::to_owned);
                 let charset = Charset(label.as_deref());
-                let decode = |bytes: Vec<u8>| match bytes.is_ascii() {
-                    true => String::from_utf8(bytes).ok(),
-                    false => charset.decode_stated(&bytes),
+                let decode = |bytes: Vec<u8>| {
+                    if bytes.is_ascii() {
+                        String::from_utf8(bytes).ok()
+                    } else {
+                        charset.decode_stated(&bytes)
+                    }
                 };
                 let unreadable = self.add_as(form, decode)?;
                 unreadable.map_or(Ok(()), |name| Err(charset.refusal(&name)))

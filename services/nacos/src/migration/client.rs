@@ -103,9 +103,10 @@ impl Client {
         Ok(Self {
             host: uri.host().ok_or_else(wrong)?.into(),
             port: uri.port_u16().unwrap_or(default_port),
-            root: match rest.contains('/') {
-                true => uri.path().trim_end_matches('/').into(),
-                false => "/nacos".into(),
+            root: if rest.contains('/') {
+                uri.path().trim_end_matches('/').into()
+            } else {
+                "/nacos".into()
             },
             tls,
             login,
@@ -252,9 +253,10 @@ impl Client {
         let status = answer.status();
         let body = to_bytes(Body::new(answer.into_body()), MAX_ANSWER).await?;
         self.idle().push(connection);
-        match status.is_success() {
-            true => Ok((status, String::from_utf8(body.into())?)),
-            false => Ok((status, String::from_utf8_lossy(&body).into())),
+        if status.is_success() {
+            Ok((status, String::from_utf8(body.into())?))
+        } else {
+            Ok((status, String::from_utf8_lossy(&body).into()))
         }
     }
 

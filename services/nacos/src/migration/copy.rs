@@ -95,9 +95,10 @@ async fn entry(
     else {
         return Ok(());
     };
-    let (method, [id_key, name_key]) = match present.iter().any(|it| it.id == namespace.id) {
-        true => (Method::PUT, ["namespace", "namespaceShowName"]),
-        false => (Method::POST, ["customNamespaceId", "namespaceName"]),
+    let (method, [id_key, name_key]) = if present.iter().any(|it| it.id == namespace.id) {
+        (Method::PUT, ["namespace", "namespaceShowName"])
+    } else {
+        (Method::POST, ["customNamespaceId", "namespaceName"])
     };
     let form = [
         (id_key, &*namespace.id),

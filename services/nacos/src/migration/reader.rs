@@ -65,9 +65,10 @@ impl Reader {
             return self.client.get(&format!("v1/{v1}"), form).await;
         }
         let mut envelope = self.client.get(&format!("v3/admin/{v3}"), form).await?;
-        match envelope["code"] == 0 {
-            true => Ok(envelope["data"].take()),
-            false => Err(self.unexpected(&format!("{envelope}"))),
+        if envelope["code"] == 0 {
+            Ok(envelope["data"].take())
+        } else {
+            Err(self.unexpected(&format!("{envelope}")))
         }
     }
 
@@ -113,11 +114,12 @@ impl Reader {
                 break;
             }
         }
-        match count >= total {
-            true => Ok(()),
-            false => Err(self.unexpected(&format!(
+        if count >= total {
+            Ok(())
+        } else {
+            Err(self.unexpected(&format!(
                 "{count} of {total} items of a list, which may have changed meanwhile. Start the import again"
-            ))),
+            )))
         }
     }
 

@@ -42,9 +42,10 @@ impl Options {
             let address = line.split('?').next().unwrap_or_default().parse();
             address.is_ok_and(|it: Address| it.port == self.listen.port)
         });
-        let default_port = match names_own_port {
-            true => DEFAULT_PORT,
-            false => self.listen.port,
+        let default_port = if names_own_port {
+            DEFAULT_PORT
+        } else {
+            self.listen.port
         };
         let mut earlier: Vec<(String, Server, bool)> = Vec::new();
         for (position, (name, line)) in (1..).zip(lines) {

@@ -102,9 +102,10 @@ impl Default for Options {
 
 /// A host as it stands before a port.
 pub(crate) fn bracketed(host: &str) -> String {
-    match host.contains(':') && !host.starts_with('[') {
-        true => format!("[{host}]"),
-        false => host.into(),
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]")
+    } else {
+        host.into()
     }
 }
 

@@ -243,20 +243,19 @@ impl Options {
             ..
         } in TLS
         {
-            let needs = match is_of_clients {
-                true => [
+            let needs = if is_of_clients {
+                [
                     (
                         self.client_tls.is_some(),
                         "--client-tls-cert and --client-tls-key",
                     ),
                     (self.clients_need_certificates(), "--client-tls-ca"),
-                ],
-                false => {
-                    [(
-                        !self.guard.certificates().is_empty(),
-                        "--tls-cert, --tls-key and --tls-ca",
-                    ); 2]
-                }
+                ]
+            } else {
+                [(
+                    !self.guard.certificates().is_empty(),
+                    "--tls-cert, --tls-key and --tls-ca",
+                ); 2]
             };
             for (name, (is_met, flags)) in switches.into_iter().zip(needs) {
                 if !is_met && (self.ignores(name) || asked.contains(&name)) {
@@ -314,20 +313,24 @@ impl Options {
 
     /// Says what is protected, for the log.
     pub(crate) fn describe_protection(&self) -> String {
-        let login = match self.operators_log_in() {
-            true if self.auth => "clients and operators log in",
-            true => "only operators log in",
-            false => "nobody logs in",
+        let login = if !self.operators_log_in() {
+            "nobody logs in"
+        } else if self.auth {
+            "clients and operators log in"
+        } else {
+            "only operators log in"
         };
         let clients = match self.client_tls {
             Some(_) if self.clients_need_certificates() => "mutual TLS",
             Some(_) => "TLS",
             None => "plain text",
         };
-        let peers = match self.guard.certificates().is_empty() {
-            false => "mutual TLS",
-            true if self.guard.files().is_empty() => "plain text without a key",
-            true => "a shared key",
+        let peers = if !self.guard.certificates().is_empty() {
+            "mutual TLS"
+        } else if self.guard.files().is_empty() {
+            "plain text without a key"
+        } else {
+            "a shared key"
         };
         format!("{login}; HTTP and gRPC use {clients}; peers and administration use {peers}")
     }

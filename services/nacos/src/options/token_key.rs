@@ -51,9 +51,10 @@ impl FromStr for TokenKey {
         readings.extend(decode_as_nacos(text));
         readings.dedup();
         readings.retain(|key| key.len() >= MIN_KEY_BYTES);
-        match readings.is_empty() {
-            true => Err("is too short: it must have 32 bytes, or more, in Base64"),
-            false => Ok(Self(readings)),
+        if readings.is_empty() {
+            Err("is too short: it must have 32 bytes, or more, in Base64")
+        } else {
+            Ok(Self(readings))
         }
     }
 }

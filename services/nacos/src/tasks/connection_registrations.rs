@@ -151,9 +151,10 @@ pub(crate) async fn keep(app: Arc<App>) {
             let registered = suspects.known.get(&number);
             let Some(connection) = connections.get(number) else {
                 // If it has closed just now, its notice may ask for a grace.
-                match connections.has_just_ended(number) {
-                    true => _ = suspects.numbers.insert(number),
-                    false => closed.extend(registered.map(|_| number)),
+                if connections.has_just_ended(number) {
+                    _ = suspects.numbers.insert(number);
+                } else {
+                    closed.extend(registered.map(|_| number));
                 }
                 continue;
             };

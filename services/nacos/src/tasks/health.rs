@@ -168,9 +168,10 @@ fn job(state: &State, registration: u64, (service, key): &InstanceAddress) -> Op
     let clusters = &state.services.get(service)?.clusters;
     let cluster: &Cluster = clusters.get(&key.cluster)?;
     let InstanceKey { ip, port, .. } = key;
-    let port = match cluster.checks_instance_port {
-        true => *port,
-        false => cluster.check_port,
+    let port = if cluster.checks_instance_port {
+        *port
+    } else {
+        cluster.check_port
     };
     let http = match &cluster.checker {
         HealthChecker::None => return None,

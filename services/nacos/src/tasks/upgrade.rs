@@ -33,9 +33,10 @@ pub(crate) async fn run(app: Arc<App>) {
             if !has_grpc && not_announced(&app, Version::GRPC).is_none() {
                 decide(&app.node, role.term, Version::GRPC).await;
             } else if report_at <= Instant::now() {
-                let effect = match has_grpc {
-                    true => "changes of instances by operators do not outlast a reconnect",
-                    false => "registrations by gRPC, compare-and-set and locks are refused",
+                let effect = if has_grpc {
+                    "changes of instances by operators do not outlast a reconnect"
+                } else {
+                    "registrations by gRPC, compare-and-set and locks are refused"
                 };
                 tracing::warn!(
                     "{effect}: {missing}. Start each once with this version, or remove it from the list of servers"

@@ -63,10 +63,12 @@ fn every_request_has_a_case_and_takes_only_the_memory_that_its_size_allows() {
 
 fn check(server: &Server, case: &Case, input: &Input) -> Option<String> {
     let size = input.body.len();
-    let factor = match input.is_text {
-        true => TEXT_FACTOR,
-        false if input.name.contains("yaml") => YAML_FACTOR,
-        false => TREE_FACTOR,
+    let factor = if input.is_text {
+        TEXT_FACTOR
+    } else if input.name.contains("yaml") {
+        YAML_FACTOR
+    } else {
+        TREE_FACTOR
     };
     let cost @ Cost {
         peak,

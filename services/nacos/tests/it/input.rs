@@ -302,9 +302,10 @@ fn every_route_answers_whatever_it_is_asked() {
             }
         }
         let text = form(&parameters);
-        let (path, body) = match rng.flip() {
-            true => (format!("{path}?{text}"), ""),
-            false => (path.to_owned(), &*text),
+        let (path, body) = if rng.flip() {
+            (format!("{path}?{text}"), "")
+        } else {
+            (path.to_owned(), &*text)
         };
         let Some(answer) = servers.send(0, method, &path, &kind, body.as_bytes()) else {
             panic!(

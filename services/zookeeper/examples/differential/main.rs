@@ -167,9 +167,10 @@ struct Server<'a> {
 }
 
 fn open(port: u16, session: Session, args: &Args) -> io::Result<Client> {
-    match args.read_only {
-        true => Client::connect_read_only(port, session, TIMEOUT_MS),
-        false => Client::connect(port, session, TIMEOUT_MS),
+    if args.read_only {
+        Client::connect_read_only(port, session, TIMEOUT_MS)
+    } else {
+        Client::connect(port, session, TIMEOUT_MS)
     }
 }
 

@@ -101,9 +101,10 @@ pub(crate) fn rights(random: &mut Random) -> Packet {
     let other = random.pick(&other);
     let first = Packet::default().int(1 + i32::from(both));
     let first = first.int(perms).text(scheme).text(id);
-    match both {
-        true => first.int(31).text(other.0).text(other.1),
-        false => first,
+    if both {
+        first.int(31).text(other.0).text(other.1)
+    } else {
+        first
     }
 }
 

@@ -44,9 +44,10 @@ pub(crate) fn answer(first: &[u8], context: &Context<'_>) -> Option<String> {
     if !WORDS.contains(&word) {
         return None;
     }
-    Some(match context.allows(word) {
-        true => context.tell(word),
-        false => format!("{word} is not executed because it is not in the whitelist.\n"),
+    Some(if context.allows(word) {
+        context.tell(word)
+    } else {
+        format!("{word} is not executed because it is not in the whitelist.\n")
     })
 }
 
@@ -151,9 +152,10 @@ impl Context<'_> {
             return out;
         };
         let ([init, sync], written) = (self.settings.limits, &self.clients.servers.text);
-        let membership = match written.is_empty() {
-            true => lines(&config.servers),
-            false => String::from_utf8_lossy(written).into(),
+        let membership = if written.is_empty() {
+            lines(&config.servers)
+        } else {
+            String::from_utf8_lossy(written).into()
         };
         // A string takes everything.
         let _ = write!(

@@ -187,12 +187,13 @@ fn run(asked: &str, context: &Context<'_>) -> Value {
         "envi", "mntr", "conf", "ruok", "srst", "crst", "gtmk", "zabstate",
     ]
     .contains(short);
-    let mut answer = match needs_leader && !context.answers_queries()
+    let mut answer = if needs_leader && !context.answers_queries()
         || ["snap", "rest"].contains(short)
         || *short == "ruok" && context.is_out()
     {
-        true => return json!({ "command": name, "error": context.not_serving() }),
-        false => context.values(short),
+        return json!({ "command": name, "error": context.not_serving() });
+    } else {
+        context.values(short)
     };
     answer.insert("command".into(), json!(name));
     answer.entry("error").or_insert(Value::Null);
@@ -406,9 +407,10 @@ impl Context<'_> {
                 }));
                 about.as_object_mut().expect("it is one").extend(more);
             }
-            match connection.socket.has_tls() {
-                true => secure.push(about),
-                false => plain.push(about),
+            if connection.socket.has_tls() {
+                secure.push(about);
+            } else {
+                plain.push(about);
             }
         }
         json!({ "connections": plain, "secure_connections": secure })

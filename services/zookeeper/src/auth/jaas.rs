@@ -55,18 +55,20 @@ pub(crate) fn expand(text: &str, properties: &BTreeMap<String, String>) -> Resul
         let Some((name, after)) = after.split_once(end) else {
             break;
         };
-        let value = match name.starts_with('{') {
-            true => Some(["${", name, end].concat()),
-            false => properties.get(name).cloned().or_else(|| predefined(name)),
+        let value = if name.starts_with('{') {
+            Some(["${", name, end].concat())
+        } else {
+            properties.get(name).cloned().or_else(|| predefined(name))
         };
         expanded += before;
         expanded += &value.ok_or("a value has ${NAME}, and there is no -DNAME=VALUE")?;
         rest = after;
     }
     expanded += rest;
-    match expanded.is_empty() && !text.is_empty() {
-        true => Err("a value has only ${NAME}, and that property is empty".into()),
-        false => Ok(expanded),
+    if expanded.is_empty() && !text.is_empty() {
+        Err("a value has only ${NAME}, and that property is empty".into())
+    } else {
+        Ok(expanded)
     }
 }
 

@@ -271,11 +271,13 @@ impl Connection {
         } else {
             capacity
         };
-        let len = match self.account.charge(Use::Input, grown) {
-            true => buffer.len(),
+        let len = if self.account.charge(Use::Input, grown) {
+            buffer.len()
+        } else if unread < KEEP {
             // Pings and probes are read in any case.
-            false if unread < KEEP => KEEP - unread,
-            false => return Ok(None),
+            KEEP - unread
+        } else {
+            return Ok(None);
         };
         self.socket.read(&mut buffer[..len]).map(Some)
     }

@@ -40,11 +40,12 @@ impl Setup {
         setup.take_id(sources.variable("ZOO_MY_ID"), &wrong)?;
         let config = &setup.config;
         config.check().map_err(wrong)?;
-        match config.client_addr.is_none() && config.tls.is_none() {
-            true => Err(wrong(
+        if config.client_addr.is_none() && config.tls.is_none() {
+            Err(wrong(
                 "clientPort is missing: set it, or end this server's line with `;PORT`".into(),
-            )),
-            false => Ok(setup),
+            ))
+        } else {
+            Ok(setup)
         }
     }
 

@@ -186,11 +186,12 @@ fn suites(options: &mut Options, versions: Versions) -> Result<Suites, String> {
         Versions::Only12 => "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
         _ => "TLS_AES_256_GCM_SHA384",
     };
-    match suites.fit(versions) {
-        true => Ok(suites),
-        false => Err(format!(
+    if suites.fit(versions) {
+        Ok(suites)
+    } else {
+        Err(format!(
             "{key}: this server can use none of them there. Add one such as {example}"
-        )),
+        ))
     }
 }
 
@@ -318,11 +319,12 @@ fn required_schemes(options: &mut Options) -> Result<Vec<String>, String> {
         .iter()
         .map(|scheme| scheme.to_ascii_lowercase())
         .collect();
-    match !schemes.is_empty() && schemes.iter().all(|scheme| SCHEMES.contains(&&**scheme)) {
-        true => Ok(schemes),
-        false => Err(format!(
+    if !schemes.is_empty() && schemes.iter().all(|scheme| SCHEMES.contains(&&**scheme)) {
+        Ok(schemes)
+    } else {
+        Err(format!(
             "enforce.auth.enabled: enforce.auth.schemes has to name some of {}",
             SCHEMES.join(", ")
-        )),
+        ))
     }
 }

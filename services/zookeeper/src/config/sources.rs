@@ -269,9 +269,10 @@ impl Sources {
             };
         }
         let file = Path::new(self.variable("ZOO_CONF_DIR").unwrap_or("/conf")).join("zoo.cfg");
-        match file.exists() {
-            true => Base::File(file),
-            false => Base::Variables,
+        if file.exists() {
+            Base::File(file)
+        } else {
+            Base::Variables
         }
     }
 

@@ -29,13 +29,16 @@ pub fn find_log_dir(data_dir: &Path, configured: Option<&Path>) -> Result<PathBu
     // The configuration may name a new directory, which nothing has created.
     let is_missing = |dir: &Path| matches!(dir.join("version-2").try_exists(), Ok(false));
     match other {
-        Some(dir) if !is_missing(dir) && has_logs(dir)? => match has_own {
-            true => Err(format!(
-                "{from} and the dataLogDir {} both have version-2/log.*. Name the one that ZooKeeper wrote last with --log",
-                dir.display()
-            )),
-            false => Ok(dir.into()),
-        },
+        Some(dir) if !is_missing(dir) && has_logs(dir)? => {
+            if has_own {
+                Err(format!(
+                    "{from} and the dataLogDir {} both have version-2/log.*. Name the one that ZooKeeper wrote last with --log",
+                    dir.display()
+                ))
+            } else {
+                Ok(dir.into())
+            }
+        }
         _ if has_own => Ok(data_dir.into()),
         None if is_export(data_dir)? => Ok(data_dir.into()),
         _ => Err(without_log(data_dir, other.unwrap_or(data_dir))),

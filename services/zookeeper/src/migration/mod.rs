@@ -178,9 +178,10 @@ pub(crate) fn check_sizes(data: &Data, config: &Config) -> Result<(), String> {
     let Some((bytes, key)) = sizes.max().filter(|(bytes, _)| *bytes > max) else {
         return Ok(());
     };
-    let remedy = match bytes <= LONGEST_REQUEST {
-        true => format!("Set jute.maxbuffer={bytes} or more on all servers"),
-        false => "No jute.maxbuffer allows that here: shorten or delete the node first".into(),
+    let remedy = if bytes <= LONGEST_REQUEST {
+        format!("Set jute.maxbuffer={bytes} or more on all servers")
+    } else {
+        "No jute.maxbuffer allows that here: shorten or delete the node first".into()
     };
     Err(format!(
         "the node {} has {bytes} bytes, and the limit is {max}. {remedy}",

@@ -71,9 +71,10 @@ fn read_nodes(bytes: &[u8], zxid: i64) -> Result<(Data, &[u8]), String> {
     let data = parse(&mut input, zxid).map_err(|Malformed| "it ends early, or is damaged")?;
     let data = data.ok_or("it is no snapshot of ZooKeeper")?;
     let sum = checksum::of(&bytes[..bytes.len() - input.0.len()]);
-    match input.long() == Ok(sum) {
-        true => Ok((data, input.0)),
-        false => Err(WRONG_SUM.into()),
+    if input.long() == Ok(sum) {
+        Ok((data, input.0))
+    } else {
+        Err(WRONG_SUM.into())
     }
 }
 

@@ -11,9 +11,10 @@ pub(crate) fn validate(path: &str) -> Result<(), Code> {
     let is_bad_part = |part: &str| ["", ".", ".."].contains(&part);
     // ZooKeeper sees characters beyond U+FFFF as two surrogates, which it refuses.
     let is_bad = |char| matches!(char, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
-    match parts.split('/').any(is_bad_part) || parts.contains(is_bad) {
-        true => Err(Code::BAD_ARGUMENTS),
-        false => Ok(()),
+    if parts.split('/').any(is_bad_part) || parts.contains(is_bad) {
+        Err(Code::BAD_ARGUMENTS)
+    } else {
+        Ok(())
     }
 }
 

@@ -23,11 +23,10 @@ pub struct ServerLine {
 impl ServerLine {
     /// Reads `server.1=host:port:electionPort[:role][;[clientHost:]clientPort]`.
     pub(crate) fn parse(line: &str) -> Result<Self, String> {
-        let wrong = || match line.contains('|') {
-            true => {
+        let wrong = || {
+            if line.contains('|') {
                 format!("{line:?}: a server has one address here (multiAddress). Keep one of them")
-            }
-            false => {
+            } else {
                 format!("{line:?} is not server.ID=host:port:electionPort[:participant|observer]")
             }
         };
@@ -132,9 +131,10 @@ impl ServerLine {
 
     pub(crate) fn member(&self) -> Member {
         let id = node_id(self.id);
-        match self.votes {
-            true => Member::voter(id, &self.addr),
-            false => Member::learner(id, &self.addr),
+        if self.votes {
+            Member::voter(id, &self.addr)
+        } else {
+            Member::learner(id, &self.addr)
         }
     }
 }

@@ -40,25 +40,18 @@ impl Server {
             });
         }
         let limit = Duration::from_millis(self.config.tick_time.max(0) as u64);
-        match is_known {
-            true if self.alone_since.is_some() => {
-                let alone = self.alone_since.take().map(|since| since.elapsed());
-                self.clients
-                    .counters
-                    .elections
-                    .add_time(alone.unwrap_or_default());
+        if is_known {
+            if let Some(since) = self.alone_since.take() {
+                self.clients.counters.elections.add_time(since.elapsed());
                 self.clients
                     .cut_all("read-only mode has ended", |connection| {
                         connection.is_read_only
                     });
             }
-            true => {}
-            false if self.alone_since.get_or_insert_with(Instant::now).elapsed() > limit => {
-                self.clients.cut_all(NO_LEADER, |connection| {
-                    !connection.is_read_only && connection.phase != Phase::New
-                });
-            }
-            false => {}
+        } else if self.alone_since.get_or_insert_with(Instant::now).elapsed() > limit {
+            self.clients.cut_all(NO_LEADER, |connection| {
+                !connection.is_read_only && connection.phase != Phase::New
+            });
         }
     }
 

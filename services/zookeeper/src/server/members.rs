@@ -147,9 +147,10 @@ impl Server {
         }
         let has_waited =
             (leading.seen_since).is_some_and(|since| since.elapsed() >= NEW_VOTER_TIMEOUT);
-        let postponed = match has_waited {
-            true => postpone_silent(&mut next, &members.list, &self.node.status()),
-            false => Vec::new(),
+        let postponed = if has_waited {
+            postpone_silent(&mut next, &members.list, &self.node.status())
+        } else {
+            Vec::new()
         };
         if !leading.asked.contains(&next) {
             match &postponed[..] {

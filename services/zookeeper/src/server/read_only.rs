@@ -66,9 +66,10 @@ impl Server {
             return Taken::Later;
         }
         connection.is_closing = operation == op::CLOSE_SESSION;
-        let code = match connection.is_closing && !self.clients.leases.has(session) {
-            true => 0,
-            false => Code::NOT_READ_ONLY.0,
+        let code = if connection.is_closing && !self.clients.leases.has(session) {
+            0
+        } else {
+            Code::NOT_READ_ONLY.0
         };
         let zxid = self.shared.figures().zxid.load(Ordering::Relaxed);
         connection.send_frame(|out| reply_header(out, xid, zxid, code));

@@ -58,9 +58,10 @@ impl Server {
         let present = self.clients.servers.servers();
         let job = move |_: &_| Outcome::Reconfig(check(&node, &query, &present, &guard, own));
         connection.awaits_worker = self.workers.start(Work::Probes, self.clients.id(at), job);
-        match connection.awaits_worker {
-            true => Taken::Later,
-            false => refuse(connection, xid, Code::THROTTLED),
+        if connection.awaits_worker {
+            Taken::Later
+        } else {
+            refuse(connection, xid, Code::THROTTLED)
         }
     }
 

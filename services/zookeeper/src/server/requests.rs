@@ -283,16 +283,15 @@ impl Server {
         }
         if is_alone || seen > known {
             // The client tries another server: this one serves nobody, or would show it an earlier state.
-            match is_alone {
-                true => {
-                    self.clients.counters.closed_without_leader += 1;
-                    cut_off(connection.socket.peer, NO_LEADER);
-                }
-                false => cut_off_with(
+            if is_alone {
+                self.clients.counters.closed_without_leader += 1;
+                cut_off(connection.socket.peer, NO_LEADER);
+            } else {
+                cut_off_with(
                     connection.socket.peer,
                     "it has seen a later zxid than this server",
                     format_args!("{seen:#x}, here {known:#x}"),
-                ),
+                );
             }
             connection.is_closing = true;
             return Ok(Taken::Yes);

@@ -86,9 +86,10 @@ fn write(fields: &[(&str, &str)]) {
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
         let _ = write!(line, "\t{name}="); // A string takes everything.
         for char in value.chars() {
-            match char.is_control() {
-                true => line.extend(char.escape_default()),
-                false => line.push(char),
+            if char.is_control() {
+                line.extend(char.escape_default());
+            } else {
+                line.push(char);
             }
         }
     }

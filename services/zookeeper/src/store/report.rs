@@ -54,9 +54,10 @@ pub(crate) fn answer(
         let error = format!(
             "the answer is longer than {limit} bytes. Raise jute.maxbuffer and maxClientMemory"
         );
-        let text = match as_json {
-            true => format!("{:#}", json!({ "command": command, "error": error })).split_off(1),
-            false => format!("{word} is not executed because {error}.\n"),
+        let text = if as_json {
+            format!("{:#}", json!({ "command": command, "error": error })).split_off(1)
+        } else {
+            format!("{word} is not executed because {error}.\n")
         };
         out.bytes(text.as_bytes());
     }
@@ -106,9 +107,10 @@ fn write(
         "wchc" => (Item::Session(id), Item::Path(path)),
         _ => (Item::Path(path), Item::Session(id)),
     });
-    match as_json {
-        true => write_json(out, command, field, pairs),
-        false => write_text(out, "", pairs).and_then(|()| writeln!(out)),
+    if as_json {
+        write_json(out, command, field, pairs)
+    } else {
+        write_text(out, "", pairs).and_then(|()| writeln!(out))
     }
 }
 
@@ -173,19 +175,16 @@ fn summary(as_json: bool, watches: &Watches) -> String {
         count += 1;
     }
     let connections = sessions.len();
-    match as_json {
-        true => {
-            let answer = json!({
-                "num_connections": connections,
-                "num_paths": paths,
-                "num_total_watches": count,
-                "command": "watch_summary",
-                "error": null,
-            });
-            format!("{answer:#}").split_off(1)
-        }
-        false => {
-            format!("{connections} connections watching {paths} paths\nTotal watches:{count}\n")
-        }
+    if as_json {
+        let answer = json!({
+            "num_connections": connections,
+            "num_paths": paths,
+            "num_total_watches": count,
+            "command": "watch_summary",
+            "error": null,
+        });
+        format!("{answer:#}").split_off(1)
+    } else {
+        format!("{connections} connections watching {paths} paths\nTotal watches:{count}\n")
     }
 }

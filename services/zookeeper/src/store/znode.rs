@@ -63,12 +63,13 @@ impl Rules {
     }
 
     pub(crate) fn with_acl(self: &Arc<Self>, acl: Vec<Acl>) -> Arc<Self> {
-        match **self.acl == *acl {
-            true => self.clone(),
-            false => Arc::new(Self {
+        if **self.acl == *acl {
+            self.clone()
+        } else {
+            Arc::new(Self {
                 acl: Arc::new(acl.into()),
                 lifetime: self.lifetime,
-            }),
+            })
         }
     }
 
@@ -77,12 +78,13 @@ impl Rules {
             Lifetime::Ephemeral => Lifetime::Persistent,
             other => other,
         };
-        match self.lifetime == lifetime {
-            true => self.clone(),
-            false => Arc::new(Self {
+        if self.lifetime == lifetime {
+            self.clone()
+        } else {
+            Arc::new(Self {
                 acl: self.acl.clone(),
                 lifetime,
-            }),
+            })
         }
     }
 }
@@ -179,11 +181,11 @@ impl Node {
     /// Returns the amount that a change adds to the [`digest`](Self::digest). Data that is unchanged is not hashed, however long it is.
     pub(crate) fn digest_since(&self, before: &Self, key: &str) -> u64 {
         let address = |node: &Self| node.data.as_ref().map(|data| data.0.heap_ptr());
-        match address(self) == address(before) {
-            true => self
-                .metadata_digest(key)
-                .wrapping_sub(before.metadata_digest(key)),
-            false => self.digest(key).wrapping_sub(before.digest(key)),
+        if address(self) == address(before) {
+            self.metadata_digest(key)
+                .wrapping_sub(before.metadata_digest(key))
+        } else {
+            self.digest(key).wrapping_sub(before.digest(key))
         }
     }
 

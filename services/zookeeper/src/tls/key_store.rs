@@ -35,9 +35,10 @@ impl KeyStore {
     pub(super) fn authorities(&self) -> Result<Vec<Vec<u8>>, String> {
         let Content { key, mut trusted } = self.read()?;
         trusted.extend(key.and_then(|(_, chain)| chain.into_iter().next()));
-        match trusted.is_empty() {
-            true => Err(self.wrong("it contains no certificate")),
-            false => Ok(trusted),
+        if trusted.is_empty() {
+            Err(self.wrong("it contains no certificate"))
+        } else {
+            Ok(trusted)
         }
     }
 

@@ -201,12 +201,13 @@ impl ClientCertVerifier for Verifier {
         let of_scheme = self.algorithms.mapping.iter();
         let of_scheme = of_scheme.filter(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
-        match algorithms.any(|one| {
+        if algorithms.any(|one| {
             key.verify_signature(*one, message, signed.signature())
                 .is_ok()
         }) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
         }
     }
 

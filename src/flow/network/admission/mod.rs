@@ -87,9 +87,10 @@ impl Inbound {
                 self.judge_refusal(peer, ours);
             }
         } else if let GroupRefusal::Kind { ours, theirs } = refusal {
-            let later = match by_peer {
-                true => later_generation(theirs, ours),
-                false => later_generation(ours, theirs),
+            let later = if by_peer {
+                later_generation(theirs, ours)
+            } else {
+                later_generation(ours, theirs)
             };
             if let Some(later) = later {
                 self.judge_generation(peer, later);

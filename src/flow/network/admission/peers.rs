@@ -626,9 +626,10 @@ mod tests {
     fn any_number_of_nodes_can_connect() {
         let (mut peers, mut files) = start(&Memory::new(1));
         for id in 2..1000 {
-            let expected = match id - 2 < MAX_PEERS as u64 {
-                true => LATER,
-                false => (None, false),
+            let expected = if id - 2 < MAX_PEERS as u64 {
+                LATER
+            } else {
+                (None, false)
             };
             assert_eq!(
                 connect(&mut peers, id, founder(id), &members()),

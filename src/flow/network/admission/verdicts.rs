@@ -156,9 +156,10 @@ impl Inbound {
     /// The entry at this index is another one than the leader's, although both have the same term.
     pub(crate) fn diverge(&mut self, by: u64, index: u64) {
         // A tentative node has no commands, and its entries are of another founding.
-        let (known, cause) = match self.peers.history.is_tentative {
-            true => (0, ExclusionCause::NoCommands),
-            false => (index, ExclusionCause::Diverged),
+        let (known, cause) = if self.peers.history.is_tentative {
+            (0, ExclusionCause::NoCommands)
+        } else {
+            (index, ExclusionCause::Diverged)
         };
         self.yield_to(Reason { by, known, cause }, None);
     }

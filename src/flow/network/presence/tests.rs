@@ -284,9 +284,10 @@ fn each_change_causes_one_up_of_each_group_that_comes_up() {
         for _ in 0..40 {
             let (before, ups) = (pair.expected(), pair.hosts.each_ref().map(|host| host.ups));
             let reconnects = random.below(8) == 0;
-            match reconnects {
-                true => pair.disconnect(random.below(2) as usize),
-                false => open_or_close(&mut pair, &mut random),
+            if reconnects {
+                pair.disconnect(random.below(2) as usize);
+            } else {
+                open_or_close(&mut pair, &mut random);
             }
             pair.settle();
             pair.check();

@@ -139,9 +139,10 @@ impl fmt::Display for Members<'_> {
             learners,
             priorities,
         } = self.0;
-        match voters.is_empty() {
-            true => write!(f, "no voters")?,
-            false => write!(f, "voters {}", list(voters))?,
+        if voters.is_empty() {
+            write!(f, "no voters")?;
+        } else {
+            write!(f, "voters {}", list(voters))?;
         }
         if !outgoing.is_empty() {
             write!(f, " after {}", list(outgoing))?;

@@ -206,9 +206,10 @@ impl Disk {
     pub(crate) fn lose(&mut self, after: u64, vote_lost: bool) {
         let loss = DataLoss {
             upto: self.log.last(),
-            term: match vote_lost {
-                true => self.log.term(self.log.last()),
-                false => self.term.max(self.log.term(self.log.last())),
+            term: if vote_lost {
+                self.log.term(self.log.last())
+            } else {
+                self.term.max(self.log.term(self.log.last()))
             },
             vote_lost,
             has_new_directory: false,

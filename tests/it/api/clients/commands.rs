@@ -128,14 +128,15 @@ fn each_command_counts_once_while_leaders_change_and_fail() {
 fn a_command_whose_reply_is_lost_is_retried_only_in_a_session() {
     for has_sessions in [true, false] {
         let (journal, options) = (Journal::default(), ServeOptions::new());
-        let mut service = match has_sessions {
-            true => Service::start(
+        let mut service = if has_sessions {
+            Service::start(
                 1,
                 &options,
                 || Sessions::new(Machine::new(&journal), SessionLimits::default()),
                 |it| it,
-            ),
-            false => Service::start(1, &options, || Machine::new(&journal), |it| it),
+            )
+        } else {
+            Service::start(1, &options, || Machine::new(&journal), |it| it)
         };
         let client = service.client();
         assert_eq!(count(client.propose(b"first")), 1);

@@ -125,9 +125,10 @@ impl Client {
         let mut messages = Messages::of(response).await?;
         let answer = messages.next().await?.body.json;
         messages.0.trailers().await.map_err(io::Error::other)?;
-        match answer.contains(r#""resultCode":200"#) {
-            true => Ok(answer),
-            false => Err(io::Error::other(format!("{kind}: {answer}"))),
+        if answer.contains(r#""resultCode":200"#) {
+            Ok(answer)
+        } else {
+            Err(io::Error::other(format!("{kind}: {answer}")))
         }
     }
 

@@ -104,9 +104,10 @@ async fn admit(app: &App, parameters: &Parameters, need: Need) -> Result<User, R
     let access = app.shared.state().access.clone();
     let name = user(app, parameters, &access).await?;
     let user = User { name, access };
-    match need == Need::Admin && !user.is_admin() {
-        true => Err(Refusal::denied()),
-        false => Ok(user),
+    if need == Need::Admin && !user.is_admin() {
+        Err(Refusal::denied())
+    } else {
+        Ok(user)
     }
 }
 
@@ -161,9 +162,10 @@ impl App {
         access: &access::State,
     ) -> Result<(), Refusal> {
         let hash = access.users.get(user).map(|hash| hash.0.clone());
-        match self.passwords.is_right(password, hash).await? {
-            true => Ok(()),
-            false => Err(refused("unknown user!")),
+        if self.passwords.is_right(password, hash).await? {
+            Ok(())
+        } else {
+            Err(refused("unknown user!"))
         }
     }
 }

@@ -134,9 +134,10 @@ async fn add_first_user(
     }
     let hash = Secret(app.passwords.hash(&password).await?);
     // Servers of earlier versions apply only the first of these.
-    let change = match app.shared.state().access.users.is_empty() {
-        true => Change::AddFirstUser(hash),
-        false => Change::AddAdmin(hash),
+    let change = if app.shared.state().access.users.is_empty() {
+        Change::AddFirstUser(hash)
+    } else {
+        Change::AddAdmin(hash)
     };
     match app.propose(change).await? {
         Answer::Done => parameters.style.json(&json!({ "username": FIRST_USER })),

@@ -42,14 +42,13 @@ fn item((key, config): (&Key, &Config)) -> Item {
 pub(super) fn export(app: &App, parameters: &Parameters) -> Result<Response, Refusal> {
     let state = app.shared.state().config.clone();
     let ids = ids(&parameters.get("ids").unwrap_or_default())?;
-    let found: Vec<_> = match ids.is_empty() {
-        true => {
-            let filter = Filter::new(parameters, true, &state)?;
-            filter
-                .page((1, MAX_FILES + 1), |key, config| (key, config))?
-                .page_items
-        }
-        false => ids.iter().filter_map(|id| state.by_id(*id)).collect(),
+    let found: Vec<_> = if ids.is_empty() {
+        let filter = Filter::new(parameters, true, &state)?;
+        filter
+            .page((1, MAX_FILES + 1), |key, config| (key, config))?
+            .page_items
+    } else {
+        ids.iter().filter_map(|id| state.by_id(*id)).collect()
     };
     for (key, _) in &found {
         checks::authorize(parameters, Action::Read, key)?;
@@ -321,9 +320,10 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
         .iter()
         .map(|it| ITEM_BYTES + it.name.len());
     cost::reduce_to(parameters.bytes() + contents.chain(skipped).sum::<usize>());
-    let (code, message) = match unpacked.items.is_empty() {
-        true => Failed::Empty.code(),
-        false => (200, "导入成功"),
+    let (code, message) = if unpacked.items.is_empty() {
+        Failed::Empty.code()
+    } else {
+        (200, "导入成功")
     };
     let outcome = publish(
         app,
@@ -404,9 +404,10 @@ pub(super) async fn duplicate(app: &App, parameters: Parameters) -> Result<Respo
         return Failed::Empty.answer(parameters.style);
     }
     let outcome = publish(app, &parameters, &namespace, copies.items, data_keys).await?;
-    let message = Some(match copies.unrecognized.is_empty() {
-        true => "Clone Completed Successfully",
-        false => "Clone incomplete: unrecognizedData names the ids that do not exist",
+    let message = Some(if copies.unrecognized.is_empty() {
+        "Clone Completed Successfully"
+    } else {
+        "Clone incomplete: unrecognizedData names the ids that do not exist"
     });
     let outcome = outcome.with_unrecognized(copies.unrecognized);
     answer(

@@ -100,9 +100,10 @@ fn changed<'a>(app: &App, client: &Client, known: &'a [Known]) -> Result<Vec<&'a
 fn readable(parameters: &Parameters, mut known: Vec<Known>) -> Result<Vec<Known>, Refusal> {
     let asked = known.len();
     known.retain(|known| checks::authorize(parameters, Action::Read, &known.key).is_ok());
-    match known.is_empty() && asked > 0 {
-        true => Err(Refusal::denied()),
-        false => Ok(known),
+    if known.is_empty() && asked > 0 {
+        Err(Refusal::denied())
+    } else {
+        Ok(known)
     }
 }
 

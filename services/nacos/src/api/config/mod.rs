@@ -59,9 +59,10 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 impl App {
     /// Servers of the earlier version store TOML as text. So does this one, while the cluster has one of them.
     pub(crate) async fn storable(&self, kind: Kind) -> Kind {
-        match kind == Kind::Toml && self.until_version(Version::GRPC).await.is_err() {
-            true => Kind::Text,
-            false => kind,
+        if kind == Kind::Toml && self.until_version(Version::GRPC).await.is_err() {
+            Kind::Text
+        } else {
+            kind
         }
     }
 
@@ -115,9 +116,10 @@ async fn write(State(app): State<Arc<App>>, parameters: Parameters) -> Result<Re
             tags: checks::config_tags(&parameters)?,
         },
         source: source(&parameters),
-        policy: match parameters.is("createOnly", "true") {
-            true => Policy::Abort,
-            false => Policy::Overwrite,
+        policy: if parameters.is("createOnly", "true") {
+            Policy::Abort
+        } else {
+            Policy::Overwrite
         },
     };
     // Nacos reads the header, and clients of gRPC that fall back to HTTP send the parameter.

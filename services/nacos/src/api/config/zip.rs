@@ -136,9 +136,10 @@ fn file_name(item: &Item) -> io::Result<String> {
         if name.is_empty() || name.contains(['/', '\\']) {
             return Err(io::Error::other(format!("{name:?} cannot name a file")));
         }
-        Ok(match name.bytes().all(|byte| byte == b'.') {
-            true => name.replace('.', "%2E"),
-            false => name.to_owned(),
+        Ok(if name.bytes().all(|byte| byte == b'.') {
+            name.replace('.', "%2E")
+        } else {
+            name.to_owned()
         })
     };
     let mut path = format!("{}/{}", part(&item.group)?, part(&item.data_id)?);

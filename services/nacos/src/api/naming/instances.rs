@@ -39,19 +39,20 @@ pub(super) async fn register(
         let why = "Param 'port' is illegal, the value should be between 0 and 65535.";
         return Err(Rejection::invalid(why).into());
     }
-    let change = match fields.is_v1() && !instance.is_ephemeral {
-        true => Change::Register {
+    let change = if fields.is_v1() && !instance.is_ephemeral {
+        Change::Register {
             service,
             instance,
             description,
             must_exist: false,
-        },
-        false => Change::Replace {
+        }
+    } else {
+        Change::Replace {
             service,
             instance,
             description,
             moves: !fields.is_v1(),
-        },
+        }
     };
     app.change_naming(parameters.style, change).await
 }
@@ -66,10 +67,12 @@ pub(super) async fn update(
         service: fields.service(Action::Write)?,
         instance: key(&app, fields)?,
         description: description(fields)?,
-        if_missing: match fields.is_v1() {
-            true if is_java(&parameters) => IfMissing::Reject,
-            true => IfMissing::Register,
-            false => IfMissing::Ignore,
+        if_missing: if !fields.is_v1() {
+            IfMissing::Ignore
+        } else if is_java(&parameters) {
+            IfMissing::Reject
+        } else {
+            IfMissing::Register
         },
     };
     app.change_naming(parameters.style, change).await
@@ -154,9 +157,10 @@ pub(super) async fn deregister(
         .get("clusterName")
         .or(fields.get("cluster"))
         .is_some();
-    let change = match fields.is_v1() && names_cluster {
-        true => Change::Deregister { service, instance },
-        false => Change::DeregisterAddress { service, instance },
+    let change = if fields.is_v1() && names_cluster {
+        Change::Deregister { service, instance }
+    } else {
+        Change::DeregisterAddress { service, instance }
     };
     app.change_naming(parameters.style, change).await
 }

@@ -59,9 +59,10 @@ pub(super) async fn metrics(
         Some(_) => "UP",
     };
     let share = |count| if is_leader { count } else { 0 };
-    let shown = match status.is_member {
-        true => by_operator.unwrap_or(by_itself),
-        false => "DOWN",
+    let shown = if status.is_member {
+        by_operator.unwrap_or(by_itself)
+    } else {
+        "DOWN"
     };
     let only_status = Fields(&parameters).flag("onlyStatus")?;
     if only_status == Some(true) {

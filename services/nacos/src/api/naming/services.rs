@@ -32,9 +32,10 @@ pub(super) async fn create(
     let fields = Fields(&parameters);
     let service = fields.service(Action::Write)?;
     let settings = settings(fields, fields.get("protectThreshold").unwrap_or("0"))?;
-    let change = match fields.is_on("ephemeral")? {
-        true => Change::CreateEphemeralService { service, settings },
-        false => Change::CreateService { service, settings },
+    let change = if fields.is_on("ephemeral")? {
+        Change::CreateEphemeralService { service, settings }
+    } else {
+        Change::CreateService { service, settings }
     };
     app.change_naming(parameters.style, change).await
 }
@@ -233,9 +234,10 @@ impl Label {
     fn selects(&self, service: &Service) -> bool {
         let has =
             |metadata: &BTreeMap<String, String>| metadata.get(&self.key) == Some(&self.value);
-        match self.is_of_instance {
-            true => service.instances.values().any(|one| has(&one.metadata)),
-            false => has(&service.metadata),
+        if self.is_of_instance {
+            service.instances.values().any(|one| has(&one.metadata))
+        } else {
+            has(&service.metadata)
         }
     }
 }

@@ -110,9 +110,10 @@ impl History {
 
     /// Removes and returns the number of the last change of a name that is published again; 0 without one.
     pub(super) fn take_last_of_removed(&mut self, key: &Key) -> u64 {
-        match self.last_of_removed.is_empty() {
-            true => 0,
-            false => self.last_of_removed.remove(key).unwrap_or(0),
+        if self.last_of_removed.is_empty() {
+            0
+        } else {
+            self.last_of_removed.remove(key).unwrap_or(0)
         }
     }
 

@@ -47,9 +47,10 @@ impl Claims {
 /// Sorts the claims by instance. If an instance has two claims, the later one counts.
 impl From<Vec<(InstanceKey, Claim)>> for Claims {
     fn from(list: Vec<(InstanceKey, Claim)>) -> Self {
-        match list.is_sorted_by(|a, b| a.0 < b.0) {
-            true => Self(list.into()),
-            false => Self(BTreeMap::from_iter(list).into_iter().collect()),
+        if list.is_sorted_by(|a, b| a.0 < b.0) {
+            Self(list.into())
+        } else {
+            Self(BTreeMap::from_iter(list).into_iter().collect())
         }
     }
 }

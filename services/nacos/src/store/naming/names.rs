@@ -73,9 +73,10 @@ pub(crate) fn full_name(service: &str, group: &str) -> Result<String, Rejection>
     } else {
         group
     };
-    let full = match service.contains(SEPARATOR) {
-        true => service.to_owned(),
-        false => format!("{group}{SEPARATOR}{service}"),
+    let full = if service.contains(SEPARATOR) {
+        service.to_owned()
+    } else {
+        format!("{group}{SEPARATOR}{service}")
     };
     let (group, name) = full.split_once(SEPARATOR).unwrap_or_default();
     if name.split(SEPARATOR).all(str::is_empty) {
@@ -139,12 +140,13 @@ pub(crate) fn check_ip(ip: &str) -> Result<(), Rejection> {
 }
 
 pub(crate) fn check_weight(weight: f64) -> Result<(), Rejection> {
-    match (0.0..=10_000.0).contains(&weight) {
-        true => Ok(()),
-        false => Err(Rejection::failed(
-            "instance format invalid: The weights range from 0.0 to 10000.0",
+    if (0.0..=10_000.0).contains(&weight) {
+        Ok(())
+    } else {
+        Err(
+            Rejection::failed("instance format invalid: The weights range from 0.0 to 10000.0")
+                .with_code(Code::BadWeight),
         )
-        .with_code(Code::BadWeight)),
     }
 }
 
@@ -154,11 +156,12 @@ pub(crate) fn usable_weight(weight: f64) -> f64 {
 }
 
 fn limit(name: &str, value: &str, max: usize) -> Result<(), Rejection> {
-    match value.len() <= max {
-        true => Ok(()),
-        false => Err(Rejection::invalid(format_args!(
+    if value.len() <= max {
+        Ok(())
+    } else {
+        Err(Rejection::invalid(format_args!(
             "Param '{name}' is illegal, the param length should not exceed {max}."
-        ))),
+        )))
     }
 }
 

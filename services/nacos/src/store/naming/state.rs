@@ -308,10 +308,11 @@ impl State {
             self.last,
             self.connection_registrations.sum,
         ));
-        match self.overrides.all.is_empty() {
+        if self.overrides.all.is_empty() {
             // Servers without overrides have the same digest.
-            true => digest,
-            false => hash(&(digest, self.overrides.sum)),
+            digest
+        } else {
+            hash(&(digest, self.overrides.sum))
         }
     }
 
@@ -599,11 +600,11 @@ impl State {
 
     /// Gives an instance with an override the values of a claim. The override stays only for the same process.
     fn show_claim(&mut self, address: InstanceAddress, claim: &Claim, is_same_process: bool) {
-        match is_same_process {
-            true => self
-                .overrides
-                .update(&address, |it| it.client = Registered::of_claim(claim)),
-            false => drop(self.overrides.remove(&address)),
+        if is_same_process {
+            self.overrides
+                .update(&address, |it| it.client = Registered::of_claim(claim));
+        } else {
+            drop(self.overrides.remove(&address));
         }
         let since = self.instance(&address).map_or(0, |old| old.registered_at);
         let mut instance = self.described(
@@ -685,12 +686,13 @@ impl State {
             ))
             .with_code(Code::BadInstance));
         };
-        match of_service.instances.contains_key(instance) {
-            true => Ok(()),
-            false => Err(
+        if of_service.instances.contains_key(instance) {
+            Ok(())
+        } else {
+            Err(
                 Rejection::failed(format_args!("instance not exist: {ip}:{port}"))
                     .with_code(Code::NotFound),
-            ),
+            )
         }
     }
 
@@ -766,9 +768,10 @@ impl State {
             let mut instance = old.renewed();
             let of_instance = Arc::make_mut(&mut instance.metadata);
             for (name, value) in metadata {
-                match removes {
-                    true => drop(of_instance.remove(name)),
-                    false => drop(of_instance.insert(name.clone(), value.clone())),
+                if removes {
+                    drop(of_instance.remove(name));
+                } else {
+                    drop(of_instance.insert(name.clone(), value.clone()));
                 }
             }
             self.put(service.clone(), key.clone(), instance);
@@ -792,9 +795,10 @@ impl State {
             if old.is_healthy != *is_healthy {
                 // A sign of life renews the registration: an expiry that was decided before has no effect. A silent instance keeps its
                 // registration, and the leader goes on counting.
-                let mut instance = match is_healthy {
-                    true => old.renewed(),
-                    false => Instance::clone(old),
+                let mut instance = if *is_healthy {
+                    old.renewed()
+                } else {
+                    Instance::clone(old)
                 };
                 instance.is_healthy = *is_healthy;
                 self.put(service, key, instance);
@@ -909,9 +913,10 @@ impl State {
     }
 
     fn addresses(&mut self, key: &InstanceKey) -> &mut OrdMap<u64, InstanceAddress> {
-        match key.is_ephemeral {
-            true => &mut self.ephemeral,
-            false => &mut self.persistent,
+        if key.is_ephemeral {
+            &mut self.ephemeral
+        } else {
+            &mut self.persistent
         }
     }
 

@@ -141,9 +141,10 @@ impl ListRequest {
     }
 
     fn shown_name(&self) -> &str {
-        match self.wants_full_names {
-            true => &self.service,
-            false => short_name(&self.service),
+        if self.wants_full_names {
+            &self.service
+        } else {
+            short_name(&self.service)
         }
     }
 }

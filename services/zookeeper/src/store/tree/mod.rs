@@ -224,13 +224,14 @@ impl Tree {
             ));
         }
         let ephemerals = self.nodes().filter(|(_, node)| node.owner != 0).count();
-        match (ephemerals, bytes) == (self.ephemerals.len(), self.bytes) {
-            true => Ok(()),
-            false => Err(format!(
+        if (ephemerals, bytes) == (self.ephemerals.len(), self.bytes) {
+            Ok(())
+        } else {
+            Err(format!(
                 "{ephemerals} ephemeral nodes and {bytes} bytes, counted {} and {}",
                 self.ephemerals.len(),
                 self.bytes
-            )),
+            ))
         }
     }
 
@@ -458,9 +459,10 @@ impl Tree {
         acl::validate(create.acl, change.ids, change.policy)?;
         let parent = self.get(parent_path).ok_or(Code::NO_NODE)?;
         acl::check(parent.acl(), acl::CREATE, change.ids)?;
-        let path = match mode.is_sequential {
-            true => format!("{}{:010}", create.path, parent.created),
-            false => create.path.to_owned(),
+        let path = if mode.is_sequential {
+            format!("{}{:010}", create.path, parent.created)
+        } else {
+            create.path.to_owned()
         };
         path::validate(&path)?;
         if self.get(&path).is_some() {
