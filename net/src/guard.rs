@@ -122,7 +122,7 @@ impl Guard {
         Self::load(Source::Keys(file.into()), None)
     }
 
-    /// TLS 1.3, in which both sides present a certificate.
+    /// TLS 1.3, in which both sides present a certificate. Needs the feature `tls`.
     ///
     /// # Errors
     /// A file cannot be read or used.

@@ -1,4 +1,4 @@
-//! The simulator: runs a whole cluster in one thread, from a seed, with faults.
+//! The simulator: runs a whole cluster in one thread, from a seed, with faults. Needs the feature `sim`.
 //!
 //! It runs the production code: the stages of [`Node`](crate::Node) on their rings and their log. Only the threads, the
 //! clocks, the network and the disks are simulated. The seed decides the order of polls, all sizes and timings, and every

@@ -98,8 +98,8 @@ fn follow(client: &Client, position: &mut Position, sales: &mut Vec<String>) -> 
 
 fn import(sold: u64, backup: &Path) -> io::Result<()> {
     let mut file = std::fs::File::create_new(backup)?;
-    let origin = ringraft::BackupOrigin::new(0); // The number of the group.
-    ringraft::write_backup(&mut Tickets { sold }, origin, &mut file)?;
+    let origin = ringraft::offline::BackupOrigin::new(0); // The number of the group.
+    ringraft::offline::write_backup(&mut Tickets { sold }, origin, &mut file)?;
     file.sync_all()
 }
 

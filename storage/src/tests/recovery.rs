@@ -1,4 +1,4 @@
-//! Tests of recovery: one for each row of the table in `docs/file_format.md`.
+//! Tests of recovery: one for each rule in `docs/file_format.md`.
 
 use super::*;
 use crate::Disk;
